@@ -24,7 +24,7 @@ from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from clients.as_json import json_object
 from cluster.engine import Login
-from control_plane.decisions.model import WriterTerm
+from control_plane.state.model import WriterTerm
 from launcher import pids
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient

@@ -28,7 +28,7 @@ from bench.side import PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from cluster.engine import Login
-from control_plane.decisions.model import WINDOW_S
+from control_plane.state.model import WINDOW_S
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.layout import parse_size

@@ -29,7 +29,7 @@ from bench.tables import TextTable
 from clients.clusters import CLUSTERS
 from cluster.engine import Login
 from cluster.processes import DesiredState
-from control_plane.decisions.choosing_writer import STEADY_S
+from control_plane.failover.rules import STEADY_S
 from launcher import pids
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port

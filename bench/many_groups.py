@@ -17,20 +17,20 @@ from prometheus_client import CollectorRegistry
 from bench.script import parser_of, report
 from bench.tables import TextTable
 from clients.storage import STORAGE
-from control_plane.agents import RpcClients
-from control_plane.decisions import rules
-from control_plane.decisions.membership import RepairTimeouts
-from control_plane.decisions.model import Node, NodeId, segments_by_node
-from control_plane.decisions.placement import place
-from control_plane.decisions.state import State
-from control_plane.gauges import Gauges
-from control_plane.joined_machines import ContainerMachines
+from control_plane.machines.containers import ContainerMachines
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import NodePoller
-from control_plane.repairs import RepairController
-from control_plane.supervisor import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, StorageController
-from control_plane.volumes import Volumes
+from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state import rules
+from control_plane.state.model import Node, NodeId, segments_by_node
+from control_plane.state.state import State
+from control_plane.status.gauges import Gauges
+from control_plane.storage_controller import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, StorageController
+from control_plane.volumes.controller import Volumes
+from control_plane.volumes.placement_rules import place
+from control_plane.volumes.repair_controller import RepairController
 from proto import storage_pb2 as pb
 from runtime import logs
 from volume.errors import PeerUnavailable

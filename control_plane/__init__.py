@@ -1,4 +1,5 @@
-"""The control plane: it stores the desired state and reconciles the deployment with it.
+"""The control plane: promotes writers, places and repairs segments, and manages clusters and machines.
 
-It holds no user data.
+Each folder is one feature. Its `rules` modules are pure, its `controller` modules run the loops, and its `rpc`
+modules handle requests. service.py is the process, and wiring.py connects the features.
 """

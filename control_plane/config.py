@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.engine import EngineName
-from control_plane.decisions.membership import RepairTimeouts
-from control_plane.decisions.model import Instance, Node, NodeId
+from control_plane.probes.health import RepairTimeouts
+from control_plane.state.model import Instance, Node, NodeId
 from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
 from runtime.deployment import add_deployment_option

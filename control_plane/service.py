@@ -1,4 +1,4 @@
-"""The control plane's process: waits for the leadership, then serves RPCs and runs the loops of parts.py."""
+"""The control plane's process: waits for the leadership, then serves RPCs and runs the loops of wiring.py."""
 
 import asyncio
 import random
@@ -7,21 +7,21 @@ import sys
 from typing import Any
 
 from clients.pki import with_tls_renewal
-from control_plane.audit import AuditLog
+from control_plane.auth.audit import AuditLog
+from control_plane.auth.authentication import local_owners
+from control_plane.auth.interceptor import AuthInterceptor
+from control_plane.bootstrap import record_processes
+from control_plane.clusters.controller import start_known
 from control_plane.config import Config
-from control_plane.configured import record_processes
-from control_plane.decisions.event_log import with_events
-from control_plane.fleet import MachineRegistry
-from control_plane.guard import AuthInterceptor
-from control_plane.guard_callers import local_owners
-from control_plane.joined_machines import ContainerMachines
-from control_plane.leadership import Leadership
-from control_plane.machines import Machines
+from control_plane.election.leadership import Leadership
+from control_plane.machines.containers import ContainerMachines
+from control_plane.machines.interface import Machines
+from control_plane.machines.loopback import LoopbackMachine
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.own_machine import LoopbackMachine
-from control_plane.parts import Components
-from control_plane.trust import adopt_ca
-from control_plane.upkeep import start_known
+from control_plane.pki.certificate_authority import adopt_ca
+from control_plane.state.event_log import with_events
+from control_plane.wiring import Components
 from launcher.local_cluster import DataDirectory, LocalClusterError
 from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess

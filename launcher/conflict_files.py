@@ -1,4 +1,4 @@
-"""The files that record an address conflict in a data directory (control_plane/address_conflicts.py).
+"""The files that record an address conflict in a data directory (control_plane/machines/address_conflicts.py).
 
 deployment.provisional   `up --listen` created the deployment in an empty directory, and a claim can stop it
 conflict.txt             the host whose claim has stopped it; nothing starts while this file exists

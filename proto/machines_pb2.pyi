@@ -21,7 +21,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 @_typing.final
 class ClaimAddressRequest(_message.Message):
     """From a member of another deployment: the address that it calls belongs to one of its own machines.
-    Only a provisional deployment stops for that (control_plane/address_conflicts.py).
+    Only a provisional deployment stops for that (control_plane/machines/address_conflicts.py).
     """
 
     DESCRIPTOR: _descriptor.Descriptor

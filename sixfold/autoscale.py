@@ -10,7 +10,7 @@ import typer
 from clients.capacity import CAPACITIES, scaling_from, scaling_message
 from clients.clusters import CLUSTERS
 from cluster.capacity import Load, Scaling
-from control_plane.decisions.scaling import COOLDOWN_S_MAX, READERS_MAX
+from control_plane.capacity.scaling_rules import COOLDOWN_S_MAX, READERS_MAX
 from proto.capacity_pb2 import CapacityReply, SetScalingRequest
 from proto.clusters_pb2 import DescribeReply, DescribeRequest
 from sixfold.control_client import ControlClient

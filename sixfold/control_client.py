@@ -23,7 +23,7 @@ from cluster.endpoint import Endpoint
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
 from cluster.regions import RegionState
-from control_plane.decisions.model import Instance, InstanceReport, WriterTerm
+from control_plane.state.model import Instance, InstanceReport, WriterTerm
 from proto import control_pb2 as pb
 from proto import instance_pb2, machines_pb2, regions_pb2
 from proto.archive_pb2 import ObjectAccess, SetBackupReply, SetBackupRequest

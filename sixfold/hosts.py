@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import typer
 
-from control_plane.decisions.machine_model import ZONE_NAMES, is_full_name
+from control_plane.state.machine_model import ZONE_NAMES, is_full_name
 from runtime.addresses import PORT_MAX, address_at, is_loopback
 from sixfold.errors import CommandFailed
 

@@ -8,7 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from cluster.engine import EngineName
-from control_plane.decisions.model import InstanceReport
+from control_plane.state.model import InstanceReport
 from proto import status_pb2 as pb
 from sixfold.output import size_text
 from volume.quorum import COPIES

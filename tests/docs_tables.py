@@ -11,9 +11,9 @@ from typing import Final
 
 from backup import envelope
 from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
-from control_plane.decisions.health import GONE_AFTER_S
-from control_plane.decisions.model import WINDOW_S
 from control_plane.metadata import sqlite_store
+from control_plane.probes.health import GONE_AFTER_S
+from control_plane.state.model import WINDOW_S
 from db_instance import reader
 from db_instance.files import superblock
 from launcher import etcd_folder, local_cluster
@@ -39,13 +39,13 @@ Rows = Iterator[tuple[object, ...]]
 
 METRICS_FILES: Final = {
     "every process": "runtime/metrics.py",
-    "control plane": "control_plane/gauges.py",
-    "control plane, by `stranger` or `person`": "control_plane/audit.py",
-    "control plane, by backup": "control_plane/backup/edge.py",
-    "control plane, usage by cluster": "control_plane/meter_edge.py",
-    "control plane, by region": "control_plane/region_report.py",
-    "control plane, by cluster": "control_plane/capacity_edge.py",
-    "control plane, clocks": "control_plane/deployment_clock.py",
+    "control plane": "control_plane/status/gauges.py",
+    "control plane, by `stranger` or `person`": "control_plane/auth/audit.py",
+    "control plane, by backup": "control_plane/backup/rpc.py",
+    "control plane, usage by cluster": "control_plane/metering/rpc.py",
+    "control plane, by region": "control_plane/regions/report.py",
+    "control plane, by cluster": "control_plane/capacity/rpc.py",
+    "control plane, clocks": "control_plane/probes/deployment_clock.py",
     "gateway, by cluster": "endpoints/gateway/metrics.py",
     "storage node": "storage_node/metrics.py",
     "instance": "db_instance/metrics.py",

@@ -1,1 +1,1 @@
-"""Continuous backup: fetches log and layers from storage nodes, and uploads them to backup locations."""
+"""Continuous backup and restore: uploads log and layers to backup locations, and restores from them."""

@@ -13,12 +13,12 @@ from backup.contents import BackupIndex, ClusterProperties, LogPosition, Span
 from backup.restore_plan import chunks_from
 from backup.store import BackupStore
 from control_plane.backup.log_fetching import fetch_chunk, is_collected, known_end
-from control_plane.backup.marks import LogPositions
+from control_plane.backup.log_positions import LogPositions
 from control_plane.backup.nodes import BackupNodes
-from control_plane.decisions.backups import BackupSchedule, facts_of, used_since_us, volumes_to_archive
-from control_plane.decisions.clock_history import ClockHistory
-from control_plane.decisions.model import Backup
 from control_plane.metadata.metadata import Metadata
+from control_plane.state.backups import BackupSchedule, facts_of, used_since_us, volumes_to_archive
+from control_plane.state.clock_history import ClockHistory
+from control_plane.state.model import Backup
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.commit_stamps import wall_us

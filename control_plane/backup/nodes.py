@@ -10,8 +10,8 @@ from typing import Final
 
 from backup.contents import BackupLayer, LogPosition
 from clients.storage import StorageClient
-from control_plane.asking import gather_responses
 from control_plane.metadata.metadata import Metadata
+from control_plane.probes.fan_out import gather_responses
 from proto import storage_pb2 as pb
 from runtime.rpc.transport import Stream, Transport
 from volume.errors import (

@@ -12,10 +12,10 @@ from typing import Final
 
 from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
 from backup.store import BackupStore
-from control_plane.backup.base_copying import BaseCopier
+from control_plane.backup.base_backup import BaseCopier
 from control_plane.backup.log_chain import BackupContext, LogChain
-from control_plane.decisions.backups import note_archived, volumes_to_archive
-from control_plane.decisions.model import Backup
+from control_plane.state.backups import note_archived, volumes_to_archive
+from control_plane.state.model import Backup
 from runtime.clock import until_tick
 from runtime.logs import get_logger
 from volume.errors import LsnCollected, VolumeBusy, VolumeError

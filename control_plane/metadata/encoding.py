@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
-from control_plane.decisions.audit_lines import AuditEntry
-from control_plane.decisions.model import ApiRecord, Event
-from control_plane.decisions.state import State, VolumeRecord
+from control_plane.state.audit_entries import AuditEntry
+from control_plane.state.model import ApiRecord, Event
+from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
 from volume.typed_json import MALFORMED, as_json, as_object, typed
 

@@ -1,6 +1,6 @@
 """The state, cached in memory and persisted in a store.
 
-decisions/state.py and decisions/rules.py document the methods. Each change is atomic, and becomes visible
+control_plane/state/state.py and control_plane/state/rules.py document the methods. Each change is atomic, and becomes visible
 only when it is durable.
 """
 
@@ -10,12 +10,12 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
 from cluster.endpoint import Endpoint
 from cluster.engine import Database
-from control_plane.decisions import rules
-from control_plane.decisions.model import Instance, Node
-from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode_values, encode_changes, state_of
-from control_plane.metadata.sealing import ValueEncryption
+from control_plane.metadata.encryption import ValueEncryption
 from control_plane.metadata.store import Conflict, Store
+from control_plane.state import rules
+from control_plane.state.model import Instance, Node
+from control_plane.state.state import State
 from runtime.encryption.master_key import DataKey
 from volume.errors import PeerUnavailable, VolumeBusy
 

@@ -8,9 +8,9 @@ from collections import defaultdict
 from typing import Any
 
 from cluster.endpoint import Endpoint
-from control_plane.decisions import model
-from control_plane.decisions.kept_history import VdlSample
-from control_plane.decisions.state import State, VolumeRecord
+from control_plane.state import model
+from control_plane.state.retention import VdlSample
+from control_plane.state.state import State, VolumeRecord
 from volume.timeline import Timeline
 
 _Row = dict[str, Any]

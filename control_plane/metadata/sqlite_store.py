@@ -12,10 +12,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
-from control_plane.decisions.state import State
 from control_plane.metadata.encoding import encode_changes
 from control_plane.metadata.old_tables import take_old_tables
 from control_plane.metadata.store import Conflict
+from control_plane.state.state import State
 from volume.errors import UnknownFormat, VolumeBusy
 
 FORMAT: Final = 8

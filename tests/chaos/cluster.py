@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from control_plane.decisions.model import Instance
+from control_plane.state.model import Instance
 from sixfold.control_client import ControlClient
 from tests.chaos.network import command, undo_later
 from tests.chaos.processes import (

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from control_plane.decisions.membership import RepairTimeouts
+from control_plane.probes.health import RepairTimeouts
 from tests.chaos.clients import Gate
 from tests.chaos.cluster import CONTROL, INSTANCES, ZONES, Cluster
 from tests.chaos.history import History, longest_silence_s, quantile

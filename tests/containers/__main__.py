@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 
-from control_plane.decisions.choosing_writer import STEADY_S
+from control_plane.failover.rules import STEADY_S
 from tests.cluster.ledger import Ledger, Load, until_acknowledged
 from tests.containers.commands import try_commands
 

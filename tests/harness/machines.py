@@ -1,6 +1,6 @@
 """The machines of a control plane whose processes a test starts itself."""
 
-from control_plane.joined_machines import ContainerMachines
+from control_plane.machines.containers import ContainerMachines
 from runtime.clock import RealClock
 
 

@@ -8,15 +8,15 @@ import random
 from pathlib import Path
 from typing import Final
 
-from control_plane.agents import RpcClients
-from control_plane.clusters import Clusters
-from control_plane.decisions.model import Node, NodeId
-from control_plane.forks import Forks
+from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import NodePoller
-from control_plane.server import ControlServer, own_facts
-from control_plane.volumes import Volumes
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.rpc import ControlServer, own_facts
+from control_plane.state.model import Node, NodeId
+from control_plane.volumes.controller import Volumes
+from control_plane.volumes.forks import Forks
 from runtime.clock import RealClock
 from storage_node.node import StorageNode
 from storage_node.server import StorageService

@@ -7,16 +7,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from control_plane.agents import RpcClients
-from control_plane.backup.backups import BackupController
-from control_plane.decisions.backups import BackupSchedule
-from control_plane.decisions.model import Node
-from control_plane.decisions.restoring import give_name
-from control_plane.decisions.state import State
-from control_plane.forks import Forks
-from control_plane.observer import NodePoller
-from control_plane.restores import RestoreController
-from control_plane.volumes import Volumes
+from control_plane.backup.controller import BackupController
+from control_plane.backup.restore_controller import RestoreController
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.backups import BackupSchedule
+from control_plane.state.model import Node
+from control_plane.state.state import State
+from control_plane.volumes.controller import Volumes
+from control_plane.volumes.forks import Forks
+from control_plane.volumes.restore_rules import give_name
 from runtime.objects.keyring import Keyring
 from tests.simulation import control
 from tests.simulation.archive_ledger import CommitLedger, Entry

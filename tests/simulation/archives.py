@@ -19,7 +19,7 @@ from typing import Final
 import backup.merging
 import backup.store
 import control_plane.backup.nodes
-import control_plane.points
+import control_plane.volumes.restore_points
 import storage_node.compactor
 import storage_node.fetching
 import storage_node.node
@@ -28,9 +28,9 @@ from backup.restore_plan import chunks_from, earliest_us, plan_restore
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from backup.verification import BackupVerifier
-from control_plane.decisions.backups import snapshots_to_archive
-from control_plane.decisions.fork_points import ANY_LSN, Bound
-from control_plane.decisions.model import RESTORING, RestoreSpec
+from control_plane.state.backups import snapshots_to_archive
+from control_plane.state.fork_points import ANY_LSN, Bound
+from control_plane.state.model import RESTORING, RestoreSpec
 from runtime.objects.access import ObjectStoreAccess
 from tests.simulation.archive_faults import BackupFaultInjector, store_is_full
 from tests.simulation.archive_ledger import Entry
@@ -52,7 +52,7 @@ _SMALL: Final = {
     backup.merging: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
     backup.store: {"_INDEXES_KEPT": 4},
     control_plane.backup.nodes: {"_SLOW_S": 2.0},
-    control_plane.points: {"_LOOK_AGAIN_S": 0.25},
+    control_plane.volumes.restore_points: {"_LOOK_AGAIN_S": 0.25},
     storage_node.node: {"_IDLE_TICK_S": 0.3},
     storage_node.compactor: {"_IDLE_TICK_S": 0.3},
     storage_node.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},

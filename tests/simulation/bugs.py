@@ -300,15 +300,15 @@ def any_member_of_a_slot_suffices() -> None:
 
 
 def finished_before_it_is_filled() -> None:
-    from control_plane.decisions.membership import _Planner
+    from control_plane.volumes.repair_rules import _Planner
 
     _Planner._is_filled = lambda self, volume, group, member, fence: member.created  # type: ignore[method-assign]
 
 
 def lost_segment_made_anew() -> None:
     """An empty segment in the place of one that is gone, with its vote, and without its promises."""
-    import control_plane.volumes as volumes
-    from control_plane.decisions.reconcile import CreateSegment
+    import control_plane.volumes.controller as volumes
+    from control_plane.volumes.segment_rules import CreateSegment
 
     def plan(all_volumes: Any, answering: Any) -> Any:
         return [

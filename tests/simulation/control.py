@@ -10,19 +10,19 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
-from control_plane.agents import RpcClients
-from control_plane.clusters import Clusters
-from control_plane.decisions.membership import RepairTimeouts
-from control_plane.decisions.model import Group, Instance, Node, NodeId, PlacedVolume
-from control_plane.forks import Forks
-from control_plane.gauges import Gauges
+from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import NodePoller
-from control_plane.repairs import RepairController
-from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import StorageController
-from control_plane.volumes import Volumes
+from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.rpc import ControlServer, own_facts
+from control_plane.state.model import Group, Instance, Node, NodeId, PlacedVolume
+from control_plane.status.gauges import Gauges
+from control_plane.storage_controller import StorageController
+from control_plane.volumes.controller import Volumes
+from control_plane.volumes.forks import Forks
+from control_plane.volumes.repair_controller import RepairController
 from tests.harness.machines import no_machines
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
@@ -70,7 +70,7 @@ class Control:
         await self.process.spawn(self._serve)
 
     async def _serve(self) -> None:
-        """As control_plane/parts.py does it."""
+        """As control_plane/wiring.py does it."""
         assert self.process is not None
         host = self._network.host("control", self.process)
         clock = SimClock()

@@ -23,7 +23,7 @@ def a_new_writer_does_not_wait_for_the_old_one() -> None:
 
 def told_to_be_alone_too_early() -> None:
     """The control plane takes an instance that does not answer for one that is dead."""
-    from control_plane.lookout import InstanceHealth
+    from control_plane.failover.instance_health import InstanceHealth
 
     InstanceHealth.may_write = lambda self, id, term: False  # type: ignore[method-assign]
 
@@ -58,7 +58,7 @@ def a_writer_stays_on_the_volume_that_was_left() -> None:
 
 def timelines_used_again() -> None:
     """After a backtrack the writer goes on with the numbers of timelines that readers know from before."""
-    from control_plane.decisions.state import State
+    from control_plane.state.state import State
 
     database = State.database
 

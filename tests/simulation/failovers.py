@@ -19,17 +19,17 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-import control_plane.attendance
-import control_plane.decisions.choosing_writer
-import control_plane.decisions.membership
-import control_plane.prolonged_leases
+import control_plane.failover.rules
+import control_plane.probes.instance_watch
+import control_plane.volumes.extended_leases
+import control_plane.volumes.repair_rules
 import db_instance.reader
 import db_instance.writer
 import storage_node.flusher
 import storage_node.leases
 import volume_client.writing.lease
 import volume_client.writing.lease_keeper
-from control_plane.decisions import model
+from control_plane.state import model
 from db_instance.config import InstanceConfig
 from db_instance.instance import DbInstance
 from db_instance.private_layer import LocalOverlay
@@ -387,15 +387,15 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
 
 
 _WITH_LEASES: Final = (
-    control_plane.decisions.membership,
-    control_plane.prolonged_leases,
+    control_plane.volumes.repair_rules,
+    control_plane.volumes.extended_leases,
     storage_node.leases,
     volume_client.writing.lease,
 )
 
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
-    control_plane.attendance: {"WAIT_S": 0.2, "SILENCE_S_MAX": 0.1},
-    control_plane.decisions.choosing_writer: {"STEADY_S": 1.0, "PAUSE_S_MAX": 2.0},
+    control_plane.probes.instance_watch: {"WAIT_S": 0.2, "SILENCE_S_MAX": 0.1},
+    control_plane.failover.rules: {"STEADY_S": 1.0, "PAUSE_S_MAX": 2.0},
     db_instance.reader: {"READER_LEASE_S": 1.0, "PRIVATE_BYTES_MAX": 30_000},
     db_instance.writer: {"LEASE_S": _LEASE_S},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},

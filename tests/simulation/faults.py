@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import permutations
 from typing import Final
 
-from control_plane.decisions.model import NodeId
+from control_plane.state.model import NodeId
 from tests.simulation.sim_disk import DiskFaults
 from tests.simulation.sim_transport import NetworkFaults
 from tests.simulation.world import World, Writer

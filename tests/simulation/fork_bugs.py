@@ -24,7 +24,7 @@ def fork_opened_with_empty_segments() -> None:
 
 
 def the_sources_later_records_count_in_the_fork() -> None:
-    import control_plane.forks as forks
+    import control_plane.volumes.forks as forks
 
     origin_of = forks.origin_of
 
@@ -48,14 +48,14 @@ def what_is_in_memory_is_not_in_the_fork() -> None:
 
 
 def fork_of_what_is_not_durable() -> None:
-    import control_plane.decisions.fork_points as forks
+    import control_plane.state.fork_points as forks
 
     forks.complete = lambda answers, end, epoch: [*answers] * 4
 
 
 def fork_without_the_last_commits() -> None:
     """It begins with what segments have heard to be durable, and not with all that was acknowledged."""
-    import control_plane.points as points
+    import control_plane.volumes.restore_points as points
     from volume.ids import Lsn
 
     end_of_log = points.end_of_log

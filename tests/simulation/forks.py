@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from control_plane.decisions.model import PlacedVolume as VolumeModel
+from control_plane.state.model import PlacedVolume as VolumeModel
 from proto import control_pb2
 from storage_node.segment_store import SegmentStore
 from tests.harness.direct_reads import DirectReads

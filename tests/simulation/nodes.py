@@ -5,10 +5,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
-import control_plane.decisions.kept_history
-import control_plane.decisions.membership
-import control_plane.decisions.rules
-import control_plane.prolonged_leases
+import control_plane.state.retention
+import control_plane.state.rules
+import control_plane.volumes.extended_leases
+import control_plane.volumes.repair_rules
 import db_instance.emptying
 import db_instance.fast_commit
 import db_instance.files.free_runs
@@ -153,10 +153,10 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     db_instance.volume_files: {"_DIRTY_BYTES_MAX": 100_000},
     volume_client.writing.redo: {"_WHOLE_ONE_IN": 20},
     volume_client.reading.read_batcher: {"READ_PAGES_MAX": 8},
-    control_plane.decisions.membership: {"LEASE_S": LEASE_S},
-    control_plane.prolonged_leases: {"LEASE_S": LEASE_S},
-    control_plane.decisions.rules: {"WINDOW_S": WINDOW_S},
-    control_plane.decisions.kept_history: {"_NOTE_EVERY_S": 0.2},
+    control_plane.volumes.repair_rules: {"LEASE_S": LEASE_S},
+    control_plane.volumes.extended_leases: {"LEASE_S": LEASE_S},
+    control_plane.state.rules: {"WINDOW_S": WINDOW_S},
+    control_plane.state.retention: {"_NOTE_EVERY_S": 0.2},
     volume_client.local.cache: {"_SAVE_S": 0.5},
     volume_client.native_pages: {"native": None},
     volume_client.page_cache: {"_SCAN_PAGES": 3},

@@ -14,8 +14,8 @@ from typing import Any, get_args, get_type_hints
 from backup.chunks import ChunkHeader
 from backup.contents import BackupIndex, BaseBackup
 from backup.restore_plan import GroupRestorePlan
-from control_plane.decisions.clock_history import ClockHistory
-from control_plane.decisions.state import State
+from control_plane.state.clock_history import ClockHistory
+from control_plane.state.state import State
 from db_instance.engines.engine import DisabledLink
 from launcher.etcd_folder import LocalEtcdMember
 from launcher.local_cluster import DeploymentSpec

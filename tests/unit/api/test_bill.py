@@ -8,7 +8,7 @@ from api.bill.charges import Quantities, charges, totals
 from api.bill.metered import quantities
 from api.bill.prices import OWN_PRICES, BadPrices, read_prices
 from cluster.usage import SCALED
-from control_plane.decisions.usage import VolumeDay, backup_bytes
+from control_plane.state.usage_model import VolumeDay, backup_bytes
 from proto.meter_pb2 import InstanceTime, Usage
 from volume.limits import GIB
 

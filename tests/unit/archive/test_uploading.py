@@ -10,8 +10,8 @@ from backup.chunk_builder import ChunkBuilder
 from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import LogPosition
 from backup.verification import BackupVerifier
-from control_plane.decisions.backups import BackupSchedule, volumes_to_archive
-from control_plane.decisions.fork_points import ANY_LSN, Bound
+from control_plane.state.backups import BackupSchedule, volumes_to_archive
+from control_plane.state.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
 from tests.unit.archive.backed_up import GROUP_PAGES, PLACE, BackedUp, backed_up
 from tests.unit.volume_client.volume_world import page, soon
@@ -183,7 +183,7 @@ async def test_log_that_is_gone_leaves_a_gap_that_is_told(it: BackedUp) -> None:
 @backed_up
 async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: BackedUp) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        for module in ("backup.contents", "backup.store", "control_plane.backup.base_copying"):
+        for module in ("backup.contents", "backup.store", "control_plane.backup.base_backup"):
             patch.setattr(f"{module}.PART_BYTES", 1000)
         await it.backups.turn_on("main", PLACE, bytes_per_s=500)
         await it.write(6)

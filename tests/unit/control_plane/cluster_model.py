@@ -12,33 +12,16 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, cast
 
-from control_plane.decisions.health import answers
-from control_plane.decisions.membership import (
-    Begin,
-    Finish,
-    MembershipAck,
-    RepairInputs,
-    RepairTimeouts,
-    Revert,
-    Step,
-    plan_membership,
-)
-from control_plane.decisions.model import (
-    Group,
-    Node,
-    NodeId,
-    NodeReport,
-    PlacedVolume,
-    SegmentReport,
-    SlotHolder,
-)
-from control_plane.decisions.placement import place
-from control_plane.decisions.reconcile import plan_segments
-from control_plane.decisions.refusals import NodesOutOfSpace
-from control_plane.decisions.status import AgedReport
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.repairs import RepairController
+from control_plane.probes.health import RepairTimeouts, answers
+from control_plane.probes.out_of_space import NodesOutOfSpace
+from control_plane.probes.reports import AgedReport, MembershipAck
+from control_plane.state.model import Group, Node, NodeId, NodeReport, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.volumes.placement_rules import place
+from control_plane.volumes.repair_controller import RepairController
+from control_plane.volumes.repair_rules import Begin, Finish, RepairInputs, Revert, Step, plan_membership
+from control_plane.volumes.segment_rules import plan_segments
 from volume import quorum_set
 from volume.errors import DeadlineExceeded, PeerUnavailable, SegmentFailed, StaleMembership, UnknownSegment
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
@@ -328,7 +311,7 @@ class Cluster:
         self._answers(node)
 
     async def create_missing(self) -> None:
-        """What control_plane/volumes.py does with the plan."""
+        """What control_plane/volumes/controller.py does with the plan."""
         for wanted in plan_segments(await self.metadata.volumes(), self.answering()):
             group, member = wanted.group, wanted.member
             request = ("create", (member.node, group.id, member.slot, self.members_of(group)))
@@ -380,7 +363,7 @@ class Cluster:
         return RepairController(self.metadata, itself, itself, itself, TIMEOUTS, lambda *_: False)
 
     def refusing(self) -> frozenset[NodeId]:
-        """What control_plane/observer.py says."""
+        """What control_plane/probes/node_poller.py says."""
         return self._refusals.current(self.now_s)
 
     def planned(self, volumes: Any, facts: RepairInputs, patience: RepairTimeouts) -> list[Step]:

@@ -9,14 +9,14 @@ from prometheus_client import CollectorRegistry
 
 from clients.address_claims import claim_addresses
 from clients.machines import MACHINES
-from control_plane import address_conflicts
-from control_plane.address_conflicts import AddressConflicts
-from control_plane.audit import AuditLog
-from control_plane.decisions.machine_model import Machine
-from control_plane.guard import AuthInterceptor
-from control_plane.machine_edge import MachineHandlers
+from control_plane.auth.audit import AuditLog
+from control_plane.auth.interceptor import AuthInterceptor
+from control_plane.machines import address_conflicts
+from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state.machine_model import Machine
 from launcher.conflict_files import ConflictFiles
 from launcher.local_cluster import DataDirectory
 from runtime.clock import RealClock

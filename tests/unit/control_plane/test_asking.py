@@ -3,7 +3,7 @@
 import asyncio
 import gc
 
-from control_plane.asking import gather_responses
+from control_plane.probes.fan_out import gather_responses
 from tests.simulation.virtual_loop import run
 from volume.errors import PeerUnavailable
 

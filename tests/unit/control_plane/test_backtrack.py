@@ -1,7 +1,7 @@
 """Which volume a time means, after any number of backtracks."""
 
-from control_plane.decisions.fork_points import volume_at
-from control_plane.decisions.model import EarlierVolume
+from control_plane.state.fork_points import volume_at
+from control_plane.state.model import EarlierVolume
 
 _PAST = (
     EarlierVolume("main~200", "main", 200.0),

@@ -1,9 +1,9 @@
 import asyncio
 
-from control_plane.batches import ChangeBatcher
-from control_plane.decisions import rules
+from control_plane.metadata.batches import ChangeBatcher
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import rules
 from volume.errors import InvalidRequest
 
 

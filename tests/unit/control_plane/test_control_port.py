@@ -10,10 +10,10 @@ import pytest
 
 from clients.control import CONTROL
 from cluster.roles import AccessRole
-from control_plane.decisions import joining
-from control_plane.decisions.machine_model import Machine
-from control_plane.decisions.trust import Pki
-from control_plane.standby import Standby
+from control_plane.election.standby import Standby
+from control_plane.machines import join_rules
+from control_plane.state.machine_model import Machine
+from control_plane.state.pki_model import Pki
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.rpc import pending_connections, stream_server
@@ -144,7 +144,7 @@ async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_p
     monkeypatch.setattr(pending_connections, "STAY_S_MAX", 600)
     monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 4)
     address = await leader.standby("m2") if is_relayed else leader.address
-    await leader.port.metadata.change(lambda state: joining.add_token(state, "invited", time.time()))
+    await leader.port.metadata.change(lambda state: join_rules.add_token(state, "invited", time.time()))
     stay = [await leader.guest(address, token) for token in (leader.jane, "invited.hash")]
     stay.append(await leader.guest(address, host="127.0.0.8"))
     crowd = [await leader.guest(address) for _ in range(5)]

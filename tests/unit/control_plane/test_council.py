@@ -5,10 +5,10 @@ from itertools import count
 
 import pytest
 
-from control_plane.decisions import council as rules
-from control_plane.decisions.joining import change_machine
-from control_plane.decisions.machine_model import Machine
-from control_plane.decisions.state import State
+from control_plane.election import rules as election_rules
+from control_plane.machines.join_rules import change_machine
+from control_plane.state.machine_model import Machine
+from control_plane.state.state import State
 
 
 class World:
@@ -17,10 +17,10 @@ class World:
         self.state, self.silent, self.ids, self.crashes = State(), set(), count(2), crashes
         for zone in zones:
             self.join(zone)
-        self.state = rules.moved(
-            rules.bootstrapped(change_machine(self.state, "m1", runs_control=True), "", "")
+        self.state = election_rules.moved(
+            election_rules.bootstrapped(change_machine(self.state, "m1", runs_control=True), "", "")
         )
-        self.members = [rules.EtcdMember(1, self.state.council.seats[0].url, True)]
+        self.members = [election_rules.EtcdMember(1, self.state.council.seats[0].url, True)]
 
     def join(self, zone):
         number = len(self.state.machines) + 1
@@ -34,23 +34,25 @@ class World:
         """Returns the machines that run a control plane. Checks that a majority answers after every step."""
         answering = {each.name for each in self.state.machines} - self.silent
         for _ in range(30):
-            self.state = rules.as_in_etcd(self.state, self.members)
+            self.state = election_rules.as_in_etcd(self.state, self.members)
             voters = [each.machine for each in self.state.council.seats if each.votes]
             assert 2 * len(answering.intersection(voters)) > len(voters)
-            match rules.next_step(self.state, self.members, answering):
+            match election_rules.next_step(self.state, self.members, answering):
                 case None:
-                    assert rules.is_complete(self.state, answering)
+                    assert election_rules.is_complete(self.state, answering)
                     return " ".join(each.name for each in self.state.machines if each.runs_control)
-                case rules.AddMember(machine):
+                case election_rules.AddMember(machine):
                     assert all(each.votes for each in self.members) and answering.issuperset(voters)
                     self.members.append(
-                        rules.EtcdMember(id := next(self.ids), rules.peer_url(machine), False)
+                        election_rules.EtcdMember(
+                            id := next(self.ids), election_rules.peer_url(machine), False
+                        )
                     )
                     if not (self.crashes and id % 2 == 0):
-                        self.state = rules.with_etcd_member(self.state, machine, id)
-                case rules.PromoteMember(id):
+                        self.state = election_rules.with_etcd_member(self.state, machine, id)
+                case election_rules.PromoteMember(id):
                     self.members = [replace(it, votes=it.votes or it.id == id) for it in self.members]
-                case rules.RemoveMember(id):
+                case election_rules.RemoveMember(id):
                     self.members = [each for each in self.members if each.id != id]
         raise AssertionError("the steps never end")
 
@@ -68,7 +70,9 @@ def test_three_machines_of_different_zones_get_the_etcd_members(crashes):
 def test_etcd_begins_with_the_third_machine():
     state = World(1, 2, 3).state
     state = replace(state, council=State().council)
-    assert rules.is_due(state) and not rules.is_due(change_machine(state, "m3", arrived=False))
+    assert election_rules.is_due(state) and not election_rules.is_due(
+        change_machine(state, "m3", arrived=False)
+    )
 
 
 def test_a_silent_machine_keeps_its_etcd_member_until_it_is_removed():

@@ -6,18 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.decisions import restoring, rules
-from control_plane.decisions.deleted_volumes import (
-    FAILED_RESTORES_KEPT,
-    REMOVED_AT_ONCE_MAX,
-    orphan_segments,
-    prune_records,
-)
-from control_plane.decisions.event_log import EVENTS_KEPT, with_events
-from control_plane.decisions.joining import leave
-from control_plane.decisions.machine_model import Machine
-from control_plane.decisions.memos import put_api_records
-from control_plane.decisions.model import (
+from control_plane.backup.restore_rpc import restore_status
+from control_plane.machines.join_rules import leave
+from control_plane.machines.loopback import endpoints_at
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import rules
+from control_plane.state.api_records import put_api_records
+from control_plane.state.event_log import EVENTS_KEPT, with_events
+from control_plane.state.machine_model import Machine
+from control_plane.state.model import (
     RESTORING,
     ApiRecord,
     Group,
@@ -30,11 +28,14 @@ from control_plane.decisions.model import (
     SegmentReport,
     SlotHolder,
 )
-from control_plane.decisions.state import State
-from control_plane.metadata.metadata import Metadata
-from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.own_machine import endpoints_at
-from control_plane.restore_edge import restore_status
+from control_plane.state.state import State
+from control_plane.volumes import restore_rules
+from control_plane.volumes.deletion_rules import (
+    FAILED_RESTORES_KEPT,
+    REMOVED_AT_ONCE_MAX,
+    orphan_segments,
+    prune_records,
+)
 from volume.errors import InvalidRequest
 from volume.ids import SegmentId
 from volume.segment_state import SegmentState
@@ -61,8 +62,8 @@ def restored(state, name):
 
 def completed(state):
     """As the control plane does once no volume reads from the backup."""
-    for id in restoring.unfinished(state):
-        state = restoring.note_restore(state, id, complete=True)
+    for id in restore_rules.unfinished(state):
+        state = restore_rules.note_restore(state, id, complete=True)
     return state
 
 
@@ -119,7 +120,7 @@ def test_pruning_changes_no_answer_about_live_volumes(seed):
             lambda it, name=name, new=new: forked(it, name, new),
             lambda it, name=name, new=new: rules.delete_volume(forked(it, name, new), name),
             lambda it, name=name: backtracked(it, name),
-            lambda it, new=new: restoring.give_name(restored(it, new), new),
+            lambda it, new=new: restore_rules.give_name(restored(it, new), new),
             completed,
             *[lambda it, name=name: rules.delete_volume(it, name)] * (len(whole.named()) // 2),
         ]
@@ -127,31 +128,31 @@ def test_pruning_changes_no_answer_about_live_volumes(seed):
         whole, pruned = step(whole), prune_records(step(pruned))
         assert prune_records(pruned) is pruned
         assert pruned.volumes() == whole.volumes()
-        assert restoring.unfinished(pruned) == restoring.unfinished(whole)
+        assert restore_rules.unfinished(pruned) == restore_rules.unfinished(whole)
         for volume in whole.volumes():
             assert pruned.source_of(volume.name) == whole.source_of(volume.name)
             assert pruned.database(volume.name) == whole.database(volume.name)
-            assert restoring.restore_of(pruned, volume) == restoring.restore_of(whole, volume)
-        assert len(pruned.records) <= 6 * len(pruned.volumes()) + len(restoring.unfinished(pruned)) + 1
+            assert restore_rules.restore_of(pruned, volume) == restore_rules.restore_of(whole, volume)
+        assert len(pruned.records) <= 6 * len(pruned.volumes()) + len(restore_rules.unfinished(pruned)) + 1
 
 
 def test_a_chain_of_backtracks_keeps_a_fixed_number_of_records():
-    state = forked(completed(restoring.give_name(restored(MAIN, "old"), "old")), "old", "dev")
+    state = forked(completed(restore_rules.give_name(restored(MAIN, "old"), "old")), "old", "dev")
     state = rules.delete_volume(state, "old")
     for _ in range(50):
         state = prune_records(backtracked(state, "dev"))
     assert len(state.records) == 5
-    assert restoring.restore_of(state, state.volume("dev")).wish.name == "old"
+    assert restore_rules.restore_of(state, state.volume("dev")).wish.name == "old"
 
 
 def test_status_keeps_the_reasons_of_the_last_failed_restores():
     state = MAIN
     for number in range(FAILED_RESTORES_KEPT + 1):
-        state = restoring.fail_restore(restored(state, f"r{number}"), f"r{number}", "damaged")
+        state = restore_rules.fail_restore(restored(state, f"r{number}"), f"r{number}", "damaged")
     state = prune_records(completed(state))
     assert restore_status(state, "r0", ()) is None
     assert restore_status(state, "r1", ()).problem == "damaged"
-    state = rules.delete_volume(restoring.give_name(restored(state, "r1"), "r1"), "r1")
+    state = rules.delete_volume(restore_rules.give_name(restored(state, "r1"), "r1"), "r1")
     state = prune_records(completed(forked(state, "main", "later")))
     assert restore_status(state, "r1", ()) is None
 
@@ -170,7 +171,11 @@ def test_work_that_outlasts_its_volume_changes_nothing():
     source, id = state.volume("source"), state.volume("new" + RESTORING).id
     state = rules.delete_volume(rules.delete_volume(state, "source"), "new" + RESTORING)
     state = prune_records(completed(forked(state, "main", "later")))
-    assert restoring.note_made(state, id, ()) is restoring.note_restore(state, id, problem="late") is state
+    assert (
+        restore_rules.note_made(state, id, ())
+        is restore_rules.note_restore(state, id, problem="late")
+        is state
+    )
     with pytest.raises(InvalidRequest, match="deleted"):
         rules.create_fork(state, "copy", source, Origin(source.id, 7, 1, EMPTY_TIMELINE), [GROUP])
 

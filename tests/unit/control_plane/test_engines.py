@@ -10,12 +10,12 @@ import pytest
 from backup.contents import BaseBackup, ClusterProperties, LogPosition
 from backup.restore_plan import RestorePlan
 from cluster.engine import EngineName
-from control_plane.decisions.backups import facts_of
-from control_plane.decisions.model import Instance, RestoreSpec, WriterTerm
-from control_plane.decisions.restoring import begin_restore
+from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.volume_edge import VolumeHandlers
+from control_plane.state.backups import facts_of
+from control_plane.state.model import Instance, RestoreSpec, WriterTerm
+from control_plane.volumes.restore_rules import begin_restore
 from proto import control_pb2 as pb
 from tests.unit.volume_client.volume_world import in_world
 from volume.errors import InvalidRequest

@@ -8,13 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.decisions.model import Node
-from control_plane.leadership import Leadership
+from control_plane.election.leadership import Leadership
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.store import Conflict
-from control_plane.prolonged_leases import ExtendedLeases
+from control_plane.state.model import Node
+from control_plane.volumes.extended_leases import ExtendedLeases
 from launcher.etcd_folder import EtcdFiles
 from proto import etcd_pb2 as pb
 from runtime.addresses import host_and_port
@@ -32,7 +32,7 @@ AUTHORITY = certificates.make_ca("etcd", time.time())
 
 @pytest.fixture
 async def etcd_member(tmp_path, monkeypatch):
-    monkeypatch.setattr("control_plane.leadership.LEADER_LEASE_S", LONG_LEASE_S)
+    monkeypatch.setattr("control_plane.election.leadership.LEADER_LEASE_S", LONG_LEASE_S)
     async with one_etcd(tmp_path, AUTHORITY) as etcd_member:
         await (await connect(etcd_member)).close()
         yield etcd_member

@@ -10,14 +10,14 @@ import pytest
 
 from clients.instance import INSTANCE
 from clients.storage import STORAGE
-from control_plane.address_book import RoutingTable
-from control_plane.agents import RpcClients
-from control_plane.decisions.model import Instance, Node, NodeId, SlotHolder
-from control_plane.failover import FailoverController
+from control_plane.failover.controller import FailoverController
+from control_plane.machines.loopback import LoopbackMachine
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import NodePoller
-from control_plane.own_machine import LoopbackMachine
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.routing.routing_table import RoutingTable
+from control_plane.state.model import Instance, Node, NodeId, SlotHolder
 from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock

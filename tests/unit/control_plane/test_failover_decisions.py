@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.decisions.choosing_writer import (
+from control_plane.failover.rules import (
     PAUSE_S_MAX,
     AddInstance,
     Candidate,
@@ -16,7 +16,7 @@ from control_plane.decisions.choosing_writer import (
     pause_s,
     promotion_order,
 )
-from control_plane.decisions.model import WriterTerm
+from control_plane.state.model import WriterTerm
 
 _LOST, _UNKNOWN = Liveness.LOST, Liveness.UNKNOWN
 _NOW_S = 1000.0

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.decisions.fork_points import (
+from control_plane.state.fork_points import (
     CommitLookup,
     durable_point,
     end_of_log,
     members_of_fork,
     origin_of,
 )
-from control_plane.decisions.model import Group, NodeId, PlacedVolume, Reason, SlotHolder
+from control_plane.state.model import Group, NodeId, PlacedVolume, Reason, SlotHolder
 from volume.errors import QuorumLost
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.recovery import SegmentTail

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from control_plane.clusters import Clusters
-from control_plane.decisions.fork_points import ANY_LSN, ANY_TIME, Bound
-from control_plane.decisions.membership import RepairTimeouts
-from control_plane.decisions.model import Instance, NodeId, WriterTerm
-from control_plane.failover import FailoverController
-from control_plane.repairs import RepairController
-from control_plane.volume_edge import facts_of
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.clusters.volume_rpc import facts_of
+from control_plane.failover.controller import FailoverController
+from control_plane.probes.health import RepairTimeouts
+from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound
+from control_plane.state.model import Instance, NodeId, WriterTerm
+from control_plane.volumes.repair_controller import RepairController
 from storage_node.layers import coverage
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
@@ -324,7 +324,7 @@ async def _clusters(world: World) -> AsyncIterator[tuple[Clusters, list[str]]]:
         return FailoverController(*context)
 
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("control_plane.clusters.FailoverController", begin)
+        patched.setattr("control_plane.clusters.lifecycle.FailoverController", begin)
         running = asyncio.create_task(world.clusters.run())
         await asyncio.sleep(1.0)
         yield world.clusters, started

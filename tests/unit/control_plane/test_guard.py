@@ -17,16 +17,16 @@ from clients.clusters import CLUSTERS
 from clients.control import CONTROL
 from clients.service import Service
 from cluster.roles import METHODS, AccessRole, Action, Principal, may
-from control_plane.audit import AuditedRequest, AuditLog
-from control_plane.decisions import tokens
-from control_plane.decisions.audit_lines import LINES_MAX, AuditCategory, AuditEntry, with_lines
-from control_plane.decisions.machine_model import Machine
-from control_plane.decisions.state import State
-from control_plane.decisions.trust import Pki
-from control_plane.guard import AuthInterceptor
-from control_plane.guard_callers import local_owners, who_is
+from control_plane.auth.audit import AuditedRequest, AuditLog
+from control_plane.auth.authentication import local_owners, who_is
+from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import access_tokens
+from control_plane.state.audit_entries import LINES_MAX, AuditCategory, AuditEntry, with_lines
+from control_plane.state.machine_model import Machine
+from control_plane.state.pki_model import Pki
+from control_plane.state.state import State
 from proto import clusters_pb2, control_pb2
 from proto import rights_pb2 as pb
 from runtime.clock import RealClock
@@ -90,7 +90,7 @@ class Port:
             await transport.close()
 
     async def token(self, name, right, age_s=0):
-        new = tokens.new_token(f"secret-of-{name}", name, right, 600, time.time() - age_s)
+        new = access_tokens.new_token(f"secret-of-{name}", name, right, 600, time.time() - age_s)
         await self.metadata.change(lambda state: replace(state, tokens=(*state.tokens, new)))
         return f"secret-of-{name}"
 
@@ -225,10 +225,14 @@ def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
 
 
 def test_tokens_have_limits():
-    for name, lifetime_s in (("", 1), ("a b", 1), ("a", 0), ("a", tokens.LIFETIME_S_MAX + 1)):
+    for name, lifetime_s in (("", 1), ("a b", 1), ("a", 0), ("a", access_tokens.LIFETIME_S_MAX + 1)):
         with pytest.raises(InvalidRequest):
-            tokens.new_token("s", name, AccessRole.LOOK, lifetime_s, 0)
-    full = tuple(tokens.new_token(str(n), "a", AccessRole.LOOK, 9, 0) for n in range(tokens.TOKENS_MAX))
+            access_tokens.new_token("s", name, AccessRole.LOOK, lifetime_s, 0)
+    full = tuple(
+        access_tokens.new_token(str(n), "a", AccessRole.LOOK, 9, 0) for n in range(access_tokens.TOKENS_MAX)
+    )
     with pytest.raises(InvalidRequest, match="revoke one"):
-        tokens.with_token(full, tokens.new_token("s", "b", AccessRole.LOOK, 9, 8))
-    assert len(tokens.with_token(full, tokens.new_token("s", "b", AccessRole.LOOK, 9, 9))) == len(full)
+        access_tokens.with_token(full, access_tokens.new_token("s", "b", AccessRole.LOOK, 9, 8))
+    assert len(
+        access_tokens.with_token(full, access_tokens.new_token("s", "b", AccessRole.LOOK, 9, 9))
+    ) == len(full)

@@ -3,7 +3,7 @@ from typing import Any
 import pytest
 
 from cluster.processes import DesiredState, ProcessStatus
-from control_plane.decisions.health import (
+from control_plane.probes.health import (
     SUSPECT_AFTER_S,
     Health,
     NodeHealth,
@@ -13,7 +13,7 @@ from control_plane.decisions.health import (
     process_detail,
     process_state,
 )
-from control_plane.decisions.model import (
+from control_plane.state.model import (
     Group,
     InstanceReport,
     Node,

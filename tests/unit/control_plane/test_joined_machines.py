@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from cluster.endpoint import Endpoint
-from control_plane.decisions.model import Instance
-from control_plane.joined_machines import ContainerMachines
+from control_plane.machines.containers import ContainerMachines
+from control_plane.state.model import Instance
 from proto import control_pb2 as pb
 from volume.errors import VolumeBusy
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from control_plane.fleet import MachineRegistry
-from control_plane.machine_edge import MachineHandlers
+from control_plane.machines.registry import MachineRegistry
+from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from proto import machines_pb2 as pb

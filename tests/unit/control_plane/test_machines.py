@@ -8,21 +8,23 @@ import pytest
 from cluster.endpoint import Endpoint
 from cluster.processes import DesiredState
 from control_plane.config import instance_of
-from control_plane.decisions import joining, rules
-from control_plane.decisions.custom_endpoints import put_custom
-from control_plane.decisions.event_log import with_events
-from control_plane.decisions.growth import instances_to_move, move_instance, rebalance
-from control_plane.decisions.machine_model import Machine, SharedSettings
-from control_plane.decisions.machine_places import endpoints_for, port_of, with_node
-from control_plane.decisions.machine_processes import hold, processes_of, release, targets_of
-from control_plane.decisions.machine_status import add_machines
-from control_plane.decisions.membership import Begin, RepairInputs, RepairTimeouts, plan_membership
-from control_plane.decisions.model import Node, NodeReport, SegmentReport, segments_by_node
-from control_plane.decisions.placement import place
-from control_plane.decisions.state import State
-from control_plane.decisions.status import AgedReport
+from control_plane.machines import join_rules
+from control_plane.machines.loopback import endpoints_at
+from control_plane.machines.placement_rules import endpoints_for, port_of, with_node
+from control_plane.machines.process_rules import hold, processes_of, release, targets_of
+from control_plane.machines.rebalance_rules import instances_to_move, move_instance, rebalance
 from control_plane.metadata.encoding import decode, encode_changes
-from control_plane.own_machine import endpoints_at
+from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.reports import AgedReport
+from control_plane.routing.custom_endpoints import put_custom
+from control_plane.state import rules
+from control_plane.state.event_log import with_events
+from control_plane.state.machine_model import Machine, SharedSettings
+from control_plane.state.model import Node, NodeReport, SegmentReport, segments_by_node
+from control_plane.state.state import State
+from control_plane.status.machine_status import add_machines
+from control_plane.volumes.placement_rules import place
+from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
 from launcher.local_instances import next_instance
 from proto.status_pb2 import ClusterStatus
 from sixfold.layout import cluster_spec, with_readers
@@ -53,17 +55,17 @@ def with_groups(state, count):
 
 def first(readers=0):
     machine = Machine("m1", "az1", "10.0.0.1", 5440, runs_control=True)
-    return joining.found(on_loopback(readers), machine, SharedSettings(base_port=5440))
+    return join_rules.found(on_loopback(readers), machine, SharedSettings(base_port=5440))
 
 
 def ask(state, az, host, name="", secret="secret"):
-    return joining.join(state, joining.token_of(state, secret, 1), name, az, host)
+    return join_rules.join(state, join_rules.token_of(state, secret, 1), name, az, host)
 
 
 def joined(state, *zones):
     for az in zones:
-        state = ask(joining.add_token(state, "secret", 0), az, f"10.0.0.{len(state.machines) + 1}")
-        state = joining.arrive(state, state.machines[-1].name)
+        state = ask(join_rules.add_token(state, "secret", 0), az, f"10.0.0.{len(state.machines) + 1}")
+        state = join_rules.arrive(state, state.machines[-1].name)
     return state
 
 
@@ -164,15 +166,15 @@ def test_a_zone_with_two_machines_has_a_copy_on_each():
 
 
 def test_a_token_admits_one_machine_for_an_hour():
-    state = joining.add_token(first(), "secret", 0)
+    state = join_rules.add_token(first(), "secret", 0)
     assert "secret" not in repr(state.join_tokens)
-    assert not joining.token_of(state, "wrong", 1) and not joining.token_of(state, "secret", 3600)
+    assert not join_rules.token_of(state, "wrong", 1) and not join_rules.token_of(state, "secret", 3600)
     state = ask(state, "az2", "10.0.0.2")
     assert ask(state, "az2", "10.0.0.2") == state  # a join that broke off
     with pytest.raises(InvalidRequest, match="another machine has already used"):
         ask(state, "az3", "10.0.0.3")
     assert len(state.nodes) == 6
-    assert not joining.token_of(joining.arrive(state, "m2"), "secret", 1)
+    assert not join_rules.token_of(join_rules.arrive(state, "m2"), "secret", 1)
 
 
 @pytest.mark.parametrize(
@@ -191,15 +193,18 @@ def test_a_token_admits_one_machine_for_an_hour():
 )
 def test_a_join_is_refused_with_its_reason(az, host, name, why):
     with pytest.raises(InvalidRequest, match=why):
-        ask(joining.add_token(first(), "secret", 0), az, host, name)
+        ask(join_rules.add_token(first(), "secret", 0), az, host, name)
 
 
 def test_a_machine_leaves_only_if_its_copies_have_a_place():
     state = settled(joined(first(), "az2", "az3"))
     for name, why in (("m1", "only control plane"), ("m3", "last machine of az3"), ("m9", "no machine")):
         with pytest.raises(InvalidRequest, match=why):
-            joining.leave(state, name)
-    for leaving in (joining.leave(state, "m3", stand_ins=True), joining.leave(joined(state, "az3"), "m3")):
+            join_rules.leave(state, name)
+    for leaving in (
+        join_rules.leave(state, "m3", stand_ins=True),
+        join_rules.leave(joined(state, "az3"), "m3"),
+    ):
         assert not leaving.machine("m3").removed
         left = settled(leaving)
         assert left.machine("m3").removed and not processes_of(left, "m3")
@@ -209,21 +214,21 @@ def test_a_machine_leaves_only_if_its_copies_have_a_place():
 
 
 def test_temporary_nodes_stay_if_the_new_machine_leaves_before_they_are_drained():
-    state = settled(joining.leave(joined(first(), "az2"), "m2", stand_ins=True))
+    state = settled(join_rules.leave(joined(first(), "az2"), "m2", stand_ins=True))
     assert state.nodes == first().nodes
 
 
 def test_a_lost_machine_is_removed_at_once_and_shown_until_its_copies_are_replaced():
-    state = joining.leave(settled(joined(first(), "az2", "az3")), "m3", stand_ins=True, lost=True)
+    state = join_rules.leave(settled(joined(first(), "az2", "az3")), "m3", stand_ins=True, lost=True)
     assert state.machine("m3").removed and shown(state)["m3"].state == "lost"
     assert "m3" not in shown(settled(state))
 
 
 def test_the_last_machine_of_a_zone_is_replaced_at_its_address_as_the_error_advises():
-    state = joining.add_token(settled(joined(first(), "az2", "az3")), "secret", 0)
+    state = join_rules.add_token(settled(joined(first(), "az2", "az3")), "secret", 0)
     with pytest.raises(InvalidRequest, match="`sixfold leave m3 --lost` first"):
         ask(state, "az3", "10.0.0.3")
-    state = settled(joining.arrive(ask(joining.leave(state, "m3", lost=True), "az3", "10.0.0.3"), "m4"))
+    state = settled(join_rules.arrive(ask(join_rules.leave(state, "m3", lost=True), "az3", "10.0.0.3"), "m4"))
     assert [each.machine for each in state.nodes if each.az == "az3"] == ["m4", "m4"]
 
 
@@ -250,7 +255,7 @@ def test_ports_of_endpoints_are_free_on_every_machine():
 def test_the_events_tell_who_joins_and_leaves():
     before = first(readers=1)
     states = [before, joined(before, "az2")]
-    states += [settled(states[-1]), joining.leave(settled(states[-1]), "m2", stand_ins=True)]
+    states += [settled(states[-1]), join_rules.leave(settled(states[-1]), "m2", stand_ins=True)]
     states.append(settled(states[-1]))
     assert [it.message for pair in pairwise(states) for it in with_events(*pair, 0).events.values()] == [
         "The machine m2 has joined az2, at 10.0.0.2",

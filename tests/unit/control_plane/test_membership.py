@@ -9,7 +9,11 @@ from typing import Final
 
 import pytest
 
-from control_plane.decisions.membership import (
+from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.reports import MembershipAck
+from control_plane.state.model import Group, Node, NodeId, PlacedVolume, Reason, SegmentReport, SlotHolder
+from control_plane.volumes.placement_rules import replacement_for
+from control_plane.volumes.repair_rules import (
     MOVES_AT_ONCE,
     Begin,
     Drop,
@@ -17,17 +21,13 @@ from control_plane.decisions.membership import (
     Fence,
     Finish,
     Key,
-    MembershipAck,
     RepairInputs,
-    RepairTimeouts,
     Revert,
     Step,
     Tell,
     fence_of,
     plan_membership,
 )
-from control_plane.decisions.model import Group, Node, NodeId, PlacedVolume, Reason, SegmentReport, SlotHolder
-from control_plane.decisions.placement import replacement_for
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import LEASE_S
 from volume.segment_state import SegmentState

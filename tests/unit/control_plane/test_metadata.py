@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from cluster.endpoint import Endpoint
-from control_plane.decisions.kept_history import VdlSample
-from control_plane.decisions.model import (
+from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import FORMAT, SqliteStore
+from control_plane.state.model import (
     WINDOW_S,
     Group,
     Instance,
@@ -20,9 +22,7 @@ from control_plane.decisions.model import (
     Reason,
     SlotHolder,
 )
-from control_plane.metadata.encoding import decode, encode_changes
-from control_plane.metadata.metadata import Metadata
-from control_plane.metadata.sqlite_store import FORMAT, SqliteStore
+from control_plane.state.retention import VdlSample
 from volume.errors import InvalidRequest, StaleMembership, UnknownFormat, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn
 from volume.timeline import Timeline

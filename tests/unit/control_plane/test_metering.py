@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 import pytest
 
 from cluster.usage import SCALED, UsageCounts
-from control_plane.decisions.metering import DELETED_MAX, MONTHS_MAX, OTHERS, Metering, Reading
-from control_plane.decisions.usage import DAY_S, MeterState, VolumeDay, backup_bytes
-from control_plane.meter_history import MeterHistory, Sample, SeriesName
+from control_plane.metering.history import MeterHistory, Sample, SeriesName
+from control_plane.metering.rules import DELETED_MAX, MONTHS_MAX, OTHERS, Metering, Reading
+from control_plane.state.usage_model import DAY_S, MeterState, VolumeDay, backup_bytes
 from volume.limits import GIB
 from volume.typed_json import as_json, typed
 

@@ -9,14 +9,14 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from control_plane.agents import RpcClients
-from control_plane.decisions.health import Health, NodeHealth
-from control_plane.decisions.model import Node, NodeId, SlotHolder
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import NodePoller
-from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import StorageController
+from control_plane.probes.health import Health, NodeHealth
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.rpc import ControlServer, own_facts
+from control_plane.state.model import Node, NodeId, SlotHolder
+from control_plane.storage_controller import StorageController
 from proto import control_pb2 as pb
 from proto import storage_pb2
 from runtime.clock import RealClock

@@ -6,14 +6,15 @@ from dataclasses import replace
 import pytest
 
 from cluster.capacity import Capacity, GatewayCounts
-from control_plane.decisions import pausing, profiles, rules
-from control_plane.decisions.event_log import with_events
-from control_plane.decisions.group_rules import put_members
-from control_plane.decisions.model import Instance, InstanceReport, WriterTerm
-from control_plane.decisions.state import State
-from control_plane.gateway_watch import GatewayRegistry
-from control_plane.own_machine import endpoints_at
-from control_plane.planned_gap import SwitchoverHold
+from control_plane.clusters import capacity_rules
+from control_plane.failover.switchover_hold import SwitchoverHold
+from control_plane.machines.loopback import endpoints_at
+from control_plane.routing.gateway_registry import GatewayRegistry
+from control_plane.state import cluster_specs, rules
+from control_plane.state.event_log import with_events
+from control_plane.state.model import Instance, InstanceReport, WriterTerm
+from control_plane.state.multi_writer import put_members
+from control_plane.state.state import State
 from runtime.clock import RealClock
 from sixfold.capacity import capacity_request, check_new_capacity
 from sixfold.errors import CommandFailed
@@ -27,12 +28,12 @@ IN_CONTAINERS = rules.promote(
     WriterTerm(1, "db1", "", 0),
 )
 PLAIN = rules.put_endpoints(IN_CONTAINERS, endpoints_at("127.0.0.1:5440", "main"))
-PAUSED = pausing.pause(pausing.set_capacity(PLAIN, "main", PAUSES, 0), "main", 1)
+PAUSED = capacity_rules.pause(capacity_rules.set_capacity(PLAIN, "main", PAUSES, 0), "main", 1)
 
 
 def pause_blocker(gateways=None, **writer):
     reports = {"db1": InstanceReport(**{"serves": True} | writer), "db2": InstanceReport(stands_by=True)}
-    return pausing.pause_blocker(PLAIN, "main", reports, gateways or GatewayCounts())
+    return capacity_rules.pause_blocker(PLAIN, "main", reports, gateways or GatewayCounts())
 
 
 def test_only_idle_sessions_of_the_gateway_allow_a_pause():
@@ -47,29 +48,33 @@ def test_the_writer_starts_again_only_if_the_cluster_endpoint_changes_hands():
     def restarts(state):
         return [each.restarts for each in state.instances]
 
-    with_gateway = pausing.set_capacity(PLAIN, "main", Capacity(gateway=True), 0)
-    assert restarts(with_gateway) == restarts(pausing.set_capacity(with_gateway, "main", PAUSES, 0)) == [1, 0]
-    assert restarts(pausing.set_capacity(PLAIN, "main", Capacity(max_acu=4), 0)) == [0, 0]
+    with_gateway = capacity_rules.set_capacity(PLAIN, "main", Capacity(gateway=True), 0)
+    assert (
+        restarts(with_gateway)
+        == restarts(capacity_rules.set_capacity(with_gateway, "main", PAUSES, 0))
+        == [1, 0]
+    )
+    assert restarts(capacity_rules.set_capacity(PLAIN, "main", Capacity(max_acu=4), 0)) == [0, 0]
 
 
 def test_no_gateway_where_it_cannot_work():
     members = {"db1": "a", "db2": "b", "db3": "c"}
     for state, why in ((IN_CONTAINERS, "through DNS"), (put_members(PLAIN, members, 0), "multi-writer")):
         with pytest.raises(InvalidRequest, match=why):
-            pausing.set_capacity(state, "main", PAUSES, 0)
+            capacity_rules.set_capacity(state, "main", PAUSES, 0)
     with pytest.raises(InvalidRequest, match="cannot have a gateway"):
         put_members(PAUSED, members, 0)
 
 
 def test_a_stop_and_a_higher_minimum_end_a_pause():
-    assert not PAUSED.profile("main").runs and not profiles.why_idle(PAUSED, "main")
-    assert pausing.set_capacity(PAUSED, "main", replace(PAUSES, max_acu=2), 2).profile("main").paused
-    assert pausing.set_capacity(PAUSED, "main", Capacity(), 2).profile("main").runs
-    assert not profiles.set_stopped(PAUSED, "main", True).profile("main").paused
+    assert not PAUSED.profile("main").runs and not cluster_specs.why_idle(PAUSED, "main")
+    assert capacity_rules.set_capacity(PAUSED, "main", replace(PAUSES, max_acu=2), 2).profile("main").paused
+    assert capacity_rules.set_capacity(PAUSED, "main", Capacity(), 2).profile("main").runs
+    assert not cluster_specs.set_stopped(PAUSED, "main", True).profile("main").paused
 
 
 def test_the_name_of_a_client_stays_one_short_line():
-    woken = pausing.resume(PAUSED, "main", "app\n\x1b[2J" + "x" * 999, 2)
+    woken = capacity_rules.resume(PAUSED, "main", "app\n\x1b[2J" + "x" * 999, 2)
     (event,) = with_events(PAUSED, woken, 2).events.values()
     assert event.message.startswith("The cluster was woken by app??[2Jx") and len(event.message) < 250
 

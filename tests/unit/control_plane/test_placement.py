@@ -2,8 +2,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control_plane.decisions.model import Node, NodeId
-from control_plane.decisions.placement import place
+from control_plane.state.model import Node, NodeId
+from control_plane.volumes.placement_rules import place
 from volume.errors import QuorumLost
 from volume.quorum import COPIES
 

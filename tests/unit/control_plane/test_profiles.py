@@ -8,17 +8,17 @@ from backup.contents import BaseBackup, ClusterProperties, LogPosition
 from backup.restore_plan import RestorePlan
 from cluster.parameters import Admin, ClusterParameters
 from cluster.regions import GlobalTopology, PrimaryTerm, RegionState
-from control_plane.decisions import profiles, rules
-from control_plane.decisions.backups import facts_of
-from control_plane.decisions.choosing_writer import Candidate, Liveness, decide
-from control_plane.decisions.deleting import begin_deletion, is_due
-from control_plane.decisions.event_log import EVENTS_KEPT, with_events
-from control_plane.decisions.memos import JSON_LENGTH_MAX, put_api_records
-from control_plane.decisions.model import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
-from control_plane.decisions.restoring import begin_restore, give_name
-from control_plane.decisions.state import State
+from control_plane.clusters.deletion_rules import begin_deletion, is_due
+from control_plane.failover.rules import Candidate, Liveness, decide
+from control_plane.machines.loopback import endpoints_at
 from control_plane.metadata.encoding import decode, encode_changes
-from control_plane.own_machine import endpoints_at
+from control_plane.state import cluster_specs, rules
+from control_plane.state.api_records import JSON_LENGTH_MAX, put_api_records
+from control_plane.state.backups import facts_of
+from control_plane.state.event_log import EVENTS_KEPT, with_events
+from control_plane.state.model import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
+from control_plane.state.state import State
+from control_plane.volumes.restore_rules import begin_restore, give_name
 from volume.errors import InvalidRequest, Protected, RecordChanged
 from volume.timeline import EMPTY_TIMELINE
 
@@ -49,26 +49,26 @@ def test_a_cluster_stays_one_without_instances_even_if_an_older_release_made_it(
     old = rules.change_profile(DEV, "dev", is_cluster=False)
     state = forked(rules.remove_instance(old, "dev-db1"), "dev", "kept")
     assert state.is_cluster("dev") and not state.is_cluster("kept")
-    assert "add-reader --cluster dev" in profiles.why_idle(state, "dev")
+    assert "add-reader --cluster dev" in cluster_specs.why_idle(state, "dev")
 
 
 def test_a_copy_with_an_end_ends_no_later_than_its_source():
-    state = cloned(cloned(profiles.set_end(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
-    state = profiles.set_end(state, "branch", 500, 1000)
+    state = cloned(cloned(cluster_specs.set_end(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
+    state = cluster_specs.set_end(state, "branch", 500, 1000)
     assert state.profile("branch").expires_s == 1100
-    state = profiles.set_end(state, "dev", 10, 1000)
+    state = cluster_specs.set_end(state, "dev", 10, 1000)
     assert [state.profile(each).expires_s for each in ("dev", "branch", "stays")] == [1010, 1010, 0]
     assert state.profile("dev").is_over(1010) and not state.profile("dev").is_over(1009)
     with pytest.raises(InvalidRequest, match="main cannot be deleted"):
-        profiles.set_end(state, "main", 10, 1000)
+        cluster_specs.set_end(state, "main", 10, 1000)
 
 
 def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
     record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
-    state = backtracked(put_api_records(profiles.set_end(DEV, "dev", 10, 1000), [record]), "dev")
+    state = backtracked(put_api_records(cluster_specs.set_end(DEV, "dev", 10, 1000), [record]), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
         begin_deletion(state, "dev")
-    state = profiles.set_end(cloned(state, "dev", "copy"), "copy", 10, 2000)
+    state = cluster_specs.set_end(cloned(state, "dev", "copy"), "copy", 10, 2000)
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
     assert is_due(put_api_records(state, [replace(record, json="{}", version=1)]), "dev", 2000)
     assert is_due(put_api_records(begin_deletion(DEV, "dev"), [record]), "dev", 0)
@@ -89,7 +89,7 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
-    before = profiles.set_options(profiles.set_end(DEV, "dev", 100, 0), "dev", OPTIONS)
+    before = cluster_specs.set_options(cluster_specs.set_end(DEV, "dev", 100, 0), "dev", OPTIONS)
     before = put_api_records(cloned(before, "dev", "child"), [ApiRecord("k", "{}", cluster="dev")])
     state = backtracked(before, "dev")
     assert not state.profile("dev~1").is_over(200)
@@ -102,22 +102,22 @@ def test_a_backtrack_keeps_what_belongs_to_the_cluster():
 
 
 def test_options_get_a_version_only_when_they_change():
-    state = profiles.set_options(DEV, "dev", OPTIONS)
+    state = cluster_specs.set_options(DEV, "dev", OPTIONS)
     assert state.profile("dev").options.version == 1
-    assert profiles.set_options(state, "dev", OPTIONS) is state
+    assert cluster_specs.set_options(state, "dev", OPTIONS) is state
 
 
 def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
-    stopped = profiles.set_stopped(DEV, "dev", True)
+    stopped = cluster_specs.set_stopped(DEV, "dev", True)
     with pytest.raises(InvalidRequest, match="start-cluster dev"):
-        profiles.restart_instance(stopped, "dev-db1")
-    assert not profiles.set_stopped(stopped, "dev", False).profile("dev").runs
+        cluster_specs.restart_instance(stopped, "dev-db1")
+    assert not cluster_specs.set_stopped(stopped, "dev", False).profile("dev").runs
 
 
 def test_another_port_moves_endpoints_and_instances():
-    state = profiles.set_port(DEV, "dev", 6000, 5440)
+    state = cluster_specs.set_port(DEV, "dev", 6000, 5440)
     assert state.profile("dev").halting
-    assert set(profiles.setup_of(state, "dev").reached_at) == {
+    assert set(cluster_specs.setup_of(state, "dev").reached_at) == {
         *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000")
     }
 
@@ -127,12 +127,12 @@ def test_another_port_moves_endpoints_and_instances():
 )
 def test_a_name_that_could_collide_is_refused(name):
     with pytest.raises(InvalidRequest):
-        profiles.check_instance_name(DEV, name)
+        cluster_specs.check_instance_name(DEV, name)
 
 
 def test_what_was_chosen_for_an_instance_outlives_its_configuration():
-    state = profiles.change_instance(DEV, "dev-db1", tier=7, restarts=2)
-    found = profiles.as_configured(state, replace(DEV.instance("dev-db1"), sql="h:1"))
+    state = cluster_specs.change_instance(DEV, "dev-db1", tier=7, restarts=2)
+    found = cluster_specs.as_configured(state, replace(DEV.instance("dev-db1"), sql="h:1"))
     assert (found.tier, found.restarts, found.sql) == (7, 2, "h:1")
 
 
@@ -175,10 +175,10 @@ def test_events_are_read_off_the_changes():
 
 
 def test_the_event_log_is_bounded_and_all_is_stored():
-    state = put_api_records(profiles.set_options(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
+    state = put_api_records(cluster_specs.set_options(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
     for number in range(EVENTS_KEPT + 1):
         before = state
-        state = with_events(before, profiles.restart_instance(before, "dev-db1"), float(number))
+        state = with_events(before, cluster_specs.restart_instance(before, "dev-db1"), float(number))
     assert set(encode_changes(before, state)) == {"instances", "event/1", f"event/{EVENTS_KEPT + 1}"}
     found = decode(encode_changes(State(), state))
     assert found == state and list(found.events) == list(range(2, EVENTS_KEPT + 2))

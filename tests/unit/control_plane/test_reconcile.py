@@ -1,5 +1,5 @@
-from control_plane.decisions.model import Group, NodeId, PlacedVolume, Reason, SlotHolder
-from control_plane.decisions.reconcile import plan_segments
+from control_plane.state.model import Group, NodeId, PlacedVolume, Reason, SlotHolder
+from control_plane.volumes.segment_rules import plan_segments
 from volume.ids import Epoch, GroupId, VolumeId
 
 

@@ -1,7 +1,7 @@
 """A node that had no room is left alone for a while, or until it has room again."""
 
-from control_plane.decisions.model import NodeId, NodeReport, SegmentReport
-from control_plane.decisions.refusals import REFUSED_S, NodesOutOfSpace
+from control_plane.probes.out_of_space import REFUSED_S, NodesOutOfSpace
+from control_plane.state.model import NodeId, NodeReport, SegmentReport
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 

@@ -7,9 +7,9 @@ import pytest
 
 from clients.regions import region_state_from, region_state_message
 from cluster.regions import Progress, Region, RegionState
-from control_plane.decisions import regions as rules
-from control_plane.decisions.state import State
 from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.state import regions as rules
+from control_plane.state.state import State
 from sixfold.errors import CommandFailed
 from sixfold.region_urls import parse_region
 from sixfold.regions import parse_limit

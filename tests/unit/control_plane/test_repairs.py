@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-from control_plane.decisions import rules
-from control_plane.decisions.model import NodeId
+from control_plane.state import rules
+from control_plane.state.model import NodeId
 from tests.harness.seeds import seeds
 from tests.simulation.virtual_loop import run
 from tests.unit.control_plane.cluster_model import TIMEOUTS, Cluster
@@ -31,7 +31,7 @@ def _with_cluster(
     async def main() -> None:
         cluster = Cluster(zones, groups, random.Random(seed))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("control_plane.repairs.plan_membership", cluster.planned)
+            patch.setattr("control_plane.volumes.repair_controller.plan_membership", cluster.planned)
             await cluster.start(unheard)
             await work(cluster)
         await cluster.metadata.close()

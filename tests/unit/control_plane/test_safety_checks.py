@@ -8,21 +8,23 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.decisions import memos, profiles, rules
-from control_plane.decisions.deleting import begin_deletion, is_due
-from control_plane.decisions.memos import put_api_records
-from control_plane.decisions.model import ApiRecord, Node
-from control_plane.decisions.state import State
-from control_plane.decisions.trust import Pki
-from control_plane.guard_callers import who_is
+from control_plane.auth.authentication import who_is
+from control_plane.clusters.deletion_rules import begin_deletion, is_due
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import api_records, cluster_specs, rules
+from control_plane.state.api_records import put_api_records
+from control_plane.state.model import ApiRecord, Node
+from control_plane.state.pki_model import Pki
+from control_plane.state.state import State
 from launcher import pids
 from runtime.encryption.master_key import DataKey
 from runtime.rpc.callers import Caller
 from volume.errors import InvalidRequest, Protected
 
-DEV = profiles.set_end(rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1), "dev", 1, 1)
+DEV = cluster_specs.set_end(
+    rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1), "dev", 1, 1
+)
 ARN = "arn:aws:rds:us-west-2:000000000000:cluster:dev"
 PROTECTED = ApiRecord(ARN, '{"DeletionProtection": true}', cluster="dev")
 
@@ -52,7 +54,7 @@ def test_only_the_clusters_own_record_protects_it():
 
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):
     state = put_api_records(DEV, [ApiRecord("a", "1" * 100), ApiRecord("b", "1" * 100)])
-    monkeypatch.setattr(memos, "TOTAL_LENGTH_MAX", 50)
+    monkeypatch.setattr(api_records, "TOTAL_LENGTH_MAX", 50)
     with pytest.raises(InvalidRequest, match="all API records"):
         put_api_records(state, [ApiRecord("c", "1")])
     assert put_api_records(state, [ApiRecord("a", "", version=1)]).memos.keys() == {"b"}

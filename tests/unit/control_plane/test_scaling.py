@@ -6,10 +6,7 @@ import pytest
 
 from cluster.capacity import Load, Scaling
 from cluster.endpoint import Endpoint, Target
-from control_plane.decisions import profiles, rules
-from control_plane.decisions.event_log import with_events
-from control_plane.decisions.model import Instance, WriterTerm
-from control_plane.decisions.scaling import (
+from control_plane.capacity.scaling_rules import (
     Add,
     Drain,
     InstanceLoad,
@@ -19,7 +16,10 @@ from control_plane.decisions.scaling import (
     after,
     set_scaling,
 )
-from control_plane.decisions.state import State
+from control_plane.state import cluster_specs, rules
+from control_plane.state.event_log import with_events
+from control_plane.state.model import Instance, WriterTerm
+from control_plane.state.state import State
 from endpoints.choice import rank_targets, readers_or_writer
 from sixfold.autoscale import parse_target
 from sixfold.errors import CommandFailed
@@ -99,7 +99,7 @@ def test_steps_are_recorded_with_an_event_and_never_hit_the_writer():
     state = rules.promote(state, "main", WriterTerm(1, "w", "", 0))
     new = with_events(state, after(state, "main", Drain("a", "why"), 7), 7)
     assert [each.message for each in new.events.values()] == ["Scaling lets a leave: why"]
-    known = profiles.as_configured(new, Instance("a", "az1", "a:1"))
+    known = cluster_specs.as_configured(new, Instance("a", "az1", "a:1"))
     assert (known.scaled, known.dismissed_s, new.profile("main").scaled_s) == (True, 7, 7)
     with pytest.raises(InvalidRequest, match="writer"):
         after(state, "main", Remove("w", ""), 7)

@@ -5,8 +5,9 @@ import pytest
 
 from clients.as_json import json_object
 from cluster.processes import DesiredState, ProcessStatus
-from control_plane.decisions.health import SUSPECT_AFTER_S
-from control_plane.decisions.model import (
+from control_plane.probes.health import SUSPECT_AFTER_S
+from control_plane.probes.reports import AgedReport
+from control_plane.state.model import (
     Fill,
     Group,
     Instance,
@@ -19,7 +20,7 @@ from control_plane.decisions.model import (
     SegmentReport,
     SlotHolder,
 )
-from control_plane.decisions.status import AgedReport, StatusSources, describe
+from control_plane.status.cluster_status import StatusSources, describe
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.segment_state import SegmentState
 

@@ -12,12 +12,18 @@ from cryptography import x509
 from clients import pki, sql_certificate
 from clients.pki import CONTROL_FILE, TRUST, policy_from, with_tls_renewal
 from cluster.engine import EngineName
-from control_plane.decisions.model import Node
-from control_plane.decisions.trust import RegionToken
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.trust import RegionTransport, adopt_ca, certify, is_open_to_all, renewed
-from control_plane.trust_edge import PkiHandlers
+from control_plane.pki.certificate_authority import (
+    RegionTransport,
+    adopt_ca,
+    certify,
+    is_open_to_all,
+    renewed,
+)
+from control_plane.pki.rpc import PkiHandlers
+from control_plane.state.model import Node
+from control_plane.state.pki_model import RegionToken
 from db_instance.engines.identity import Identity
 from endpoints.gateway.certificate import GatewayTls
 from proto import trust_pb2 as pb

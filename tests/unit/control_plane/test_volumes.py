@@ -9,13 +9,13 @@ from prometheus_client import CollectorRegistry
 
 from clients.instance import INSTANCE
 from clients.storage import STORAGE
-from control_plane.agents import RpcClients
-from control_plane.decisions.model import Node, NodeId, Reason, SlotHolder, WriterTerm
-from control_plane.gauges import Gauges
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.observer import NodePoller
-from control_plane.volumes import FIRST_NODES_S, Volumes
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.model import Node, NodeId, Reason, SlotHolder, WriterTerm
+from control_plane.status.gauges import Gauges
+from control_plane.volumes.controller import FIRST_NODES_S, Volumes
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.rpc.transport import Handlers, Server, Stream
@@ -263,7 +263,7 @@ async def test_only_the_newest_writer_may_add_a_group(cluster: Cluster) -> None:
 async def test_a_slow_node_is_not_waited_for_and_counts_when_it_comes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("control_plane.volumes.SLOW_NODE_S", 0.001)
+    monkeypatch.setattr("control_plane.volumes.controller.SLOW_NODE_S", 0.001)
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
     cluster.storage.slow = {"h:5"}

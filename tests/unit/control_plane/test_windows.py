@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.decisions.kept_history import (
+from control_plane.state.model import Group, NodeId, Origin, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.retention import (
     NO_HISTORY,
     VdlSample,
     forkable_from,
@@ -13,7 +14,6 @@ from control_plane.decisions.kept_history import (
     time_of,
     window_from,
 )
-from control_plane.decisions.model import Group, NodeId, Origin, PlacedVolume, SegmentReport, SlotHolder
 from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.timeline import Timeline
 

@@ -5,10 +5,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.writer_group import GroupBootstrap, MemberState
-from control_plane.decisions import group_rules, rules
-from control_plane.decisions.model import GroupMember, WriterGroup, WriterTerm
-from control_plane.decisions.state import State
-from control_plane.decisions.writer_group import (
+from control_plane.failover.multi_writer_rules import (
     COPY_PAUSE_S,
     Admit,
     Copy,
@@ -19,6 +16,9 @@ from control_plane.decisions.writer_group import (
     next_step,
 )
 from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.state import multi_writer, rules
+from control_plane.state.model import GroupMember, WriterGroup, WriterTerm
+from control_plane.state.state import State
 
 _NOW_S = 10 * COPY_PAUSE_S
 _FOUNDED = GroupBootstrap("run a", ())
@@ -92,38 +92,38 @@ def test_nobody_is_admitted_while_the_group_has_not_noticed_an_ended_engine(gone
 def _group():
     state = rules.create_volume(State(), "main", 1 << 20)
     state = rules.promote(state, "main", WriterTerm(1, "db2", "the first writer", 0.0, 1.0))
-    state = group_rules.put_members(state, _ADDRESSES, 2.0)
+    state = multi_writer.put_members(state, _ADDRESSES, 2.0)
     for member in state.writer_group.members[::2]:
-        state = group_rules.give_volume(
+        state = multi_writer.give_volume(
             rules.create_volume(state, "fork", 1 << 20), member, "fork", "new", 2.0
         )
     return state
 
 
 def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
-    state = group_rules.note_founding(_group(), GroupBootstrap("run", (("db2", "text"),)))
+    state = multi_writer.note_founding(_group(), GroupBootstrap("run", (("db2", "text"),)))
     found = [(each.volume, each.counts) for each in state.members_with_volume()]
     assert found == [("main@db1", False), ("main", True), ("main@db3", False)]
     assert state.writer_group.generation > 1  # instances ignore orders of an older term
-    assert group_rules.put_members(decode(encode_changes(State(), state)), _ADDRESSES, 9.0) == state
+    assert multi_writer.put_members(decode(encode_changes(State(), state)), _ADDRESSES, 9.0) == state
     assert {each.window_s for each in rules.set_window(state, "main", 7).volumes()} == {7}
 
 
 def test_a_time_means_the_volume_of_a_member_that_answered_then():
     state = rules.note_served(_group(), "main@db3", 3, 5.0)
     _, db2, db3 = state.members_with_volume()
-    state = group_rules.begin_term(state, db2, "killed", 10.0)
-    state = group_rules.begin_term(state, db3, "killed", 20.0)
+    state = multi_writer.begin_term(state, db2, "killed", 10.0)
+    state = multi_writer.begin_term(state, db3, "killed", 20.0)
     state = rules.note_served(state, "main", 4, 30.0)
-    found = [group_rules.volume_in_use(state, time_s) for time_s in (3, 7, 15, 25, 35)]
+    found = [multi_writer.volume_in_use(state, time_s) for time_s in (3, 7, 15, 25, 35)]
     assert found == ["main", "main", "main@db3", "main@db3", "main"]
 
 
 def test_a_backtrack_replaces_every_volume_and_begins_a_generation():
-    state = before = group_rules.note_founding(_group(), _FOUNDED)
+    state = before = multi_writer.note_founding(_group(), _FOUNDED)
     for member in state.members_with_volume():
         state = rules.create_volume(state, f"fork {member.id}", 1 << 20)
-    state = group_rules.go_back(
+    state = multi_writer.go_back(
         state, [(each, f"fork {each.id}") for each in state.members_with_volume()], "back", 50
     )
     assert [each.cluster for each in state.past()] == ["main", "main@db1", "main@db3"]

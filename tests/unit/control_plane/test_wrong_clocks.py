@@ -6,12 +6,12 @@ from dataclasses import replace
 import pytest
 
 from backup.restore_plan import plan_restore
-from control_plane.decisions.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
-from control_plane.decisions.fork_points import ANY_LSN, Bound
-from control_plane.decisions.model import ClusterSpec
-from control_plane.decisions.state import State
-from control_plane.deployment_clock import DeploymentClock
-from control_plane.server import clock_status
+from control_plane.probes.deployment_clock import DeploymentClock
+from control_plane.rpc import clock_status
+from control_plane.state.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
+from control_plane.state.fork_points import ANY_LSN, Bound
+from control_plane.state.model import ClusterSpec
+from control_plane.state.state import State
 from sixfold.clock_status import clock_warnings
 from tests.simulation.sim_clock import SimClock
 from tests.unit.archive.backed_up import PLACE, BackedUp, backed_up

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineUpgrade
-from control_plane.decisions.rules import NAME
+from control_plane.state.rules import NAME
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import MysqlBinaries, MysqlVersion
 from db_instance.engines.mysql.data import MysqlData

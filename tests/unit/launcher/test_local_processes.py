@@ -16,14 +16,14 @@ from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 
 from cluster.processes import DesiredState, ProcessStatus
-from control_plane.decisions.health import NodeHealth
-from control_plane.decisions.model import NodeId
-from control_plane.gauges import Gauges
+from control_plane.machines.loopback import LoopbackMachine
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
-from control_plane.own_machine import LoopbackMachine
-from control_plane.server import ControlServer, own_facts
-from control_plane.supervisor import StorageController
+from control_plane.probes.health import NodeHealth
+from control_plane.rpc import ControlServer, own_facts
+from control_plane.state.model import NodeId
+from control_plane.status.gauges import Gauges
+from control_plane.storage_controller import StorageController
 from launcher import local_processes, pids
 from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import control_pb2 as pb
@@ -312,7 +312,7 @@ async def test_a_cluster_file_that_vanished_changes_nothing(world: World) -> Non
 async def test_without_the_cluster_file_the_control_plane_continues(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damaged: bool
 ) -> None:
-    monkeypatch.setattr("control_plane.supervisor.CLUSTER_EVERY_S", 0.01)
+    monkeypatch.setattr("control_plane.storage_controller.CLUSTER_EVERY_S", 0.01)
     metadata, nothing = Metadata(SqliteStore(tmp_path / "metadata.db")), cast(Any, _Idle())
     gauges = Gauges(CollectorRegistry(), metadata)
     supervisor = StorageController(

@@ -5,7 +5,7 @@ import asyncio
 
 import pytest
 
-from control_plane.standby import Standby
+from control_plane.election.standby import Standby
 from runtime.rpc.callers import caller
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport

@@ -6,10 +6,10 @@ import gzip
 import pytest
 
 from backup.encryption import stored_key
-from control_plane.backup.sealing import BackupEncryption
-from control_plane.decisions.model import Node, NodeId
+from control_plane.backup.encryption import BackupEncryption
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state.model import Node, NodeId
 from launcher.local_cluster import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, cluster_key

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from control_plane.decisions.model import Node, NodeId, Reason
+from control_plane.state.model import Node, NodeId, Reason
 from proto import control_pb2, storage_pb2
 from runtime.rpc.transport import Handlers
 from tests.simulation.process import Process

@@ -1,0 +1,1 @@
+"""Authenticates, authorizes and audits requests to the control port."""

@@ -1,0 +1,148 @@
+"""Stores the audit log in the metadata, so that the next leader has it.
+
+A change is logged before it starts, and again with its result. Refusals cause at most one write a second.
+While the metadata cannot be written, entries are buffered in memory and requests continue. Each entry is also
+an event in the process's log.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import CounterMetricFamily, Metric
+
+from cluster.roles import Principal
+from control_plane.metadata.metadata import Metadata
+from control_plane.state.audit_entries import LINES_MAX, AuditCategory, AuditEntry, printable, with_lines
+from runtime.clock import Clock
+from runtime.logs import get_logger
+from volume.errors import VolumeError
+
+events = get_logger("control")
+
+_PAUSE_S: Final = 1.0
+_SAME_S: Final = 60.0
+"""For this long, repetitions of a refusal are counted in one entry."""
+
+_KINDS_MAX: Final = 100
+"""Beyond this many distinct refusals of one category within _SAME_S, the rest share a single entry."""
+
+
+class AuditedRequest(NamedTuple):
+    """A request to audit: who sent it, from where, through which service, and what it asks for."""
+
+    who: Principal
+    address: str
+    via: str
+    what: str
+
+
+class AuditLog:
+    """The writer of the audit log, and the collector of its metric."""
+
+    def __init__(self, metadata: Metadata, clock: Clock, registry: CollectorRegistry) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._number = 0
+        self._waiting: dict[int, AuditEntry] = {}
+        self._has_waiting = asyncio.Event()
+        self._recent: dict[AuditEntry, tuple[int, AuditEntry]] = {}
+        """The refusals since `_recent_since_s`, keyed by their entry without its time."""
+        self._recent_since_s = 0.0
+        self._refusals = {"stranger": 0, "person": 0}
+        registry.register(self)
+
+    def collect(self) -> Iterator[Metric]:
+        metric = CounterMetricFamily(
+            "sixfold_refusals", "Denied requests; `sixfold audit` lists them", labels=["of"]
+        )
+        for of, count in self._refusals.items():
+            metric.add_metric([of], count)
+        yield metric
+
+    async def begin(self, attempt: AuditedRequest) -> tuple[int, AuditEntry]:
+        number, line = self._new(_line(attempt, AuditCategory.CHANGES, "begun"))
+        await self.store()
+        return number, line
+
+    def end(self, number: int, line: AuditEntry, result: str, reason: str = "") -> None:
+        self._put(number, ended := replace(line, result=result, reason=reason))
+        _log(ended)
+
+    def refuse(self, attempt: AuditedRequest, reason: str) -> None:
+        room = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.STRANGERS
+        self._refusals["person" if attempt.who.right else "stranger"] += 1
+        self._count(_line(attempt, room, "refused", reason))
+
+    async def repeated_change(self, attempt: AuditedRequest, result: str, reason: str = "") -> None:
+        """Log a request that its caller repeats until the change is complete."""
+        if self._count(_line(attempt, AuditCategory.CHANGES, result, reason)) == 1:
+            await self.store()
+
+    def _count(self, kind: AuditEntry) -> int:
+        if self._clock.monotonic() - self._recent_since_s > _SAME_S or not self._recent:
+            self._recent, self._recent_since_s = {}, self._clock.monotonic()
+        if kind not in self._recent and sum(each.room is kind.room for each in self._recent) >= _KINDS_MAX:
+            kind = _line(
+                AuditedRequest(Principal(""), "", "", "various"), kind.room, kind.result, "too many to list"
+            )
+        if kind in self._recent:
+            number, line = self._recent[kind]
+            self._recent[kind] = self._put(number, replace(line, count=line.count + 1))
+        else:
+            self._recent[kind] = self._new(kind)
+        return self._recent[kind][1].count
+
+    def _new(self, line: AuditEntry) -> tuple[int, AuditEntry]:
+        """Add an entry. Its number is its time in microseconds, so the next leader needs no counter."""
+        now_s = self._clock.now()
+        self._number = max(self._number + 1, round(now_s * 1e6))
+        _log(line)
+        return self._put(self._number, replace(line, time_s=now_s))
+
+    def _put(self, number: int, line: AuditEntry) -> tuple[int, AuditEntry]:
+        self._waiting[number] = line
+        if len(self._waiting) > sum(LINES_MAX.values()):
+            self._waiting = with_lines({}, self._waiting)
+        self._has_waiting.set()
+        return number, line
+
+    async def lines(self) -> list[AuditEntry]:
+        """Return all entries, oldest first."""
+        return list(with_lines((await self._metadata.state()).audit, self._waiting).values())
+
+    async def store(self) -> None:
+        if not (lines := dict(self._waiting)):
+            return
+
+        def current() -> dict[int, AuditEntry]:
+            return {number: line for number, line in lines.items() if self._waiting.get(number) is line}
+
+        try:
+            await self._metadata.change(lambda it: replace(it, audit=with_lines(it.audit, current())))
+        except (VolumeError, OSError) as error:
+            events.warning("audit.not_stored", reason=str(error))
+            return
+        for number in current():
+            del self._waiting[number]
+
+    async def run(self) -> None:
+        while True:
+            await self._has_waiting.wait()
+            await self.store()
+            if not self._waiting:
+                self._has_waiting.clear()
+            await asyncio.sleep(_PAUSE_S)
+
+
+def _line(attempt: AuditedRequest, room: AuditCategory, result: str, reason: str = "") -> AuditEntry:
+    who, address, via, what = attempt
+    name, token, address, via, what = map(printable, (who.name, who.key_id, address, via, what))
+    return AuditEntry(0, room, name, token, address, via, what, printable(result), printable(reason))
+
+
+def _log(line: AuditEntry) -> None:
+    about = {name: getattr(line, name) for name in ("who", "token", "address", "via", "what", "reason")}
+    events.info("audit", result=line.result, **about)

@@ -1,0 +1,64 @@
+"""Authenticates callers of the control port: by token, else by certificate, else by user id on loopback."""
+
+import ipaddress
+import os
+import pwd
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from cluster.roles import AccessRole, Principal
+from control_plane.state.access_tokens import holder_of
+from control_plane.state.state import State
+from runtime.addresses import host_and_port
+from runtime.rpc.callers import Caller
+
+_SHOW_TOKEN: Final = (
+    "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold token make`"
+)
+
+
+def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
+    """Return the user ids that administer a loopback deployment.
+
+    Returns None if other hosts can reach the port, because user ids prove nothing then.
+    """
+    host = host_and_port(listen)[0]
+    try:
+        is_loopback = ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        is_loopback = host == "localhost"
+    return frozenset({0, os.geteuid(), folder.stat().st_uid}) if is_loopback else None
+
+
+def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:
+    if caller.token:
+        return holder_of(state.tokens, caller.token, now_s)
+    if caller.name:
+        if any(each.name == caller.name and each.removed for each in state.machines):
+            return Principal(
+                f"machine {caller.name}", problem=f"the machine {caller.name} was removed from the deployment"
+            )
+        if state.trust is not None and caller.name in state.trust.revoked:
+            return Principal(f"machine {caller.name}", problem=f"the certificate {caller.name} was revoked")
+        return _own(f"machine {caller.name}")
+    if not caller.is_encrypted and owners is not None:
+        name = _user_name(caller.user_id)
+        if caller.user_id in owners:
+            return _own(name)
+        return Principal(name, problem=f"the deployment belongs to another user: {_SHOW_TOKEN}")
+    if not caller.is_encrypted and (state.trust is None or state.trust.accepts_plain):
+        return _own("anybody without TLS")  # until `sixfold secure`
+    return Principal("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")
+
+
+def _own(name: str) -> Principal:
+    return Principal(name, AccessRole.ADMINISTER, is_own=True)
+
+
+@cache
+def _user_name(user_id: int | None) -> str:
+    try:
+        return "" if user_id is None else f"user {pwd.getpwuid(user_id).pw_name}"
+    except KeyError:
+        return f"user {user_id}"

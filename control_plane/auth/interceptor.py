@@ -1,0 +1,143 @@
+"""Authorizes every request to the control port with `may`, and audits changes and refusals."""
+
+from functools import partial
+from typing import Final
+
+from clients.access import RIGHTS
+from cluster.roles import CHANGES, KEY_HOLDER, REPEATED, Principal, may, why_not
+from control_plane.auth.actions import action_of, describe_request, short_name
+from control_plane.auth.audit import AuditedRequest, AuditLog
+from control_plane.auth.authentication import who_is
+from control_plane.auth.rpc import AccessHandlers
+from control_plane.machines.join_rules import token_of
+from control_plane.metadata.metadata import Metadata
+from control_plane.state.access_tokens import holder_of_key
+from proto import rights_pb2 as pb
+from runtime.clock import Clock
+from runtime.rpc.admission import AdmissionPolicy
+from runtime.rpc.callers import Caller, caller
+from runtime.rpc.transport import Handlers, Unary
+from volume.errors import InvalidRequest, MachineRemoved, NotAllowed, NotTrusted
+
+_REFUSALS: Final = (NotAllowed, NotTrusted)
+_SHUTDOWN: Final = "Control/Shutdown"
+"""Its response must be sent before the port closes. Its result is stored afterwards, if etcd still runs."""
+
+
+class AuthInterceptor(AdmissionPolicy):
+    """The auth interceptor of the control port."""
+
+    admits_unauthenticated = True
+
+    def __init__(
+        self, metadata: Metadata, audit: AuditLog, owners: frozenset[int] | None, clock: Clock
+    ) -> None:
+        """`owners` is the result of `local_owners`."""
+        self._metadata = metadata
+        self._audit = audit
+        self._owners = owners
+        self._clock = clock
+        self._handlers: dict[str, Unary] = {}
+
+    def before(self, handlers: Handlers) -> Handlers:
+        """Return these handlers and those of proto/rights.proto, each wrapped in the interceptor."""
+        assert not handlers.stream, "a stream would pass the guard"
+        own = RIGHTS.handlers_of(self, AccessHandlers(self._metadata, self._audit, self._clock))
+        self._handlers = {**handlers.unary, **own.unary}
+        return Handlers({method: partial(self._answer, method) for method in self._handlers})
+
+    def knows(self, who: Caller) -> bool:
+        state, now_s = self._metadata.known, self._clock.now()
+        is_invited = token_of(state, who.token.partition(".")[0], now_s) is not None
+        return is_invited or who_is(who, state, self._owners, now_s).right is not None
+
+    def may_relay(self, relay: Caller) -> bool:
+        return any(each.name == relay.name and each.runs_control for each in self._metadata.known.machines)
+
+    def reject(self, who: Caller, reason: str) -> None:
+        name = f"machine {who.name}" if who.name else ""
+        self._audit.refuse(AuditedRequest(Principal(name), who.host, "", "connect"), reason)
+
+    async def act_for(self, request: pb.ActForRequest) -> pb.ActForReply:
+        if request.method not in self._handlers:
+            raise InvalidRequest(f"unknown method {request.method!r}")
+        attempt = await self._attempt_of(request.behalf)
+        return pb.ActForReply(reply=await self._carry_out(attempt, request.method, request.request))
+
+    async def note(self, request: pb.NoteRequest) -> None:
+        attempt = (await self._attempt_of(request.behalf))._replace(what=request.what)
+        if request.refusal:
+            self._audit.refuse(attempt, request.refusal)
+        else:
+            await self._audit.begin(attempt)
+
+    async def _attempt_of(self, behalf: pb.Behalf) -> AuditedRequest:
+        if behalf.unproven:
+            who = Principal("", key_id=behalf.key_id, problem="the signature is not valid")
+        elif behalf.key_id:
+            who = holder_of_key((await self._metadata.state()).tokens, behalf.key_id, self._clock.now())
+        else:
+            who = KEY_HOLDER
+        return AuditedRequest(who, behalf.address, behalf.via, "")
+
+    async def _answer(self, method: str, request: bytes) -> bytes:
+        calling = caller()
+        who = who_is(calling, await self._metadata.state(), self._owners, self._clock.now())
+        try:
+            return await self._carry_out(AuditedRequest(who, calling.host, "", ""), method, request)
+        except NotAllowed:
+            if calling.name and not calling.token and who.right is None:
+                raise MachineRemoved(who.problem) from None  # this error makes the machine stop its processes
+            raise
+
+    async def _carry_out(self, attempt: AuditedRequest, method: str, request: bytes) -> bytes:
+        action, name = action_of(method, request), short_name(method)
+        if not may(attempt.who, action):
+            reason = why_not(attempt.who, action, name)
+            # An unauthenticated client must not choose the log's text, so only its method is logged.
+            what = describe_request(method, request) if attempt.who.right else name
+            self._audit.refuse(attempt._replace(what=what), reason)
+            raise NotAllowed(reason)
+        handler = self._handlers[method]
+        if action in CHANGES:
+            change = self._repeated_change if name in REPEATED else self._change
+            reply = await change(attempt._replace(what=describe_request(method, request)), handler, request)
+            if name not in (*REPEATED, _SHUTDOWN):
+                await self._audit.store()
+            return reply
+        try:
+            return await handler(request)
+        except _REFUSALS as error:
+            if name != "Rights/ActFor":  # the inner request has its own entry
+                self._audit.refuse(attempt._replace(what=name), str(error))
+            raise
+
+    async def _change(self, attempt: AuditedRequest, handler: Unary, request: bytes) -> bytes:
+        """Run and audit a change.
+
+        Only an error's class is logged, because its message may quote the request.
+        """
+        begun = await self._audit.begin(attempt)
+        try:
+            reply = await handler(request)
+        except Exception as error:
+            self._audit.end(
+                *begun, "refused" if isinstance(error, _REFUSALS) else "failed", type(error).__name__
+            )
+            raise
+        self._audit.end(*begun, "done")
+        return reply
+
+    async def _repeated_change(self, attempt: AuditedRequest, handler: Unary, request: bytes) -> bytes:
+        try:
+            reply = await handler(request)
+        except Exception as error:
+            if isinstance(error, _REFUSALS):
+                self._audit.refuse(attempt, str(error))
+            elif attempt.who.right is None:
+                self._audit.refuse(attempt, type(error).__name__)
+            else:
+                await self._audit.repeated_change(attempt, "failed", type(error).__name__)
+            raise
+        await self._audit.repeated_change(attempt, "done")
+        return reply

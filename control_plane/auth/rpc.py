@@ -1,0 +1,65 @@
+"""The RPC handlers of proto/rights.proto, except `ActFor` and `Note`, which interceptor.py handles."""
+
+import secrets
+from collections.abc import Callable
+from dataclasses import asdict, replace
+
+from cluster.roles import right_called
+from control_plane.auth.audit import AuditLog
+from control_plane.metadata.metadata import Metadata
+from control_plane.state import access_tokens
+from control_plane.state.state import State
+from proto import rights_pb2 as pb
+from runtime.clock import Clock
+from runtime.tls.directory import ca_hash
+
+
+class AccessHandlers:
+    """The RPC handlers for access tokens and the audit log."""
+
+    def __init__(self, metadata: Metadata, audit: AuditLog, clock: Clock) -> None:
+        self._metadata = metadata
+        self._audit = audit
+        self._clock = clock
+
+    async def make_token(self, request: pb.MakeTokenRequest) -> pb.MakeTokenReply:
+        secret, right = secrets.token_hex(20), right_called(request.right)
+        new = access_tokens.new_token(secret, request.name, right, request.lifetime_s, self._clock.now())
+        state = await self._change(lambda known: access_tokens.with_token(known, new))
+        return pb.MakeTokenReply(made=self._shown(new), token=_with_authority(secret, state))
+
+    async def list_tokens(self, request: pb.ListTokensRequest) -> pb.TokensReply:
+        return pb.TokensReply(token=map(self._shown, (await self._metadata.state()).tokens))
+
+    async def revoke_token(self, request: pb.RevokeTokenRequest) -> pb.TokensReply:
+        state = await self._change(lambda known: access_tokens.with_revoked(known, request.name))
+        return pb.TokensReply(token=map(self._shown, access_tokens.tokens_called(state.tokens, request.name)))
+
+    async def get_key(self, request: pb.GetKeyRequest) -> pb.GetKeyReply:
+        known = (await self._metadata.state()).tokens
+        who = access_tokens.holder_of_key(known, request.key_id, self._clock.now())
+        if who.right is None:
+            return pb.GetKeyReply(problem=who.problem)
+        secret = next(each.aws_secret for each in known if each.id == who.key_id)
+        return pb.GetKeyReply(secret=secret, name=who.name, right=who.right)
+
+    async def get_audit(self, request: pb.GetAuditRequest) -> pb.GetAuditReply:
+        reply = pb.GetAuditReply()
+        for line in await self._audit.lines():
+            if line.time_s >= request.since_s:
+                reply.line.add(**{name: value for name, value in asdict(line).items() if name != "room"})
+        return reply
+
+    async def _change(
+        self, rule: Callable[[access_tokens.AccessTokens], access_tokens.AccessTokens]
+    ) -> State:
+        return await self._metadata.change(lambda state: replace(state, tokens=rule(state.tokens)))
+
+    def _shown(self, token: access_tokens.AccessToken) -> pb.Token:
+        fields = {name: getattr(token, name) for name in ("id", "name", "right", "made_s", "ends_s")}
+        return pb.Token(**fields, state=token.state(self._clock.now()))
+
+
+def _with_authority(secret: str, state: State) -> str:
+    """Append the CA's hash, with which the token's holder can verify the control plane."""
+    return f"{secret}.{ca_hash(state.trust.authority)}" if state.trust else secret

@@ -1,0 +1,178 @@
+"""Turns backups on and off, and runs an uploader for each."""
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from backup.contents import ClusterProperties
+from backup.encryption import stored_key
+from backup.store import BackupStore
+from control_plane.backup.encryption import BackupEncryption
+from control_plane.backup.log_chain import BackupContext
+from control_plane.backup.log_positions import LogPositions
+from control_plane.backup.nodes import BackupNodes
+from control_plane.backup.pruning import Pruner
+from control_plane.backup.uploader import Uploader
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.deployment_clock import DeploymentClock
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.backups import BackupSchedule, backup_of, check_location, put_backup
+from control_plane.state.model import Backup
+from control_plane.volumes.restore_points import RestorePointFinder
+from runtime.clock import Clock, until_tick
+from runtime.logs import get_logger
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.keyring import Keyring
+from runtime.objects.store import ObjectStore
+from runtime.rpc.transport import Transport
+from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeError
+from volume.ids import LSN_ZERO, Lsn, VolumeId
+
+events = get_logger("control.backup")
+
+_CLAIM_S: Final = 20.0
+_LAST_LOG_S: Final = 5.0
+_USUAL_PACE: Final = BackupSchedule()
+
+
+class BackupController:
+    """The controller of all clusters' backups."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        rpc_clients: RpcClients,
+        transport: Transport,
+        keyring: Keyring,
+        clock: Clock,
+        rng: random.Random,
+        pace: BackupSchedule = _USUAL_PACE,
+        configured: Callable[[], ClusterProperties] = lambda: ClusterProperties(0),
+    ) -> None:
+        """`configured` returns the properties that the metadata lacks, such as the engine's settings."""
+        marks = LogPositions(metadata, RestorePointFinder(metadata, rpc_clients))
+        history = (clock if isinstance(clock, DeploymentClock) else DeploymentClock(clock, metadata)).history
+        self.parts: Final = BackupContext(
+            metadata, BackupNodes(metadata, transport), marks, clock, pace, configured, history
+        )
+        self.uploaders: Final[dict[str, Uploader]] = {}
+        self.unopened: Final[dict[str, str]] = {}
+        """By cluster: why it has no uploader."""
+        self.encryption: Final = BackupEncryption(metadata.key) if metadata.key else None
+        self._metadata = metadata
+        self._keyring = keyring
+        self._rng = rng
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._turn = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Run an uploader for each enabled backup, until cancelled."""
+        try:
+            while True:
+                async with self._turn:
+                    await self._follow()
+                await self.parts.clock.sleep(until_tick(self.parts.pace.round_s))
+        finally:
+            await asyncio.gather(*map(self._end, list(self._tasks)))
+
+    async def turn_on(
+        self, cluster: str, access: ObjectStoreAccess, bytes_per_s: int = 0, keep_s: int = 0
+    ) -> None:
+        """Start or resume a backup, or replace its access key.
+
+        If the location is rejected, the current backup continues.
+        """
+        async with self._turn:
+            state = await self._metadata.state()
+            volume, objects = state.volume(cluster).id, self._keyring.connect(access)
+            check_location(state, cluster, access.url)
+            old = backup_of(state, cluster) or Backup(cluster, f"{self._rng.getrandbits(128):032x}")
+            await self._put(old)  # before the claim, so that the location is still ours after a crash
+            try:
+                async with asyncio.timeout(_CLAIM_S):
+                    await self._claim(objects, old.identity, cluster)
+            except TimeoutError:
+                raise StoreUnavailable(f"{access.url} is not responding") from None
+            self._keyring.remember(access)
+            new = replace(old, url=access.url, on=True, bytes_per_s=bytes_per_s or old.bytes_per_s)
+            new = replace(new, keep_s=keep_s or old.keep_s)
+            await self._put(new if old.url == new.url else replace(new, needs_from=volume))
+            await self._end(cluster)
+            await self._follow()
+        events.info("backup.on", cluster=cluster, url=access.url)
+
+    async def _claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
+        if self.encryption:
+            await self.encryption.claim(objects, identity, cluster)
+            return
+        try:
+            await BackupStore(objects).claim(identity, cluster)
+        except ArchiveDamaged as error:
+            if await stored_key(objects) is None:
+                raise
+            raise InvalidRequest(
+                f"{objects.url} contains the backup of another cluster: choose an empty location"
+            ) from error
+
+    async def turn_off(self, cluster: str) -> None:
+        """Upload the last log, and stop the backup. Its objects are kept."""
+        await self.write_last_log(cluster)
+        async with self._turn:
+            if (old := backup_of(await self._metadata.state(), cluster)) and old.on:
+                await self._put(replace(old, on=False))
+                await self._follow()
+                events.info("backup.off", cluster=cluster, url=old.url)
+
+    async def write_last_log(self, cluster: str | None = None) -> None:
+        """Try for a few seconds to upload all acknowledged log, of one cluster or of all."""
+
+        async def write(uploader: Uploader) -> None:
+            with suppress(TimeoutError, VolumeError):
+                await asyncio.wait_for(uploader.catch_up(exactly=True), _LAST_LOG_S)
+
+        await asyncio.gather(
+            *(write(each) for name, each in self.uploaders.items() if cluster in (None, name))
+        )
+
+    def floor(self, volume: VolumeId) -> Lsn:
+        """Return the LSN from which the nodes must keep the history of a volume that a backup needs."""
+        return max((each.floor(volume) for each in self.uploaders.values()), default=LSN_ZERO)
+
+    async def _put(self, backup: Backup) -> None:
+        await self._metadata.change(lambda state: put_backup(state, backup))
+
+    async def _follow(self) -> None:
+        wanted = {each.cluster: each for each in (await self._metadata.state()).backups if each.on}
+        for cluster, task in list(self._tasks.items()):
+            if task.done():
+                task.result()  # only a bug ends the task, so raise its error
+            if cluster not in wanted:
+                await self._end(cluster)
+        with suppress(StoreUnavailable):  # the next round tries again
+            self._keyring.keep_only({each.url for each in wanted.values()})
+        self.unopened.clear()
+        for cluster in sorted(wanted.keys() - self._tasks.keys()):
+            try:
+                objects = self._keyring.open(wanted[cluster].url)
+            except VolumeError as error:
+                self.unopened[cluster] = str(error)
+                continue
+            archive = self.encryption.archive(objects) if self.encryption else BackupStore(objects)
+            self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
+            self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster], objects))
+
+    async def _run(self, uploader: Uploader, objects: ObjectStore) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            if self.encryption:
+                tasks.create_task(self.encryption.keep_current(objects, uploader, self.parts.clock))
+            tasks.create_task(Pruner(uploader, self.parts).run())
+            await uploader.run()
+
+    async def _end(self, cluster: str) -> None:
+        if task := self._tasks.pop(cluster, None):
+            del self.uploaders[cluster]
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)

@@ -1,0 +1,81 @@
+"""Runs beside an uploader: copies the cluster's snapshots into the backup, and prunes expired data."""
+
+from functools import partial
+from typing import Final
+
+from backup.contents import BackupIndex, BackupSnapshot, BaseBackupEntry
+from backup.pruning import confirm_stored, delete_unused, merge_old_chunks
+from backup.retention import trimmed
+from backup.snapshots import with_snapshot
+from control_plane.backup.log_chain import BackupContext
+from control_plane.backup.uploader import Uploader
+from control_plane.state.backups import snapshots_to_archive
+from control_plane.state.model import PlacedVolume
+from runtime.clock import until_tick
+from runtime.logs import get_logger
+
+events = get_logger("control.backup")
+
+_RETRY_SHARE: Final = 0.1
+"""After a failure, pruning waits for this fraction of its usual interval."""
+
+
+class Pruner:
+    """The controller of one backup's snapshots and retention."""
+
+    def __init__(self, uploader: Uploader, parts: BackupContext) -> None:
+        self._uploader = uploader
+        self._parts = parts
+        self._prune_at_s = 0.0
+        self._attempts = 0
+
+    async def run(self) -> None:
+        """Copy snapshots and prune, until cancelled."""
+        clock = self._parts.clock
+        while True:
+            await clock.sleep(until_tick(self._parts.pace.round_s))
+            # While the end of its log is unknown, the backup may be corrupt, or belong to a copy of this
+            # cluster.
+            if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
+                await self._uploader.attempt("snapshot", self._copy_next_snapshot)
+                if clock.monotonic() >= self._prune_at_s:
+                    await self._uploader.attempt("retention", self._tidy)
+
+    async def _copy_next_snapshot(self) -> None:
+        """Copy one pending snapshot, chosen round-robin so that an unreadable one delays no other."""
+        state, uploader = await self._parts.metadata.state(), self._uploader
+        if waiting := snapshots_to_archive(state, uploader.backup.cluster, uploader.index):
+            self._attempts += 1
+            await self._copy(waiting[self._attempts % len(waiting)])
+
+    async def _copy(self, snapshot: PlacedVolume) -> None:
+        def enter(index: BackupIndex, base: BaseBackupEntry) -> BackupIndex:
+            return with_snapshot(
+                index, snapshot.id, BackupSnapshot(snapshot.name, base, index.spans[-1].facts)
+            )
+
+        mark = await self._parts.marks.origin(snapshot.id, int(1e6 * self._parts.clock.now()))
+        await self._uploader.store_base(snapshot.id, mark, enter)
+        events.info("backup.snapshot", cluster=self._uploader.backup.cluster, snapshot=snapshot.name)
+
+    async def _tidy(self) -> None:
+        uploader, clock, pause_s = self._uploader, self._parts.clock, self._parts.pace.prune_s
+        archive, backup = uploader.archive, uploader.backup
+        self._prune_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
+        async with uploader.copying:  # a new generation would invalidate a running upload
+            history = self._parts.clock_history()
+            skipped_s = history.skipped_s(backup.keep_s)
+            trim = partial(
+                trimmed, now_s=history.now_s, keep_s=backup.keep_s, step_s=pause_s, skipped_s=skipped_s
+            )
+            index = await archive.own_index(backup.identity)
+            if (kept := trim(index)).bases != index.bases:
+                await confirm_stored(archive, kept, await archive.objects.sizes())
+            await uploader.change(trim)
+        freed = await delete_unused(archive, backup.identity)  # first, because merging fails in a full store
+        if joined := await merge_old_chunks(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
+            freed += await delete_unused(archive, backup.identity)
+        await uploader.measure()
+        self._prune_at_s = clock.monotonic() + pause_s
+        if freed or joined:
+            events.info("backup.tidied", cluster=backup.cluster, bytes_deleted=freed, pieces_joined=joined)

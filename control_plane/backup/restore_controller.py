@@ -1,0 +1,253 @@
+"""Restores clusters from backups. control_plane/volumes/restore_rules.py describes the states of a restore.
+
+A restore is stored in the metadata before any node learns of it. If the control plane stops while it is
+preparing a volume, the next leader restarts that restore.
+"""
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from backup.contents import BackupIndex
+from backup.locks import RENEW_S, hold, release
+from backup.restore_plan import RestorePlan, plan_restore, plan_snapshot_restore
+from backup.store import BackupStore
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.fan_out import gather_responses
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.model import (
+    RESTORING,
+    Group,
+    NodeId,
+    PlacedVolume,
+    RestoreSpec,
+    RestoreState,
+    SlotHolder,
+)
+from control_plane.volumes import restore_rules
+from runtime.clock import Clock
+from runtime.logs import get_logger
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.keyring import Keyring
+from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
+from volume.ids import GroupId, VolumeId
+from volume.quorum import COPIES, WRITE_QUORUM
+
+events = get_logger("control.restores")
+
+_ROUND_S: Final = 1.0
+_LOOK_S: Final = 0.05
+_NODES_S: Final = 5.0
+"""How long a restore waits for nodes that may be starting.
+
+Segments that are still missing then are repaired.
+"""
+
+_ATTEMPTS: Final = 3
+"""An object may be missing only because the backup's cluster has just merged old log chunks."""
+
+_FINAL: Final = (ArchiveDamaged, NotRestorable, UnknownFormat, InvalidRequest)
+
+
+class RestoreController:
+    """The controller of restores."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        rpc_clients: RpcClients,
+        observer: NodePoller,
+        keyring: Keyring,
+        clock: Clock,
+        rng: random.Random,
+        make_cluster: Callable[[str], Awaitable[None]],
+    ) -> None:
+        """`make_cluster` gives the prepared volume this name and a writer."""
+        self._metadata = metadata
+        self._rpc_clients = rpc_clients
+        self._observer = observer
+        self._keyring = keyring
+        self._clock = clock
+        self._rng = rng
+        self._make_cluster = make_cluster
+        self._started_s = clock.monotonic()
+        self._restore_plans: dict[VolumeId, RestorePlan] = {}
+        self._preparing: dict[str, asyncio.Task[None]] = {}
+        self._renew_at_s: dict[str, float] = {}
+        self._turn = asyncio.Lock()
+        self._news = asyncio.Event()
+
+    async def begin(self, access: ObjectStoreAccess, spec: RestoreSpec) -> None:
+        """Record the restore, unless it is already in progress. `run` does the rest."""
+        archive, holder = (
+            BackupStore(self._keyring.connect(access)),
+            f"restore {self._rng.getrandbits(64):016x}",
+        )
+        try:
+            restore_plan = await self._plan(archive, spec, holder)
+            async with self._turn:
+                self._keyring.remember(access)
+                self._news.set()
+                if not restore_rules.is_begun(await self._metadata.state(), spec):
+                    await self._record(spec, holder, restore_plan)
+        finally:
+            await self._release_if_unused(archive, holder)
+
+    async def _plan(self, archive: BackupStore, spec: RestoreSpec, holder: str) -> RestorePlan:
+        await self._until_nodes_answer()
+        index = await self._hold(archive, holder)
+        if spec.snapshot:
+            return await plan_snapshot_restore(archive, index, spec.snapshot)
+        return await plan_restore(archive, index, spec.time_us, round(1e6 * self._clock.now()))
+
+    async def _hold(self, archive: BackupStore, holder: str) -> BackupIndex:
+        index = await hold(archive, holder, self._clock.now())
+        self._renew_at_s[holder] = self._clock.now() + RENEW_S
+        return index
+
+    async def _release_if_unused(self, archive: BackupStore, holder: str) -> None:
+        if all(
+            each.holder != holder for each in restore_rules.unfinished(await self._metadata.state()).values()
+        ):
+            self._renew_at_s.pop(holder, None)
+            with suppress(VolumeError):  # the retention lock expires by itself
+                await release(archive, holder)
+
+    async def run(self) -> None:
+        """Drive all incomplete restores until cancelled."""
+        try:
+            while True:
+                self._news.clear()
+                try:
+                    busy = await self._act()
+                except VolumeError as error:
+                    busy = True
+                    events.warning("restore.round_failed", reason=str(error))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_ROUND_S if busy else None):
+                        await self._news.wait()
+        finally:
+            for task in self._preparing.values():
+                task.cancel()
+            await asyncio.gather(*self._preparing.values(), return_exceptions=True)
+
+    async def _act(self) -> bool:
+        """Run one round. Returns False if no restore is in progress."""
+        for name in [name for name, task in self._preparing.items() if task.done()]:
+            self._preparing.pop(name).result()
+        async with self._turn:
+            state = await self._metadata.state()
+            unfinished = restore_rules.unfinished(state)
+            self._keyring.keep_only({each.wish.url for each in unfinished.values()})
+        reports = {node: seen.report for node, seen in self._observer.node_reports().items()}
+        for id, restored in unfinished.items():
+            name = restored.wish.name
+            if state.records[id].volume.is_being_prepared and name not in self._preparing:
+                self._preparing[name] = asyncio.create_task(self._prepare(name))
+            if restore_rules.is_complete(state, restored, reports):
+                await self._complete(id, restored)
+            else:
+                access = self._keyring.access(restored.wish.url)
+                stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.segments)}
+                await gather_responses(
+                    self._rpc_clients.set_keys(access, it.address) for it in state.nodes if it.id in stuck
+                )
+                if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
+                    with suppress(VolumeError):  # storage nodes report errors of the object store
+                        await self._hold(BackupStore(self._keyring.open(access.url)), restored.holder)
+        return bool(unfinished)
+
+    async def _complete(self, id: VolumeId, restored: RestoreState) -> None:
+        state = await self._metadata.change(partial(restore_rules.note_restore, id=id, complete=True))
+        self._restore_plans.pop(id, None)
+        if not state.records[id].deleted:
+            events.info("restore.complete", cluster=restored.wish.name)
+        await self._release_if_unused(BackupStore(self._keyring.open(restored.wish.url)), restored.holder)
+
+    async def _until_nodes_answer(self) -> None:
+        while self._clock.monotonic() < self._started_s + _NODES_S:
+            await self._observer.look(_LOOK_S)
+            if len(self._observer.answering()) >= max(COPIES, len(await self._metadata.nodes())):
+                return
+            await self._clock.sleep(_LOOK_S)
+
+    async def _record(self, spec: RestoreSpec, holder: str, restore_plan: RestorePlan) -> None:
+        fit, now_us = self._observer.fit() - self._observer.refusing(), int(1e6 * self._clock.now())
+        state = await self._metadata.change(
+            lambda it: restore_rules.begin_restore(it, spec, holder, restore_plan, fit, now_us)
+        )
+        self._restore_plans[state.volume(spec.name + RESTORING).id] = restore_plan
+        events.info("restore.begun", cluster=spec.name, url=spec.url, lsn=restore_plan.mark.lsn)
+
+    async def _prepare(self, name: str) -> None:
+        """Prepare the volume until the cluster exists, the restore has failed, or a user has deleted it."""
+        attempts = 0
+        while (state := await self._metadata.state()).has_volume(name + RESTORING):
+            volume = state.volume(name + RESTORING)
+            try:
+                if volume.id not in self._restore_plans:
+                    await self._begin_again(volume)
+                elif await self._make_segments(volume, self._restore_plans[volume.id]):
+                    await self._make_cluster(name)
+            except _FINAL as error:
+                self._restore_plans.pop(volume.id, None)
+                if (attempts := attempts + 1) >= _ATTEMPTS:
+                    events.error("restore.failed", cluster=name, reason=str(error))
+                    await self._metadata.change(
+                        partial(restore_rules.fail_restore, name=name, why=str(error))
+                    )
+            except VolumeError as error:
+                await self._wait_for(volume, str(error))
+
+    async def _begin_again(self, volume: PlacedVolume) -> None:
+        assert volume.restored is not None
+        spec, holder = volume.restored.wish, volume.restored.holder
+        restore_plan = await self._plan(BackupStore(self._keyring.open(spec.url)), spec, holder)
+        async with self._turn:
+            if await self._is_wanted(volume):
+                await self._record(spec, holder, restore_plan)
+
+    async def _is_wanted(self, volume: PlacedVolume) -> bool:
+        return any(each.id == volume.id for each in await self._metadata.volumes())
+
+    async def _make_segments(self, volume: PlacedVolume, restore_plan: RestorePlan) -> bool:
+        """Create the segments from the backup. Returns False if the volume was deleted in the meantime."""
+        made: set[tuple[GroupId, NodeId]] = set()
+        deadline_s = self._clock.monotonic() + _NODES_S
+        while await self._is_wanted(volume):
+            left = [
+                (g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made
+            ]
+            answers = await asyncio.gather(*(self._ask(volume, restore_plan, *each) for each in left))
+            made |= {(g.id, member.node) for (g, member), it in zip(left, answers, strict=True) if it is True}
+            errors = [each for each in answers if isinstance(each, VolumeError)]
+            copies = Counter(group for group, _ in made)
+            if any(copies[group.id] < WRITE_QUORUM for group in volume.groups):
+                if final := next((each for each in errors if isinstance(each, _FINAL)), None):
+                    raise final
+            elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):
+                await self._metadata.change(partial(restore_rules.note_made, id=volume.id, made=made))
+                return await self._is_wanted(volume)
+            await self._wait_for(volume, str(errors[0]) if errors else "")
+        return False
+
+    async def _ask(
+        self, volume: PlacedVolume, restore_plan: RestorePlan, group: Group, member: SlotHolder
+    ) -> bool | VolumeError:
+        assert volume.restored is not None
+        access = self._keyring.access(volume.restored.wish.url)
+        nodes = {node.id: node for node in await self._metadata.nodes()}
+        try:
+            return await self._rpc_clients.restore_segment(volume, group, member, nodes, access, restore_plan)
+        except VolumeError as error:
+            return type(error)(f"{member.node}: {error}")
+
+    async def _wait_for(self, volume: PlacedVolume, problem: str) -> None:
+        await self._metadata.change(partial(restore_rules.note_restore, id=volume.id, problem=problem))
+        if problem:
+            await self._clock.sleep(_ROUND_S * self._rng.uniform(0.5, 1.0))

@@ -1,0 +1,1 @@
+"""Auto-pause, and autoscaling of readers."""

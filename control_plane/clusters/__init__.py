@@ -1,0 +1,1 @@
+"""The lifecycle of clusters, and the controllers that reconcile their instances."""

@@ -1,0 +1,106 @@
+"""Rules for a cluster's capacity, its gateway, and auto-pause. Pure."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from cluster.capacity import Capacity, GatewayCounts, check_capacity
+from cluster.endpoint import WRITER_ENDPOINT
+from cluster.engine import EngineName
+from control_plane.state.cluster_specs import change_instance
+from control_plane.state.model import InstanceReport
+from control_plane.state.rules import change_profile
+from control_plane.state.state import State
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+_WHO_MAX: Final = 200
+
+
+def set_capacity(
+    state: State, name: str, capacity: Capacity, now_s: float, *, restart: bool = False
+) -> State:
+    """Set the cluster's capacity. With `restart`, engines restart if their buffer sizes would change."""
+    check_capacity(capacity)
+    before = state.profile(name).capacity
+    if capacity.has_gateway and (why := why_no_gateway(state, name)):
+        raise InvalidRequest(f"{name} supports neither the gateway nor auto-pause: {why}")
+    resized = (
+        restart and capacity.is_limited and (not before.is_limited or capacity.min_acu != before.min_acu)
+    )
+    # On loopback, the cluster endpoint is one of the engine's own addresses unless the gateway has it.
+    moves = capacity.has_gateway != before.has_gateway and not state.machines
+    writers = [each.writer for each in state.appointments(name)[:1]]
+    for each in state.instances_of(name):
+        if resized or (moves and each.id in writers):
+            state = change_instance(state, each.id, restarts=each.restarts + 1)
+    state = change_profile(state, name, capacity=capacity)
+    return state if capacity.pauses else resume(state, name, "a new minimum", now_s)
+
+
+def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
+    """Enable the gateway if the cluster needs it for IAM tokens, which an unmodified MySQL cannot check."""
+    profile = state.profile(name)
+    if not profile.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
+        return state
+    if why := why_no_gateway(state, name):
+        raise InvalidRequest(
+            f"with MySQL, IAM authentication needs the gateway, which {name} does not support: {why}"
+        )
+    return set_capacity(state, name, replace(profile.capacity, gateway=True), now_s)
+
+
+def why_no_gateway(state: State, name: str) -> str:
+    if state.has_group(name):
+        return "it is a multi-writer cluster. `sixfold clone NEW` creates a single-writer copy"
+    if name == MAIN_VOLUME and (state.standing.others or state.standing.follows):
+        return "it is a region of a global database. `sixfold leave` detaches it"
+    if all((each.cluster, each.name) != (name, WRITER_ENDPOINT) for each in state.endpoints):
+        return (
+            "its clients find the writer through DNS. These features need a deployment that `sixfold"
+            " up` started"
+        )
+    return ""
+
+
+def pause(state: State, name: str, now_s: float) -> State:
+    return change_profile(state, name, paused=True, paused_s=now_s)
+
+
+def resume(state: State, name: str, who: str, now_s: float) -> State:
+    """Resume an auto-paused cluster. `who` is untrusted text from a client."""
+    if not state.profile(name).paused:
+        return state
+    who = "".join(each if each.isprintable() else "?" for each in who[:_WHO_MAX]) or "a client"
+    return change_profile(state, name, paused=False, woken_s=now_s, woken_by=who)
+
+
+def pause_blocker(
+    state: State, name: str, reports: Mapping[str, InstanceReport], gateways: GatewayCounts
+) -> str:
+    """Return why the cluster cannot auto-pause now, or "". `reports` are those of the reachable instances."""
+    if gateways.in_use:
+        return "clients are using it"
+    if not (instances := state.instances_of(name)):
+        return "it has no instance"
+    for each in instances:
+        report = reports.get(each.id)
+        if report is None or not (report.serves or report.stands_by):
+            return f"{each.id} is not accepting connections"
+        if report.busy_with:
+            return f"{each.id} is busy with {report.busy_with}"
+        applies = report.options_version < state.profile(name).options.version and not report.options_problem
+        if report.serves and (applies or report.restarts < each.restarts):
+            return f"{each.id} is being modified"
+    if sum(reports[each.id].connections for each in instances) > gateways.connected:
+        return "a session bypasses the gateway"
+    return ""
+
+
+def gateway_pause_blocker(gateways: GatewayCounts, *, is_held: bool) -> str:
+    """Return why the gateways prevent an auto-pause after they were asked to hold clients, or ""."""
+    if gateways.in_use:
+        return "clients are using it"
+    if gateways.pinned or gateways.connected:
+        return "a session is pinned"
+    return "" if is_held else "a gateway is not responding"

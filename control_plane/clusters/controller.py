@@ -1,0 +1,143 @@
+"""Reconciles clusters' processes with their specs: stops, starts and removes instances, and deletes clusters.
+
+Desired state is stored before any process is touched, so the next leader completes what this one has started.
+"""
+
+from contextlib import nullcontext
+from typing import Final
+
+from control_plane.clusters.deletion_rules import is_due
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.machines.interface import Machines
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.deployment_clock import DeploymentClock
+from control_plane.state import cluster_specs
+from control_plane.state.rules import change_profile
+from control_plane.state.state import Rule, State
+from launcher.local_cluster import LocalClusterError
+from runtime.clock import RESTING_TICK_S, until_tick
+from runtime.logs import get_logger
+from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
+
+events = get_logger("control.upkeep")
+
+_LOOK_S: Final = 1.0
+
+
+class ClusterController:
+    """The controller that applies cluster specs."""
+
+    def __init__(
+        self, metadata: Metadata, clusters: Clusters, machines: Machines, clock: DeploymentClock
+    ) -> None:
+        self._metadata = metadata
+        self._clusters = clusters
+        self._machines = machines
+        self._clock = clock
+        self._unsettled: set[str] = set()
+        """Clusters whose processes may not match the metadata."""
+
+    async def run(self) -> None:
+        """Reconcile the clusters, and delete those that are due, until cancelled."""
+        state = await self._metadata.state()
+        self._unsettled |= {name for name in state.named() if state.is_cluster(name)}
+        while True:
+            for name in self._due(await self._metadata.state()):
+                try:
+                    await self._look_after(name)
+                except (VolumeError, OSError, LocalClusterError) as error:
+                    events.warning("upkeep.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
+            await self._clock.sleep(until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S))
+
+    def _due(self, state: State) -> list[str]:
+        now_s = self._clock.now()
+        ended = (each.volume.name for each in state.records.values() if each.profile.is_over(now_s))
+        over = {name for name in ended if self._is_due(state, name)}
+        return [name for name in sorted(over | self._unsettled) if not self._clusters.turn(name).locked()]
+
+    def _is_due(self, state: State, name: str) -> bool:
+        history, profile = self._clock.history(), state.profile(name)
+        return is_due(state, name, history.now_s) and (profile.deleting or not history.delays_end(profile))
+
+    async def _look_after(self, name: str) -> None:
+        if self._machines.ending:
+            return
+        async with self._clusters.turn(name):
+            if self._is_due(await self._metadata.state(), name):
+                await self._clusters.delete_locked(name)
+            await self.settle(name)
+
+    async def change(self, name: str, rule: Rule) -> None:
+        """Change a cluster or its instances, and return once its processes have been started or stopped."""
+        async with self._clusters.turn(name):
+            cluster_specs.check_cluster(state := await self._metadata.state(), name)
+            restarts = cluster_specs.restarts_writer(state, rule(state), name)
+            async with self._clusters.holding(name) if restarts else nullcontext():
+                await self._metadata.change(rule)
+            await self.settle(name)
+
+    async def drop(self, id: str) -> None:
+        """Remove an instance. If it is the writer, switch over first."""
+        name = (await self._metadata.state()).instance(id).cluster
+        async with self._clusters.turn(name):
+            state = await self._metadata.state()
+            self._check_droppable(state, name, id)
+            if [each.writer for each in state.appointments(name)[:1]] == [id] and state.profile(name).runs:
+                await self._hand_over(state, name)
+            await self._metadata.change(lambda now: cluster_specs.change_instance(now, id, leaving=True))
+            await self.settle(name)
+
+    def _check_droppable(self, state: State, name: str, id: str) -> None:
+        self._clusters.refuse_group(state, name)
+        if not (state.instance(id).machine or self._machines.has("instance", id)):
+            raise InvalidRequest(
+                f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"
+                f" remove-reader {id}`"
+            )
+        if state.database(name).standing.others and len(state.instances_of(name)) == 1:
+            raise InvalidRequest(
+                f"cannot remove {id}: a region of a global database needs an instance; run `sixfold"
+                " leave` first"
+            )
+
+    async def _hand_over(self, state: State, name: str) -> None:
+        """Try a switchover.
+
+        If no other instance responds now, a failover follows once the writer is removed.
+        """
+        if len(state.instances_of(name)) > 1:
+            await self._clusters.follow()
+            try:
+                await self._clusters.failover_of(name).hand_over("")
+            except (VolumeBusy, StaleEpoch) as error:
+                events.info("writer.not_handed_over", cluster=name, reason=str(error))
+
+    async def settle(self, name: str) -> None:
+        """Make the cluster's processes match its spec. The caller must hold the cluster's lock."""
+        self._unsettled.add(name)
+        self._clusters.wake()
+        state = await self._metadata.state()
+        instances, profile = state.instances_of(name), state.profile(name)
+        for id in (each.id for each in instances if each.leaving):
+            await self._machines.stop([id])
+            await self._machines.remove(id)
+            await self._metadata.remove_instance(id)
+        if not profile.runs:
+            await self._clusters.end(name)
+            if profile.paused:  # the writer's clean shutdown waits for its readers
+                writers = [each.writer for each in state.appointments(name)[:1]]
+                await self._machines.stop([each.id for each in instances if each.id not in writers])
+            await self._machines.stop([each.id for each in instances])
+        if profile.halting:
+            await self._metadata.change(lambda now: change_profile(now, name, halting=False))
+        start_known(await self._metadata.state(), self._machines, name)
+        self._clusters.directory.note_change()
+        self._clusters.wake()
+        self._unsettled.discard(name)
+
+
+def start_known(state: State, machines: Machines, name: str) -> None:
+    """Tell the machines about the cluster's instances, except those that are managed externally."""
+    for each in state.instances_of(name):
+        if each.machine or machines.has("instance", each.id):
+            machines.start(each, state.profile(name))

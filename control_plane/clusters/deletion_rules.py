@@ -1,0 +1,29 @@
+"""Decides whether and when a cluster or snapshot is deleted. Every deletion starts here. Pure."""
+
+from typing import Any
+
+from cluster.protection import check_unprotected, cluster_in_key, cluster_record, is_protected
+from control_plane.state.rules import change_profile
+from control_plane.state.state import State
+
+
+def begin_deletion(state: State, name: str) -> State:
+    """Mark the cluster as being deleted, or raise Protected.
+
+    Nothing can change the cluster after this step, so a deletion that has started always completes.
+    """
+    if not state.profile(name).deleting:
+        check_unprotected(name, _record_of(state, name))
+    return change_profile(state, name, deleting=True)
+
+
+def is_due(state: State, name: str, now_s: float) -> bool:
+    """Has the deletion started, or the TTL expired? A cluster with deletion protection outlives its TTL."""
+    profile = state.profile(name)
+    return profile.is_over(now_s) and (profile.deleting or not is_protected(_record_of(state, name)))
+
+
+def _record_of(state: State, name: str) -> dict[str, Any]:
+    """Return the API record under the cluster's ARN. Among several, a protected one wins."""
+    records = (cluster_record(each.json) for key, each in state.memos.items() if cluster_in_key(key) == name)
+    return max(records, key=is_protected, default={})

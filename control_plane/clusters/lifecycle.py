@@ -1,0 +1,326 @@
+"""The lifecycle of clusters: create, snapshot, backtrack and delete, and one failover controller for each.
+
+All clusters share the storage nodes and the control plane. A cluster has the name of its volume. After a
+backtrack that name belongs to a fork, and the old volume is renamed.
+"""
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from typing import Final
+from weakref import WeakValueDictionary
+
+from cluster.engine import EngineName
+from control_plane.clusters.capacity_rules import why_no_gateway, with_gateway_for_tokens
+from control_plane.clusters.deletion_rules import begin_deletion
+from control_plane.failover.controller import FailoverController
+from control_plane.failover.multi_writer_controller import MultiWriterController
+from control_plane.failover.rules import Promote
+from control_plane.machines.interface import WITH_WRITER, ClusterStartOptions, Machines, start_cluster
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.routing.routing_table import RoutingTable
+from control_plane.state.backups import needed_by_backups
+from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
+from control_plane.state.model import RESTORING, UNFINISHED, WriterTerm
+from control_plane.state.retention import is_pending
+from control_plane.state.rules import check_free, rename
+from control_plane.state.state import Rule, State
+from control_plane.volumes.forks import Forks, landed_at
+from control_plane.volumes.restore_rules import give_name
+from runtime.clock import RESTING_TICK_S, Clock, until_tick
+from runtime.logs import get_logger
+from volume.errors import InvalidRequest, VolumeError, no_such_cluster
+from volume.ids import MAIN_VOLUME
+
+events = get_logger("control.clusters")
+
+_LOOK_S: Final = 1.0
+_SEVERAL: Final = (
+    f"{MAIN_VOLUME} is a multi-writer cluster, so it has neither readers nor failover. Add writers with"
+    " `sixfold up --writers N`, or create a single-writer copy with `sixfold clone NEW`"
+)
+
+
+class Clusters:
+    """The operations on clusters, and the owner of their controllers."""
+
+    def __init__(
+        self,
+        rpc_clients: RpcClients,
+        metadata: Metadata,
+        observer: NodePoller,
+        forks: Forks,
+        machines: Machines,
+        clock: Clock,
+    ) -> None:
+        self.forks: Final = forks
+        self.directory: Final = RoutingTable(metadata, lambda: machines.first_port)
+        self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
+        """Resumes the cluster for a named caller, and prevents auto-pause within the block (control_plane/capacity/pause_controller.py)."""
+        self._rpc_clients = rpc_clients
+        self._metadata = metadata
+        self._observer = observer
+        self._machines = machines
+        self._clock = clock
+        self._running: dict[str, tuple[FailoverController | MultiWriterController, asyncio.Task[None]]] = {}
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._news = asyncio.Event()
+
+    async def run(self) -> None:
+        """Start and stop the clusters' controllers, and delete expired earlier volumes, until cancelled."""
+        await self._delete_unfinished()
+        try:
+            while True:
+                self._news.clear()
+                await self.follow()
+                await self._forget_past()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(
+                        until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S)
+                    ):
+                        await self._news.wait()
+        finally:
+            for name in list(self._running):
+                await self.end(name)
+
+    def wake(self) -> None:
+        """Reconcile at once: an instance was added, and may belong to a new cluster."""
+        self._news.set()
+        for failover, _ in self._running.values():
+            failover.wake()
+
+    def turn(self, name: str) -> asyncio.Lock:
+        """Return the lock that is held while the cluster is created, changed or deleted."""
+        return self._turns.setdefault(name, asyncio.Lock())
+
+    def failover_of(self, name: str) -> FailoverController:
+        """Return the cluster's failover controller.
+
+        Raises InvalidRequest if it has none, or is multi-writer.
+        """
+        if isinstance(found := self._pruner_of(name), MultiWriterController):
+            raise InvalidRequest(_SEVERAL)
+        return found
+
+    def holding(self, name: str) -> AbstractAsyncContextManager[None]:
+        """Make the gateways hold their clients during a block that restarts the cluster's writer."""
+        keeper, _ = self._running.get(name, (None, None))
+        return keeper.holding() if isinstance(keeper, FailoverController) else nullcontext()
+
+    def refuse_group(self, state: State, name: str) -> None:
+        if state.has_group(name):
+            raise InvalidRequest(_SEVERAL)
+
+    def pending_term_of(self, volume: str) -> WriterTerm | None:
+        """Return the pending term of the multi-writer member with this volume, if it is not serving."""
+        keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
+        return keeper.absent.get(volume) if isinstance(keeper, MultiWriterController) else None
+
+    def _pruner_of(self, name: str) -> FailoverController | MultiWriterController:
+        found = self._running.get(name or MAIN_VOLUME)
+        if found is None:
+            raise InvalidRequest(no_such_cluster(name or MAIN_VOLUME))
+        return found[0]
+
+    def trouble_of(self, name: str) -> str:
+        """Why the cluster has no writer, while nothing can be done about it."""
+        return self._running[name][0].trouble if name in self._running else ""
+
+    async def follow(self) -> None:
+        """Run a controller for every cluster whose instances should run, and for no others."""
+        for name in self._running.keys() - _to_keep(await self._metadata.state()):
+            await self.end(name)
+        state = await self._metadata.state()
+        for name in _to_keep(state) - self._running.keys():
+            parts = (
+                self._rpc_clients,
+                self._metadata,
+                self._observer,
+                self._machines,
+                self._clock,
+                self.directory,
+            )
+            keeper = (
+                MultiWriterController(*parts, self.forks)
+                if state.has_group(name)
+                else FailoverController(*parts, name)
+            )
+            self._running[name] = keeper, asyncio.create_task(keeper.run())
+        for _, task in self._running.values():
+            if task.done():
+                task.result()  # only a bug ends the task, so raise its error
+
+    async def end(self, name: str) -> None:
+        """Stop the cluster's controller."""
+        if name in self._running:
+            _, task = self._running.pop(name)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+            self.directory.update(name, ())
+
+    async def create(
+        self, source: str, name: str, bound: Bound | None, start: ClusterStartOptions = WITH_WRITER
+    ) -> tuple[RestorePoint, str]:
+        """Clone the source, as it is or as it was at the bound.
+
+        Returns the restore point and the instance's name.
+        """
+        async with self._making(name, f"cannot copy {source}") as fork:
+            restore_point = await self.forks.fork(source, fork, bound)
+            return restore_point, await start_cluster(self._metadata, self._machines, name, fork, start)
+
+    async def create_empty(
+        self, name: str, engine: EngineName, start: ClusterStartOptions = WITH_WRITER
+    ) -> str:
+        """Create a cluster whose first writer initializes a new database.
+
+        Returns the name of its instance.
+        """
+        async with self._making(name, "create") as fork:
+            await self.forks.make_empty(fork, engine)
+            return await start_cluster(self._metadata, self._machines, name, fork, start)
+
+    async def snapshot(self, source: str, name: str, finish: Rule) -> RestorePoint:
+        """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
+        async with self._making(name, f"cannot copy {source}") as fork:
+            restore_point = await self.forks.fork(source, fork)
+            await self._metadata.change(lambda state: finish(rename(state, fork, name)))
+            return restore_point
+
+    @asynccontextmanager
+    async def _making(self, name: str, action: str) -> AsyncIterator[str]:
+        """Yield the temporary name of a volume that is being created.
+
+        After an error, the volume is deleted.
+        """
+        async with self.turn(name):
+            for taken in (name, name + UNFINISHED):
+                check_free(await self._metadata.state(), taken, action)
+            try:
+                yield name + UNFINISHED
+            except VolumeError:
+                with suppress(InvalidRequest):  # it was not created, or already has its final name
+                    await self._metadata.delete_volume(name + UNFINISHED)
+                raise
+        self.directory.note_change()
+        self.wake()
+
+    async def adopt_restored(self, name: str) -> None:
+        """Turn the volume that a restore has prepared into a cluster. `main` already has its instances."""
+
+        def finish(state: State) -> State:
+            if why_no_gateway(state, name):
+                return state  # MySQL accounts that use IAM tokens then reject every login
+            return with_gateway_for_tokens(state, name, self._clock.now())
+
+        if name == MAIN_VOLUME:
+            await self._metadata.change(lambda state: finish(give_name(state, name)))
+        else:
+            await start_cluster(
+                self._metadata, self._machines, name, name + RESTORING, ClusterStartOptions(finish=finish)
+            )
+        self.wake()
+
+    async def delete(self, name: str) -> None:
+        """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry."""
+        if (await self._metadata.state()).has_volume(name + RESTORING):
+            await self._metadata.delete_volume(name + RESTORING)
+            return
+        if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
+            raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
+        async with self.turn(name):
+            await self.delete_locked(name)
+
+    async def delete_locked(self, name: str) -> None:
+        """Like `delete`, for a caller that holds the cluster's lock."""
+        if not (await self._metadata.state()).has_volume(name):
+            raise InvalidRequest(f"no cluster or snapshot is named {name!r}; `sixfold clusters` lists them")
+        await self._refuse_if_being_copied(name)
+        # From here on the cluster gets no failover controller, which would replace each removed instance.
+        await self._metadata.change(lambda state: begin_deletion(state, name))
+        await self.end(name)
+        await self._delete(name)
+
+    async def _refuse_if_being_copied(self, name: str) -> None:
+        """Raise InvalidRequest while a fork still needs the volume.
+
+        This is checked before any instance is removed.
+        """
+        past = [each.volume for each in await self._metadata.past() if each.cluster == name]
+        volumes = await self._metadata.volumes()
+        sources = [volume for volume in volumes if volume.name in (*past, name)]
+        for copy in volumes:
+            if any(is_pending(copy, source) for source in sources):
+                raise InvalidRequest(f"cannot delete {name}: {copy.name} is still being created from it")
+
+    async def _delete(self, name: str) -> None:
+        instances = [each.id for each in await self._metadata.instances() if each.cluster == name]
+        past = [each.volume for each in await self._metadata.past() if each.cluster == name]
+        for id in instances:
+            await self._machines.remove(id)
+            await self._metadata.remove_instance(id)
+        for volume in (*past, name):
+            await self._metadata.delete_volume(volume)
+        self.directory.note_change()
+        events.info("cluster.deleted", cluster=name, instances=" ".join(instances))
+
+    async def backtrack(self, name: str, time_us: int) -> tuple[RestorePoint, WriterTerm, int]:
+        """Switch the cluster to a fork of its volume as of that time.
+
+        Returns the restore point, the new writer term, and the Unix time at which the cluster left the old
+        volume.
+        """
+        keeper = self._pruner_of(name)
+        history = await self._metadata.appointments(name)
+        if not history:
+            raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
+        if time_us > 1e6 * self._clock.now():
+            raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
+        if isinstance(keeper, MultiWriterController):
+            return await keeper.backtrack(Bound(ANY_LSN, time_us))
+        until_s = math.ceil(self._clock.now())
+        old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
+        restore_point = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
+        try:
+            await self._metadata.replace_volume(name, fork, old_name, until_s)
+        except VolumeError:
+            await self._metadata.delete_volume(fork)
+            raise
+        landed = landed_at(restore_point)
+        history = await self._metadata.appointments(name)
+        writer_term = await keeper.promote(
+            Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
+        )
+        keeper.wake()
+        events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
+        return restore_point, writer_term, until_s
+
+    async def _delete_unfinished(self) -> None:
+        """Delete the forks of clones and backtracks that were interrupted when a control plane stopped."""
+        for volume in await self._metadata.volumes():
+            if UNFINISHED in volume.name:
+                await self._metadata.delete_volume(volume.name)
+
+    async def _forget_past(self) -> None:
+        """Delete the volumes left by backtracks, once they are past their retention window and backed up."""
+        needed = needed_by_backups(await self._metadata.state())
+        for past in await self._metadata.past():
+            try:
+                volume = await self._metadata.volume(past.volume)
+                history = self._observer.deployment_clock.history()
+                kept_s = volume.window_s + history.skipped_s(volume.window_s)
+                if past.until_s + kept_s < history.now_s and volume.id not in needed:
+                    await self._metadata.delete_volume(volume.name)
+            except VolumeError as error:
+                events.info("volume.stays", volume=past.volume, reason=str(error))
+
+
+def _to_keep(state: State) -> set[str]:
+    return {
+        name
+        for name in {MAIN_VOLUME, *(each.cluster for each in state.instances)}
+        if state.profile(name).runs
+    }

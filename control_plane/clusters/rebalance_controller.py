@@ -1,0 +1,145 @@
+"""Moves instances and storage nodes when machines join and leave (control_plane/machines/rebalance_rules.py).
+
+The next leader can continue from any step.
+"""
+
+import asyncio
+from typing import Final
+
+from cluster.processes import DesiredState
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.machines.placement_rules import machine_for
+from control_plane.machines.process_rules import hold
+from control_plane.machines.rebalance_rules import instances_to_move, move_instance, rebalance
+from control_plane.machines.registry import MachineRegistry
+from control_plane.metadata.metadata import Metadata
+from control_plane.state.model import Instance
+from control_plane.state.state import State
+from runtime.clock import Clock, until_tick
+from runtime.logs import get_logger
+from volume.errors import VolumeBusy, VolumeError
+
+events = get_logger("control.machines")
+
+_LOOK_S: Final = 1.0
+_START_S: Final = 30.0
+"""How long the next move in a cluster waits for the previously moved instance to serve."""
+
+
+class RebalanceController:
+    """The controller that rebalances processes across machines."""
+
+    def __init__(
+        self, metadata: Metadata, machine_registry: MachineRegistry, clusters: Clusters, clock: Clock
+    ) -> None:
+        self._metadata = metadata
+        self._machine_registry = machine_registry
+        self._clusters = clusters
+        self._clock = clock
+        self._started_s = clock.monotonic()
+        self._last: dict[str, tuple[str, float]] = {}
+        """By cluster: the instance that has moved last, and when."""
+        self._complaints: dict[str, str] = {}
+
+    async def run(self) -> None:
+        """Rebalance until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._prune_loop())
+            tasks.create_task(self._keep_moving())
+
+    async def _prune_loop(self) -> None:
+        pruned: tuple[State, set[str]] | None = None
+        while True:
+            try:
+                before, gone = await self._metadata.state(), self._machine_registry.gone()
+                if pruned is None or pruned[0] is not before or pruned[1] != gone:
+                    pruned = await self._tidy(before, gone), gone
+            except VolumeError as error:
+                self._complain("", error)
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    async def _tidy(self, before: State, gone: set[str]) -> State:
+        async with self._machine_registry.placing:
+            after = await self._metadata.change(lambda state: rebalance(state, gone))
+        if after.endpoints != before.endpoints:
+            self._clusters.directory.note_change()
+        ids, clusters = (
+            {"", *(each.id for each in after.instances)},
+            {each.cluster for each in after.instances},
+        )
+        self._last = {name: last for name, last in self._last.items() if name in clusters}
+        self._complaints = {id: text for id, text in self._complaints.items() if id in ids}
+        self._machine_registry.wake()
+        return after
+
+    async def _keep_moving(self) -> None:
+        while True:
+            for each in instances_to_move(self._metadata.known):
+                try:
+                    async with self._clusters.turn(each.cluster):
+                        await self._step(each)
+                except VolumeError as error:
+                    self._complain(each.id, error)
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    async def _step(self, instance: Instance) -> None:
+        state = await self._metadata.state()
+        if self._machine_registry.ending or instance not in instances_to_move(state):
+            return
+        machine_for(
+            state, instance, self._machine_registry.heard()
+        )  # raises if no machine could start the instance
+        if not state.machine(instance.machine).removed:
+            if not await self._is_dispensable(state, instance):
+                return
+            await self._end(instance)
+        async with self._machine_registry.placing:
+            state = await self._metadata.change(
+                lambda now: move_instance(now, instance.id, self._machine_registry.heard())
+            )
+        self._last[instance.cluster] = instance.id, self._clock.monotonic()
+        self._machine_registry.wake()
+        self._clusters.wake()
+        events.info("instance.moved", id=instance.id, to=state.instance(instance.id).machine)
+
+    async def _is_dispensable(self, state: State, instance: Instance) -> bool:
+        """May the instance stop now? A writer first switches over, if another instance serves clients."""
+        cluster = instance.cluster
+        if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
+            return True
+        promoted = state.appointments(cluster)[0]
+        serving = {it.id for it in self._clusters.directory.targets() if it.cluster == cluster and it.serves}
+        last, moved_s = self._last.get(cluster, ("", self._started_s))
+        is_calm = promoted.writer in serving and promoted.served_at_s is not None
+        if self._clock.monotonic() - moved_s < _START_S and not (is_calm and last in {"", *serving}):
+            return False
+        if promoted.writer != instance.id:
+            # A reader must stay during a failover: without its response, the new writer would wait for a
+            # whole lease.
+            return promoted.served_at_s is not None or abs(self._clock.now() - promoted.lost_at_s) > _START_S
+        moving = {each.id for each in instances_to_move(state)}
+        others = [each for each in state.instances_of(cluster) if each.id in serving - {instance.id}]
+        if not (staying := [each for each in others if each.id not in moving]):
+            return not others  # readers move first
+        successor = min(staying, key=lambda each: each.tier)
+        await self._clusters.failover_of(instance.cluster).hand_over(successor.id, "its machine changes")
+        return False
+
+    async def _end(self, instance: Instance) -> None:
+        """Stop the instance on a reachable machine.
+
+        Two processes with the same name must never run at once.
+        """
+        self._check_heard(instance.machine)
+        await self._metadata.change(lambda state: hold(state, [instance.id], DesiredState.STOPPED))
+        await self._machine_registry.stop([instance.id])
+        self._check_heard(instance.machine)
+
+    def _check_heard(self, machine: str) -> None:
+        if machine not in self._machine_registry.heard():
+            raise VolumeBusy(f"the machine {machine} is unreachable")
+
+    def _complain(self, instance: str, error: VolumeError) -> None:
+        if self._complaints.get(instance) != str(error):
+            self._complaints[instance] = str(error)
+            events.warning("move.put_off", instance=instance, reason=str(error))

@@ -1,0 +1,103 @@
+"""Builds the response to `Describe` (proto/clusters.proto) from the metadata and the latest reports."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from clients.capacity import capacity_message, scaling_message
+from cluster.endpoint import (
+    BUILT_IN_ENDPOINTS,
+    READER_ENDPOINT,
+    SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
+    Target,
+)
+from cluster.parameters import ClusterParameters
+from control_plane.probes.node_poller import NodePoller
+from control_plane.state.model import Instance, InstanceReport, SegmentReport
+from control_plane.state.retention import forkable_from, time_of
+from control_plane.state.state import State, VolumeRecord
+from proto import clusters_pb2 as pb
+from volume.ids import VolumeId
+from volume.quorum import WRITE_QUORUM
+
+
+def describe_all(state: State, observer: NodePoller, targets: Iterable[Target]) -> pb.DescribeReply:
+    segments: dict[VolumeId, list[SegmentReport]] = defaultdict(list)
+    for seen in observer.node_reports().values():
+        for segment in seen.report.segments:
+            segments[segment.volume].append(segment)
+    reports = {id: seen.report for id, seen in observer.instance_reports().items()}
+    serving = {(each.cluster, each.id) for each in targets if each.serves}
+    reply = pb.DescribeReply()
+    for name, record in state.named().items():
+        cluster = _cluster(state, record, segments[record.volume.id])
+        for each in state.instances_of(name):
+            report = reports.get(each.id, InstanceReport())
+            cluster.instance.append(_instance(state, each, report, serves=(name, each.id) in serving))
+        cluster.endpoint = cluster.endpoint or next((it.sql for it in cluster.instance if it.writes), "")
+        reply.cluster.append(cluster)
+    return reply
+
+
+def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) -> pb.Cluster:
+    volume, profile = record.volume, record.profile
+    addresses = {each.name: each.address for each in state.endpoints if each.cluster == volume.name}
+    return pb.Cluster(
+        name=volume.name,
+        engine=volume.engine,
+        number=record.number,
+        is_snapshot=not state.is_cluster(volume.name),
+        ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
+        source=state.source_of(volume.name),
+        created_s=record.created_s,
+        moment_s=profile.moment_s,
+        expires_s=profile.expires_s,
+        stopped=profile.stopped,
+        stopping=profile.halting,
+        deleting=profile.deleting,
+        paused=profile.paused,
+        paused_s=profile.paused_s,
+        woken_s=profile.woken_s,
+        woken_by=profile.woken_by,
+        capacity=capacity_message(profile.capacity),
+        scaling=scaling_message(profile.scaling) if profile.scaling else None,
+        window_s=volume.window_s,
+        readable_since_s=time_of(forkable_from(volume, segments), record.moments) or 0,
+        endpoint=addresses.get(WRITER_ENDPOINT, ""),
+        reader_endpoint=addresses.get(SAME_PORT_READER_ENDPOINT) or addresses.get(READER_ENDPOINT, ""),
+        options=_options(profile.options),
+        custom_endpoint=[
+            pb.CustomEndpoint(
+                name=it.name, address=it.address, only=it.only, besides=it.besides, spread=it.spread
+            )
+            for it in state.endpoints
+            if it.cluster == volume.name and it.name not in BUILT_IN_ENDPOINTS
+        ],
+    )
+
+
+def _options(options: ClusterParameters) -> pb.Options:
+    admin = pb.Admin(user=options.admin.user, database=options.admin.database) if options.admin else None
+    return pb.Options(settings=dict(options.settings), admin=admin, tokens=options.tokens)
+
+
+def _instance(state: State, instance: Instance, report: InstanceReport, *, serves: bool) -> pb.Instance:
+    record = state.record(instance.cluster)
+    runs = record.profile.runs
+    return pb.Instance(
+        name=instance.id,
+        az=instance.az,
+        tier=instance.tier,
+        sql=instance.sql,
+        address=instance.address,
+        writes=state.has_group(instance.cluster)
+        or any(it.writer == instance.id for it in record.appointments[:1]),
+        serves=serves and runs,
+        has_served=serves or not instance.is_new,
+        restarting=runs and report.restarts < instance.restarts,
+        applying=runs and report.options_version < record.profile.options.version,
+        needs_restart=report.needs_restart if runs else (),
+        failure=report.failure or report.options_problem,
+        leaving=instance.leaving,
+        scaled=instance.scaled,
+    )

@@ -1,0 +1,229 @@
+"""The RPC handlers of proto/clusters.proto. A change runs to completion even if its caller disconnects."""
+
+import os
+from collections.abc import Iterable
+from dataclasses import asdict, replace
+
+from clients.capacity import capacity_from
+from cluster.capacity import check_capacity
+from cluster.endpoint import WRITER_ENDPOINT
+from cluster.engine import EngineName, engine_called
+from cluster.parameters import NO_OPTIONS, ClusterParameters, checked_settings, new_admin
+from cluster.passwords import SALT_BYTES
+from control_plane.clusters import capacity_rules
+from control_plane.clusters.controller import ClusterController
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.clusters.report import describe_all
+from control_plane.clusters.volume_rpc import bound_of, moment_of
+from control_plane.machines.interface import ClusterStartOptions, Machines, start_instance
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.node_poller import NodePoller
+from control_plane.state import cluster_specs, rules
+from control_plane.state.api_records import put_api_records
+from control_plane.state.model import ApiRecord
+from control_plane.state.state import State
+from proto import clusters_pb2 as pb
+from runtime.addresses import host_and_port
+from runtime.clock import Clock
+from runtime.uninterrupted import uninterrupted
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+from volume.limits import TIER_USUAL
+
+
+class ClusterHandlers:
+    """The RPC handlers for clusters, snapshots, instances, API records and events."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        observer: NodePoller,
+        clusters: Clusters,
+        controller: ClusterController,
+        machines: Machines,
+        clock: Clock,
+    ) -> None:
+        self._metadata = metadata
+        self._observer = observer
+        self._clusters = clusters
+        self._controller = controller
+        self._machines = machines
+        self._clock = clock
+
+    async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
+        found = describe_all(await self._metadata.state(), self._observer, self._clusters.directory.targets())
+        for cluster in found.cluster:
+            cluster.encrypted = self._metadata.key is not None
+        return found
+
+    async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
+        name, source, state = request.name, request.source, await self._metadata.state()
+        rules.check_name(name, f"cannot copy {source}" if source else "cannot create a cluster")
+        cluster_specs.check_ttl(request.ttl_s)
+        check_capacity(capacity := capacity_from(request.capacity))
+        engine = _engine_for(state, request)
+        inherited = state.profile(source).options if source else NO_OPTIONS
+        if request.own_options:
+            inherited = ClusterParameters(admin=inherited.admin)
+        options = _first_options(engine, inherited, request.options)
+
+        def finish(state: State) -> State:
+            state = rules.change_profile(state, name, port=request.port)
+            state = cluster_specs.set_options(state, name, options)
+            state = cluster_specs.set_end(state, name, request.ttl_s, self._clock.now())
+            state = rules.set_window(state, name, request.window_s) if request.window_s else state
+            state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
+            state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
+            return with_records(state, request.record)
+
+        start = ClusterStartOptions(request.with_writer, request.port, finish)
+        if not source:
+            instance = await uninterrupted(self._clusters.create_empty(name, engine, start))
+            return pb.MakeClusterReply(instance=instance)
+        restore_point, instance = await uninterrupted(
+            self._clusters.create(source, name, bound_of(request.at), start)
+        )
+        return pb.MakeClusterReply(landed=moment_of(restore_point), instance=instance)
+
+    async def make_snapshot(self, request: pb.MakeSnapshotRequest) -> pb.MakeClusterReply:
+        source = request.source or MAIN_VOLUME
+        rules.check_name(request.name, f"cannot copy {source}")
+        restore_point = await uninterrupted(
+            self._clusters.snapshot(source, request.name, lambda state: with_records(state, request.record))
+        )
+        return pb.MakeClusterReply(landed=moment_of(restore_point))
+
+    async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:
+        name = request.name
+
+        def rule(state: State) -> State:
+            options = _changed_options(state.engine_of(name), state.profile(name).options, request)
+            state = cluster_specs.set_options(state, name, options)
+            if request.HasField("stopped"):
+                self._check_stoppable(state, name)
+                state = cluster_specs.set_stopped(state, name, request.stopped)
+                state = capacity_rules.resume(state, name, "`sixfold start-cluster`", self._clock.now())
+            if request.HasField("capacity"):
+                capacity = capacity_from(request.capacity, state.profile(name).capacity)
+                state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
+            if request.tokens:
+                state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
+            if request.HasField("ttl_s"):
+                state = cluster_specs.set_end(state, name, request.ttl_s, self._clock.now())
+            if request.HasField("window_s"):
+                state = rules.set_window(state, name, request.window_s)
+            if request.HasField("port"):
+                state = self._with_port(state, name, request.port)
+            return with_records(state, request.record)
+
+        await uninterrupted(self._controller.change(name, rule))
+
+    def _check_stoppable(self, state: State, name: str) -> None:
+        for each in state.instances_of(name):
+            if not (each.machine or self._machines.has("instance", each.id)):
+                raise InvalidRequest(f"{each.id} is managed externally: stop and start its container instead")
+
+    def _with_port(self, state: State, name: str, port: int) -> State:
+        wanted = port or self._machines.first_port
+        present = [
+            each.address for each in state.endpoints if (each.cluster, each.name) == (name, WRITER_ENDPOINT)
+        ]
+        present = present or [each.sql for each in state.instances_of(name)]
+        if not wanted or any(host_and_port(each)[1] == wanted for each in present):
+            return state
+        self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port is unavailable
+        return cluster_specs.set_port(state, name, port, self._machines.first_port)
+
+    async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
+        await uninterrupted(self._make_instance(request))
+
+    async def _make_instance(self, request: pb.MakeInstanceRequest) -> None:
+        name, tier = request.cluster or MAIN_VOLUME, request.tier if request.HasField("tier") else TIER_USUAL
+        async with self._clusters.awake(name, "a new instance"), self._clusters.turn(name):
+            self._clusters.refuse_group(await self._metadata.state(), name)
+            await start_instance(
+                *(self._metadata, self._machines, name, request.az, tier),
+                id=request.name,
+                finish=lambda state: with_records(state, request.record),
+            )
+        self._clusters.wake()
+
+    async def change_instance(self, request: pb.ChangeInstanceRequest) -> None:
+        id = request.name
+        cluster_specs.check_tier(request.tier)
+
+        def rule(state: State) -> State:
+            if request.HasField("tier"):
+                state = cluster_specs.change_instance(state, id, tier=request.tier)
+            if request.restart:
+                state = cluster_specs.restart_instance(state, id)
+            return with_records(state, request.record)
+
+        await uninterrupted(
+            self._controller.change((await self._metadata.state()).instance(id).cluster, rule)
+        )
+
+    async def drop_instance(self, request: pb.DropInstanceRequest) -> None:
+        await uninterrupted(self._controller.drop(request.name))
+
+    async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
+        memos = (await self._metadata.state()).memos
+        keys = sorted(key for key in memos if key.startswith(request.prefix))
+        return pb.GetRecordsReply(record=[pb.Record(**asdict(memos[key])) for key in keys])
+
+    async def put_records(self, request: pb.PutRecordsRequest) -> None:
+        await self._metadata.change(lambda state: with_records(state, request.record))
+
+    async def get_events(self, request: pb.GetEventsRequest) -> pb.GetEventsReply:
+        found = (
+            each for each in (await self._metadata.state()).events.values() if each.time_s >= request.since_s
+        )
+        return pb.GetEventsReply(event=[pb.Event(**asdict(each)) for each in found])
+
+
+def with_records(state: State, records: Iterable[pb.Record]) -> State:
+    return put_api_records(
+        state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
+    )
+
+
+def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
+    if not request.source:
+        if bound_of(request.at):
+            raise InvalidRequest(
+                f"cannot create {request.name}: a point in time applies only to a clone or a restore"
+            )
+        return engine_called(request.engine)
+    engine = state.volume(request.source).engine
+    if request.engine and engine_called(request.engine) is not engine:
+        raise InvalidRequest(
+            f"cannot copy {request.source}: a copy must have the engine of its source, which is {engine.label}"
+        )
+    return engine
+
+
+def _first_options(engine: EngineName, inherited: ClusterParameters, spec: pb.Options) -> ClusterParameters:
+    """Return a new cluster's parameters. Those that the request leaves empty are inherited."""
+    admin, told = inherited.admin, spec.admin
+    if told.user or told.password or told.database:
+        admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))
+    settings = checked_settings(engine, spec.settings) or inherited.settings
+    return ClusterParameters(settings=settings, admin=admin, tokens=spec.tokens or inherited.tokens)
+
+
+def _changed_options(
+    engine: EngineName, options: ClusterParameters, request: pb.ChangeClusterRequest
+) -> ClusterParameters:
+    if request.HasField("settings"):
+        options = replace(options, settings=checked_settings(engine, request.settings.all))
+    if request.HasField("tokens"):
+        options = replace(options, tokens=request.tokens)
+    if request.HasField("password"):
+        user, database = (options.admin.user, options.admin.database) if options.admin else (request.user, "")
+        if not user:
+            raise InvalidRequest(
+                f"{request.name} has no master user; set the passwords of its users with `ALTER USER`"
+            )
+        admin = new_admin(engine, user, database, request.password, os.urandom(SALT_BYTES))
+        options = replace(options, admin=admin)
+    return options

@@ -1,0 +1,135 @@
+"""The `Control` service's handlers for whole clusters and their volumes."""
+
+import math
+from collections.abc import Iterable
+
+from cluster.engine import engine_called
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.node_poller import NodePoller
+from control_plane.state.cluster_specs import refuse_idle
+from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
+from control_plane.state.model import PlacedVolume, SegmentReport
+from control_plane.state.regions import refuse_backtrack
+from control_plane.state.retention import VdlSample, forkable_from, time_of
+from control_plane.state.rules import check_name
+from proto import control_pb2 as pb
+from runtime.uninterrupted import uninterrupted
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME, Lsn
+from volume.quorum import WRITE_QUORUM
+
+
+class VolumeHandlers:
+    """The RPC handlers for forks, backtracks, retention windows, and creating and deleting clusters."""
+
+    def __init__(self, metadata: Metadata, observer: NodePoller, clusters: Clusters) -> None:
+        self._metadata = metadata
+        self._observer = observer
+        self._clusters = clusters
+
+    async def fork_volume(self, request: pb.ForkVolumeRequest) -> pb.ForkVolumeReply:
+        """Fork a volume.
+
+        This completes even if the caller disconnects, who then finds the fork in the list.
+        """
+        restore_point = await uninterrupted(self._clusters.forks.fork(*_checked(request)))
+        return pb.ForkVolumeReply(landed=moment_of(restore_point))
+
+    async def create_cluster(self, request: pb.CreateClusterRequest) -> pb.CreateClusterReply:
+        fork, engine = request.fork, engine_called(request.engine) if request.engine else None
+        if engine and not fork.volume and bound_of(fork.at) is None:
+            check_name(fork.name, "create")
+            instance = await uninterrupted(self._clusters.create_empty(fork.name, engine))
+            return pb.CreateClusterReply(instance=instance)
+        source, name, bound = _checked(fork)
+        if engine not in (None, found := (await self._metadata.volume(source)).engine):
+            raise InvalidRequest(
+                f"cannot copy {source}: a copy must have the engine of its source, which is {found.label}"
+            )
+        restore_point, instance = await uninterrupted(self._clusters.create(source, name, bound))
+        return pb.CreateClusterReply(landed=moment_of(restore_point), instance=instance)
+
+    async def find_point(self, request: pb.FindPointRequest) -> pb.FindPointReply:
+        restore_point = await self._clusters.forks.find(request.volume or MAIN_VOLUME, bound_of(request.at))
+        return pb.FindPointReply(landed=moment_of(restore_point))
+
+    async def set_window(self, request: pb.SetWindowRequest) -> None:
+        await self._metadata.set_window(request.volume or MAIN_VOLUME, request.window_s)
+
+    async def get_clusters(self, request: pb.GetClustersRequest) -> pb.GetClustersReply:
+        volumes, instances = await self._metadata.volumes(), await self._metadata.instances()
+        past = {each.volume: each for each in await self._metadata.past()}
+        reports = [each for seen in self._observer.node_reports().values() for each in seen.report.segments]
+        state = await self._metadata.state()
+        members = {each.volume: each.id for each in state.members_with_volume()}
+        reply = pb.GetClustersReply()
+        for volume in volumes:
+            moments = await self._metadata.moments(volume.name)
+            names = [each.id for each in instances if each.cluster == volume.name]
+            facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
+            facts.endpoint = await self._clusters.directory.writer_address(volume.name)
+            profile = state.records[volume.id].profile
+            facts.is_cluster, facts.stopped = state.is_cluster(volume.name), profile.stopped
+            facts.expires_s, facts.paused = profile.expires_s, profile.paused
+            facts.member = members.get(volume.name, "")
+            if volume.name in past:
+                facts.past_of = past[volume.name].cluster
+                facts.past_until_s = round(past[volume.name].until_s)
+        return reply
+
+    async def delete_cluster(self, request: pb.DeleteClusterRequest) -> None:
+        await uninterrupted(self._clusters.delete(request.name))
+
+    async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
+        """Backtrack a cluster. This completes even if the caller disconnects."""
+        refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
+        refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
+        async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a backtrack"):
+            restore_point, writer_term, left_s = await uninterrupted(
+                self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
+            )
+        return pb.BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
+
+
+def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
+    """Validate a fork request, and return its source, name and bound."""
+    source = request.volume or MAIN_VOLUME
+    check_name(request.name, f"cannot copy {source}")
+    return source, request.name, bound_of(request.at)
+
+
+def bound_of(at: pb.Moment) -> Bound | None:
+    """Convert a requested point in time to a bound. None means the newest commit."""
+    if not at.lsn and not at.time_us:
+        return None
+    return Bound(Lsn(at.lsn) if at.lsn else ANY_LSN, at.time_us or ANY_TIME)
+
+
+def moment_of(restore_point: RestorePoint) -> pb.Moment:
+    return pb.Moment(lsn=restore_point.point.lsn, time_us=restore_point.time_us)
+
+
+def facts_of(
+    volume: PlacedVolume,
+    volumes: Iterable[PlacedVolume],
+    reports: Iterable[SegmentReport],
+    moments: Iterable[VdlSample],
+) -> pb.VolumeFacts:
+    own = [report for report in reports if report.volume == volume.id]
+    source = volume.origin.source if volume.origin is not None else None
+    shared_bytes = sum(report.shared_bytes for report in own)
+    layer_bytes = sum(report.layer_bytes for report in own)
+    history_bytes = sum(report.history_bytes for report in own)
+    return pb.VolumeFacts(
+        name=volume.name,
+        engine=volume.engine,
+        source=next((each.name for each in volumes if each.id == source), ""),
+        window_s=volume.window_s,
+        readable_since_s=math.ceil(time_of(forkable_from(volume, own), moments) or 0),
+        own_bytes=layer_bytes - shared_bytes,
+        shared_bytes=shared_bytes,
+        live_bytes=layer_bytes - history_bytes,
+        history_bytes=history_bytes,
+        ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
+    )

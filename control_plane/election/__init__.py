@@ -1,0 +1,1 @@
+"""Leader election among control planes, and the membership of their etcd cluster."""

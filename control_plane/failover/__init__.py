@@ -1,0 +1,1 @@
+"""Chooses and promotes the writers of a cluster: failover, switchover and multi-writer."""

@@ -1,0 +1,327 @@
+"""Failover and switchover of one cluster.
+
+The controller observes the cluster's instances, chooses the writer (rules.py), stores
+that choice, and then sends each instance its assignment.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, TypeVar
+
+from control_plane.failover.instance_health import InstanceHealth
+from control_plane.failover.lease_check import check_writer_lease
+from control_plane.failover.rules import (
+    AddInstance,
+    Candidate,
+    Liveness,
+    NoChange,
+    Promote,
+    decide,
+    promotion_order,
+)
+from control_plane.failover.switchover_hold import SwitchoverHold
+from control_plane.machines.interface import Machines, start_instance
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.instance_watch import InstanceWatch
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.routing.routing_table import RoutingTable
+from control_plane.state.cluster_specs import change_instance, setup_of
+from control_plane.state.model import ClusterAssignment, Instance, WriterTerm
+from control_plane.state.state import State
+from launcher.local_cluster import LocalClusterError
+from runtime.clock import Clock, until_tick
+from runtime.logs import get_logger
+from volume.errors import InvalidRequest, VolumeBusy, VolumeError
+from volume.ids import MAIN_VOLUME, VolumeId
+
+T = TypeVar("T")
+
+events = get_logger("control.failover")
+
+_LOOK_SOON_S: Final = 0.05
+"""The poll interval while clients wait for a writer."""
+
+_CHECKPOINT_S: Final = 15.0
+"""The timeout of the old writer's checkpoint before a switchover."""
+
+_STEP_S: Final = 11.0
+"""The timeout of the test of the new writer's settings, and then of the old writer's clean shutdown."""
+
+
+class FailoverController:
+    """The controller that ensures that one cluster has a writer."""
+
+    def __init__(
+        self,
+        rpc_clients: RpcClients,
+        metadata: Metadata,
+        observer: NodePoller,
+        machines: Machines,
+        clock: Clock,
+        directory: RoutingTable,
+        cluster: str = MAIN_VOLUME,
+    ) -> None:
+        self._cluster = cluster
+        self.trouble = ""
+        """Why there is no writer, while nothing can be done about it."""
+        self._directory = directory
+        self._rpc_clients = rpc_clients
+        self._metadata = metadata
+        self._machines = machines
+        self._clock = clock
+        self._news = asyncio.Event()
+        self._in_doubt = False
+        """Whether the new writer is waiting because an older one may still serve clients."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._settled_in: State | None = None
+        """The metadata of the last round, if that round has found a healthy, idle cluster and left nothing to do."""
+        self._noted_history = VolumeId(0), 0
+        self._alone_in = 0
+        """The newest term in which no other instance can still serve clients as a writer."""
+        self.instance_watch: Final = InstanceWatch(rpc_clients, observer, clock, self._news.set)
+        self._instance_health = InstanceHealth(self.instance_watch, machines, clock)
+        self._gap = SwitchoverHold(directory.gateways, clock, cluster)
+
+    async def run(self) -> None:
+        """Reconcile the cluster's writer until cancelled."""
+        try:
+            while True:
+                self._news.clear()
+                self._settled_in = None
+                try:
+                    await self.act()
+                except (VolumeError, OSError, LocalClusterError) as error:
+                    reason = f"{type(error).__name__}: {error}"
+                    events.warning("failover.round_failed", cluster=self._cluster, reason=reason)
+                self._set_timer()
+                await self._news.wait()
+                self._cancel_timer()
+        finally:
+            self._cancel_timer()
+            self._gap.end()
+            await self.instance_watch.close()
+
+    def _set_timer(self) -> None:
+        wait_s = _LOOK_SOON_S if self._in_doubt else until_tick(self.instance_watch.wait_s)
+        self._timer = asyncio.get_running_loop().call_later(wait_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        """A settled cluster needs no round while its metadata stay the same, and each instance repeats its answer in time."""
+        if self._settled_in is self._metadata.known and self._instance_health.are_all_idle():
+            self._set_timer()
+        else:
+            self._news.set()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def act(self) -> None:
+        if self._machines.ending:
+            return
+        if not any(volume.name == self._cluster for volume in await self._metadata.volumes()):
+            return
+        state, was_idle = self._metadata.known, self._instance_health.are_all_idle()
+        instances = await self._instances()
+        history = await self._metadata.appointments(self._cluster)
+        candidates = await self._candidates(instances, history[0].writer if history else "")
+        if await self._metadata.appointments(self._cluster) != history:
+            return  # an operator has just promoted a writer, and the next round starts at once
+        match decide(history, candidates, self._clock.now()):
+            case Promote() as decision:
+                history = (await self.promote(decision, history), *history)
+                self.trouble = ""
+            case AddInstance(why):
+                self.trouble = f"no instance can be promoted to writer; {why}"
+                added = await start_instance(self._metadata, self._machines, self._cluster)
+                events.info("instance.added", id=added.id, az=added.az, reason=self.trouble)
+            case NoChange(why):
+                self.trouble = why
+        if history:
+            await self._tell(history, instances, await self._metadata.state())
+            self._directory.update(
+                self._cluster, self._instance_health.targets(instances, history[0].writer, history[0].term)
+            )
+            self._gap.note_writer(serves=self._writer_serves())
+            await self._note_first_service(instances)
+            if was_idle and self._has_nothing_to_do(history[0].term):
+                self._settled_in = state
+
+    def _has_nothing_to_do(self, term: int) -> bool:
+        has_told_all = self._alone_in == term and self.instance_watch.tells_that_writer_serves
+        return has_told_all and not self.trouble and self._writer_serves()
+
+    def _writer_serves(self) -> bool:
+        """Does the writer serve clients?
+
+        This uses the newest metadata, which may have changed during this round.
+        """
+        state = self._metadata.known
+        for newest in state.appointments(self._cluster)[:1]:
+            report = self._instance_health.answer_of(newest.writer)
+            ordered = next((each.restarts for each in state.instances if each.id == newest.writer), 0)
+            if report is not None and report.restarts >= ordered:
+                return self._instance_health.writes(newest.writer, newest.term)
+        return False
+
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[None]:
+        """Make the gateways hold their clients from before the block until a writer serves after it."""
+        has_gateway = self._metadata.known.profile(self._cluster).capacity.has_gateway
+        has_clients = has_gateway or self._directory.gateways.sum_of(self._cluster).sessions > 0
+        try:
+            async with self._gap.holding(wanted=has_clients and self._writer_serves()):
+                yield
+        finally:
+            self._news.set()
+
+    async def _note_first_service(self, instances: Sequence[Instance]) -> None:
+        for each in instances:
+            if each.is_new and (report := self._instance_health.answer_of(each.id)) and report.serves:
+                await self._metadata.change(partial(change_instance, id=each.id, is_new=False))
+
+    async def _candidates(self, instances: Sequence[Instance], writer: str) -> list[Candidate]:
+        """Return each instance's state. An unresponsive writer is lost only if the storage nodes miss it too.
+
+        If its whole machine is unreachable, a writer with an overdue heartbeat is lost as well, so that the
+        next writer recovers while the lease expires.
+        """
+        self._instance_health.look()
+        found = self._instance_health.candidates(instances)
+        is_silent = any(each.id == writer and each.liveness is Liveness.SILENT for each in found)
+        if not (
+            is_silent
+            or any(
+                each.id == writer and self._instance_health.is_machine_unreachable(each) for each in instances
+            )
+        ):
+            return found
+        lease_status = await check_writer_lease(writer, self._cluster, self._metadata, self._rpc_clients)
+        self._instance_health.look()  # a process that was exiting has exited by now, and the reason is known
+        return [
+            self._instance_health.judged(each, lease_status) if each.id == writer else candidate
+            for each, candidate in zip(instances, self._instance_health.candidates(instances), strict=True)
+        ]
+
+    async def promote(self, decision: Promote, history: Sequence[WriterTerm]) -> WriterTerm:
+        """Store the next writer term.
+
+        Raises StaleEpoch if `history`, the basis of the decision, is out of date.
+        """
+        term = history[0].term + 1 if history else 1
+        lost_at_s = self._clock.now() - decision.lost_s
+        writer_term = WriterTerm(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
+        await self._metadata.promote(self._cluster, writer_term)
+        events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
+        return writer_term
+
+    async def hand_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
+        """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
+        history = await self._metadata.appointments(self._cluster)
+        writer = history[0].writer if history else ""
+        await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
+        addresses = {each.id: each.address for each in await self._instances()}
+        files = (
+            await self._ask(writer, self._rpc_clients.checkpoint(addresses[writer], _CHECKPOINT_S))
+            if writer in addresses
+            else None
+        )
+        successor = await self._successor(writer, to)  # the first choice may have died during the checkpoint
+        if files and (problem := await self._rpc_clients.try_start(successor.address, files, _STEP_S)):
+            raise InvalidRequest(
+                f"{writer} remains the writer, because {successor.id} could not be promoted. {problem}"
+            )
+        async with self.holding():
+            if files:
+                await self._ask(
+                    writer, self._rpc_clients.step_down(addresses[writer], writer, history[0].term, _STEP_S)
+                )
+            return await self.promote(Promote(successor.id, reason, planned=True), history)
+
+    async def _successor(self, writer: str, to: str) -> Instance:
+        """Return the target of a switchover: `to`, or the best candidate if `to` is empty."""
+        self._instance_health.look()
+        instances = await self._instances()
+        others = [each for each in self._instance_health.candidates(instances) if each.id != writer]
+        able = promotion_order(each for each in others if to in ("", each.id))
+        if to == writer and to:
+            raise InvalidRequest(f"cannot fail over to {to}: it is already the writer")
+        if to and all(each.id != to for each in others):
+            raise InvalidRequest(f"cannot fail over to {to}: there is no instance of that name")
+        if not others:
+            raise VolumeBusy(
+                "cannot fail over: there is no other instance; add one with `sixfold add-reader`"
+            )
+        if not able:
+            raise VolumeBusy(
+                f"cannot fail over: {to} is not responding"
+                if to
+                else "cannot fail over: no other instance is responding"
+            )
+        return next(each for each in instances if each.id == able[0].id)
+
+    def wake(self) -> None:
+        """Reconcile at once, because the cluster's metadata has changed."""
+        self._news.set()
+
+    async def _ask(self, writer: str, request: Awaitable[T]) -> T | None:
+        """Await a request to the old writer, whose failure must not prevent its replacement."""
+        try:
+            return await request
+        except VolumeError as error:
+            events.info("writer.not_prepared", writer=writer, reason=str(error))
+            return None
+
+    async def forget(self, id: str) -> None:
+        """Remove an instance from the cluster. Raises InvalidRequest for the writer."""
+        history = await self._metadata.appointments(self._cluster)
+        if history and history[0].writer == id:
+            raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
+        await self._metadata.remove_instance(id)
+        self._news.set()
+
+    async def _tell(self, history: Sequence[WriterTerm], instances: Sequence[Instance], state: State) -> None:
+        newest, database = history[0], state.database(self._cluster)
+        writer = next((each for each in instances if each.id == newest.writer), None)
+        if writer is None:
+            self.instance_watch.assign_each({})
+            return
+        # The previous writer may still run although it has been removed from the cluster.
+        others = {*(each.id for each in instances), *(each.writer for each in history[1:2])} - {newest.writer}
+        alone = self._alone_in == newest.term or not any(
+            self._instance_health.may_write(id, newest.term) for id in others
+        )
+        if alone:
+            self._alone_in = newest.term
+        self._in_doubt = not alone and newest.served_at_s is None
+        renews = self._instance_health.renews(instances)
+        serves = self._instance_health.commits(newest.writer, newest.term)
+        setup = setup_of(state, self._cluster)
+        self.instance_watch.attend(
+            instances, ClusterAssignment(newest.term, writer, alone, renews, database, serves, setup=setup)
+        )
+        if not self._instance_health.writes(newest.writer, newest.term):
+            return
+        await self._note_history(newest.writer, database.volume)
+        if newest.served_at_s is None:
+            now_s = self._clock.now()
+            await self._metadata.note_served(self._cluster, newest.term, now_s)
+            events.info("writer.serves", writer=newest.writer, after_s=round(now_s - newest.lost_at_s, 2))
+
+    async def _note_history(self, writer: str, volume: VolumeId) -> None:
+        """Record the history numbers that the engine has used: after a backtrack it needs a new one."""
+        report = self.instance_watch.seen[writer].report
+        history = report.timeline if report is not None else 0
+        if history and (volume, history) != self._noted_history:
+            await self._metadata.note_history(volume, history)
+            self._noted_history = volume, history
+
+    async def _instances(self) -> tuple[Instance, ...]:
+        return tuple(
+            each
+            for each in await self._metadata.instances()
+            if each.cluster == self._cluster and not each.leaving
+        )

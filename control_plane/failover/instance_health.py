@@ -1,0 +1,172 @@
+"""Determines the health of instances, from their reports and from the state of their processes."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from cluster.endpoint import Target
+from cluster.processes import DesiredState, ProcessStatus
+from control_plane.failover.lease_check import LeaseStatus
+from control_plane.failover.rules import Candidate, Liveness
+from control_plane.machines.interface import Machines
+from control_plane.probes.instance_watch import InstanceWatch, PollResult
+from control_plane.state.model import Instance, InstanceReport
+from runtime.clock import Clock
+
+_PAUSED_S: Final = 1.5
+"""An instance that is frozen (SIGSTOP) for longer counts as lost, although it may continue later."""
+
+_ANSWERED_S: Final = 1.25
+"""While all instances have responded within this time, the state of their processes is not polled."""
+
+_STARTING_S: Final = 30.0
+"""How long after its start an instance may take to respond before it counts as unresponsive."""
+
+
+class InstanceHealth:
+    """The health checker for the instances of one cluster."""
+
+    def __init__(self, instance_watch: InstanceWatch, machines: Machines, clock: Clock) -> None:
+        self._instance_watch = instance_watch
+        self._machines = machines
+        self._clock = clock
+        self._facts: dict[str, ProcessStatus] = {}
+
+    def look(self) -> None:
+        """Refresh the state of the processes, which the other methods use.
+
+        This is skipped if all instances were running at the last poll and have just responded.
+        """
+        lately_s = self._clock.monotonic() - _ANSWERED_S
+        all_answer = all(
+            seen.report is not None and not seen.failure and seen.answered_s > lately_s
+            for seen in self._instance_watch.seen.values()
+        )
+        known = (self._facts.get(id) for id in self._instance_watch.seen)
+        all_ran = all(facts is not None and facts.pid is not None and not facts.paused for facts in known)
+        if not (all_answer and all_ran and self._facts):
+            self._facts = {facts.id: facts for facts in self._machines.facts()}
+
+    def are_all_idle(self) -> bool:
+        """Has every instance just repeated its previous answer, as one without clients does?"""
+        lately_s, seen = self._clock.monotonic() - _ANSWERED_S, self._instance_watch.seen
+        return bool(seen) and all(each.is_idle and each.answered_s > lately_s for each in seen.values())
+
+    def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
+        return [self._candidate(instance) for instance in instances]
+
+    def judged(self, writer: Instance, lease_status: LeaseStatus) -> Candidate:
+        """Return the writer's state, given the result of the lease check at the storage nodes."""
+        found = self._candidate(writer)
+        if lease_status is LeaseStatus.OVERDUE and self.is_machine_unreachable(writer):
+            silent_s = self._clock.monotonic() - self._instance_watch.seen[writer.id].answered_s
+            return replace(found, liveness=Liveness.LOST, why="its machine is silent", lost_s=silent_s)
+        if found.liveness is not Liveness.SILENT:
+            return found
+        return replace(
+            found, liveness=Liveness.LOST if lease_status is LeaseStatus.LOST else Liveness.UNKNOWN
+        )
+
+    def targets(self, instances: Sequence[Instance], writer: str, term: int = 0) -> list[Target]:
+        """Return the routing targets.
+
+        A new writer does not serve while its last report is that of a reader.
+        """
+        return [
+            Target(
+                each.id,
+                each.sql,
+                each.id == writer,
+                self.writes(each.id, term) if each.id == writer else self._serves(each.id),
+                each.cluster,
+                term,
+                each.address,
+                leaving=bool(each.dismissed_s) and each.id != writer,
+            )
+            for each in instances
+        ]
+
+    def writes(self, id: str, term: int) -> bool:
+        """Does the instance serve clients as the writer of this term?"""
+        report = self.answer_of(id)
+        return report is not None and report.serves and (report.role, report.term) == ("writer", term)
+
+    def commits(self, id: str, term: int) -> bool:
+        """Has the writer just reported that it serves clients and is not blocked?"""
+        report = self.answer_of(id)
+        if report is None or report.state != "ok" or not self.writes(id, term):
+            return False
+        return self._clock.monotonic() - self._instance_watch.seen[id].answered_s < _ANSWERED_S
+
+    def renews(self, instances: Sequence[Instance]) -> str:
+        """Return the reader that may restart on a new read snapshot: one at a time, while all serve."""
+        if not all(self._serves(each.id) for each in instances):
+            return ""
+        reports = {each.id: self.answer_of(each.id) for each in instances}
+        return next((id for id, report in reports.items() if report is not None and report.is_large), "")
+
+    def may_write(self, id: str, term: int) -> bool:
+        """Could the instance still serve clients as the writer of an earlier term?"""
+        report = self.answer_of(id)
+        if report is not None and report.term == term:
+            return report.role == "writer"
+        if self._machines.engine_lives(id):
+            return True
+        return self._still_runs(id, self._instance_watch.seen.get(id))
+
+    def _still_runs(self, id: str, seen: PollResult | None) -> bool:
+        """Is the process that responded last still running?
+
+        A process that started later has no engine yet.
+        """
+        facts = self._facts.get(id)
+        if facts is None or facts.pid is None:
+            return False
+        return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
+
+    def is_machine_unreachable(self, instance: Instance) -> bool:
+        """Is the instance's response overdue, while its whole machine is unreachable?"""
+        seen = self._instance_watch.seen.get(instance.id)
+        if seen is None or not instance.machine or instance.id in self._facts:
+            return False
+        return seen.report is None or self._clock.monotonic() - seen.answered_s > _ANSWERED_S
+
+    def answer_of(self, id: str) -> InstanceReport | None:
+        """Return the instance's report, or None if the last poll failed."""
+        seen = self._instance_watch.seen.get(id)
+        return seen.report if seen is not None and not seen.failure else None
+
+    def _serves(self, id: str) -> bool:
+        report = self.answer_of(id)
+        return report is not None and report.serves
+
+    def _candidate(self, instance: Instance) -> Candidate:
+        seen, facts = self._instance_watch.seen.get(instance.id), self._facts.get(instance.id)
+        silent_s = self._clock.monotonic() - seen.answered_s if seen is not None else 0.0
+        liveness, why = _judge(seen, facts, silent_s)
+        report = seen.report if seen is not None else None
+        return Candidate(
+            instance.id,
+            liveness,
+            instance.tier,
+            report.cpus if report is not None else 1,
+            report.lag_bytes if report is not None else 0,
+            why,
+            returns=facts.wanted in (DesiredState.RUNNING, DesiredState.STOPPED)
+            if facts
+            else not self._machines.is_gone(instance.id),
+            lost_s=silent_s if liveness in (Liveness.LOST, Liveness.SILENT) else 0.0,
+        )
+
+
+def _judge(seen: PollResult | None, facts: ProcessStatus | None, silent_s: float) -> tuple[Liveness, str]:
+    """Return an instance's liveness, and the reason if it is lost or unresponsive."""
+    if facts is not None and facts.pid is None and (facts.last_exit or facts.wanted is DesiredState.KILLED):
+        return Liveness.LOST, facts.last_exit or "it was killed"
+    if seen is None or (seen.report is None and not seen.failure):
+        return Liveness.UNKNOWN, ""
+    if facts is not None and seen.report is None and facts.age_s < _STARTING_S:
+        return Liveness.UNKNOWN, ""
+    if facts is not None and facts.paused and silent_s > _PAUSED_S:
+        return Liveness.LOST, "it is paused"
+    return (Liveness.SILENT, seen.failure) if seen.failure else (Liveness.HEALTHY, "")

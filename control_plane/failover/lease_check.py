@@ -1,0 +1,50 @@
+"""The lease check: asks storage nodes whether a writer that does not respond to the control plane still runs.
+
+Such a writer may be healthy: its machine is busy, or only its link to the control plane is broken. It serves
+clients while it has a lease, for which four of the six segments of group 0 must have received a recent
+heartbeat (volume_client/writing/lease.py). So a writer counts as lost when three of them no longer see it
+connected with a lease. If its process exits, its connections close, and the nodes notice at once. If its
+machine loses power, no connection closes; the writer is then *overdue* for the last two seconds of its lease.
+"""
+
+from enum import Enum, auto
+from typing import Final
+
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.fan_out import gather_responses
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.model import NodeReport, PlacedVolume, SegmentReport
+from volume.ids import GroupId
+from volume.quorum import READ_QUORUM
+
+_ANSWER_S_MAX: Final = 1.0
+
+
+class LeaseStatus(Enum):
+    """The result of a lease check: the writer is alive, overdue, or lost."""
+
+    ALIVE = auto()
+    OVERDUE = auto()
+    LOST = auto()
+
+
+async def check_writer_lease(
+    writer: str, name: str, metadata: Metadata, rpc_clients: RpcClients
+) -> LeaseStatus:
+    """Check whether this instance could be writing the named volume now."""
+    volume = await metadata.volume(name)
+    if volume.writer != writer or not volume.groups:
+        return LeaseStatus.LOST  # it has not opened the volume yet
+    addresses = {node.id: node.address for node in await metadata.nodes()}
+    answers = await gather_responses(
+        rpc_clients.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
+    )
+    segments = [each for report in answers if report is not None for each in _of_group_0(report, volume)]
+    if sum(not each.hears_writer for each in segments) >= READ_QUORUM:
+        return LeaseStatus.LOST
+    is_overdue = sum(each.writer_is_overdue for each in segments) >= READ_QUORUM
+    return LeaseStatus.OVERDUE if is_overdue else LeaseStatus.ALIVE
+
+
+def _of_group_0(report: NodeReport, volume: PlacedVolume) -> list[SegmentReport]:
+    return [each for each in report.segments if (each.volume, each.id.group) == (volume.id, GroupId(0))]

@@ -1,0 +1,276 @@
+"""Reconciles a multi-writer cluster. Its controller replaces the failover controller of `main`.
+
+One loop sends the members their assignments, and tells the endpoints which members serve clients. The other
+loop executes the steps of multi_writer_rules.py, which may take seconds.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
+from control_plane.failover.instance_health import InstanceHealth
+from control_plane.failover.multi_writer_rules import (
+    Admit,
+    Copy,
+    MemberReport,
+    NextGeneration,
+    StopCounting,
+    Wait,
+    next_step,
+)
+from control_plane.failover.rules import Candidate, Liveness
+from control_plane.machines.interface import Machines
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.instance_watch import InstanceWatch
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.routing.routing_table import RoutingTable
+from control_plane.state import multi_writer
+from control_plane.state.cluster_specs import setup_of
+from control_plane.state.fork_points import Bound, RestorePoint
+from control_plane.state.model import UNFINISHED, ClusterAssignment, GroupMember, Instance, WriterTerm
+from control_plane.state.state import State
+from control_plane.volumes.forks import Forks, landed_at
+from launcher.local_cluster import LocalClusterError
+from runtime.clock import Clock, until_tick
+from runtime.logs import get_logger
+from volume.errors import VolumeBusy, VolumeError
+from volume.ids import MAIN_VOLUME
+
+events = get_logger("control.writers")
+
+
+class MultiWriterController:
+    """The controller of a multi-writer cluster."""
+
+    def __init__(
+        self,
+        rpc_clients: RpcClients,
+        metadata: Metadata,
+        observer: NodePoller,
+        machines: Machines,
+        clock: Clock,
+        directory: RoutingTable,
+        forks: Forks,
+    ) -> None:
+        self.trouble = ""
+        """Why no member serves clients, while nothing can be done about it."""
+        self.absent: dict[str, WriterTerm] = {}
+        """By volume: the pending writer term of a member that does not serve clients."""
+        self._metadata = metadata
+        self._machines = machines
+        self._clock = clock
+        self._directory = directory
+        self._forks = forks
+        self._joins: dict[int, str] = {}
+        """The engine run that may join, keyed by the only generation for which that holds."""
+        self._to_tell, self._to_steer = asyncio.Event(), asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._instance_watch = InstanceWatch(rpc_clients, observer, clock, self.wake)
+        self._instance_health = InstanceHealth(self._instance_watch, machines, clock)
+
+    async def run(self) -> None:
+        """Run both loops until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._repeat(self._tell, self._to_tell))
+                tasks.create_task(self._repeat(self._steer, self._to_steer))
+        finally:
+            await self._instance_watch.close()
+
+    def wake(self) -> None:
+        self._to_tell.set()
+        self._to_steer.set()
+
+    async def backtrack(self, bound: Bound) -> tuple[RestorePoint, WriterTerm, int]:
+        """Backtrack all members, like `Clusters.backtrack`. The term is that of the last member to rejoin."""
+        async with self._turn:
+            state = await self._metadata.state()
+            if away := [each.member.id for each in self._heard(state) if each.state is MemberState.UNKNOWN]:
+                raise VolumeBusy(
+                    f"cannot backtrack: all writers must be available, but {away[0]} is not; {_start(away)}"
+                )
+            forks = [(each, each.volume + UNFINISHED) for each in state.members_with_volume()]
+            try:
+                restore_point = await self._forks.fork(MAIN_VOLUME, forks[0][1], bound)
+                for _, fork in forks[1:]:
+                    await self._forks.fork(forks[0][1], fork)
+                until_s = math.ceil(self._clock.now())
+                reason = f"backtrack to {landed_at(restore_point)}"
+                state = await self._change(lambda now: multi_writer.go_back(now, forks, reason, until_s))
+            finally:
+                await self._delete_unused([fork for _, fork in reversed(forks)])
+        return restore_point, multi_writer.appointments(state)[0], until_s
+
+    async def _repeat(self, act: Callable[[], Awaitable[None]], news: asyncio.Event) -> None:
+        while True:
+            news.clear()
+            try:
+                if not self._machines.ending and (await self._metadata.state()).members_with_volume():
+                    self._instance_health.look()
+                    await act()
+            except (VolumeError, OSError, LocalClusterError) as error:
+                events.warning("writers.round_failed", reason=f"{type(error).__name__}: {error}")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(until_tick(self._instance_watch.wait_s)):
+                    await news.wait()
+
+    async def _tell(self) -> None:
+        for member in (await self._metadata.state()).members_with_volume():
+            await self._note_service(member)
+        state = await self._metadata.state()
+        instances = {each.id: each for each in state.instances}
+        members_with_volume = {instances[each.id]: each for each in state.members_with_volume()}
+        self._instance_watch.assign_each(
+            {it: self._orders(state, it, member) for it, member in members_with_volume.items()}
+        )
+        members = [instances[each.id] for each in multi_writer.group_in(state).members]
+        targets = [replace(each, writes=True) for each in self._instance_health.targets(members, "")]
+        self._directory.update(MAIN_VOLUME, targets)
+
+    def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
+        group, sql = multi_writer.group_in(state), {each.id: each.sql for each in state.instances}
+        peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
+        joins = self._joins.get(group.generation, "")
+        assignment = GroupAssignment(
+            str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
+        )
+        # `alone` is True because no other instance ever opens this member's volume.
+        return ClusterAssignment(
+            group.generation,
+            instance,
+            True,
+            "",
+            state.database(member.volume),
+            group=assignment,
+            setup=setup_of(state, MAIN_VOLUME),
+        )
+
+    async def _note_service(self, member: GroupMember) -> None:
+        """Record when the member starts and stops serving clients."""
+        state, now_s = await self._metadata.state(), self._clock.now()
+        history, seen = state.appointments(member.volume), self._candidate(state, member)
+        serves = self._instance_health.writes(member.id, multi_writer.group_in(state).generation)
+        if not history or history[0].writer != member.id:
+            await self._change(
+                partial(multi_writer.begin_term, member=member, reason="the first writer", since_s=now_s)
+            )
+        elif history[0].served_at_s is None and serves:
+            await self._metadata.note_served(member.volume, history[0].term, now_s)
+            events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
+        elif history[0].served_at_s is not None and not serves and seen.liveness is not Liveness.UNKNOWN:
+            report = self._instance_health.answer_of(member.id)
+            why = f"{member.id}: {(report.member.left_because or 'it has started again') if report else seen.why}"
+            await self._change(
+                partial(multi_writer.begin_term, member=member, reason=why, since_s=now_s - seen.lost_s)
+            )
+            events.warning("writer.left", writer=member.id, reason=why)
+        newest = (await self._metadata.appointments(member.volume))[0]
+        self.absent.pop(member.volume, None)
+        if newest.served_at_s is None:
+            self.absent[member.volume] = newest
+
+    async def _steer(self) -> None:
+        async with self._turn:
+            state = await self._metadata.state()
+            group, heard = multi_writer.group_in(state), self._heard(state)
+            step = next_step(group, heard, self._clock.now())
+            self.trouble = self._trouble(state, step.members if isinstance(step, Wait) else ())
+            match step:
+                case NextGeneration():
+                    await self._change(multi_writer.next_generation)
+                    events.info("writers.gather", generation=group.generation + 1)
+                case GroupBootstrap(run):
+                    await self._change(partial(multi_writer.note_founding, founding=step))
+                    founder = next(each.member.id for each in heard if each.run == run)
+                    events.info("writers.founding", generation=group.generation, founder=founder)
+                case Copy(id):
+                    await self._copy(state, next(each for each in group.members if each.id == id))
+                case StopCounting(id):
+                    await self._forks.caught_up_volume()
+                    await self._change(partial(multi_writer.change_member, id=id, counts=False))
+                    events.info("writer.excused", writer=id)
+                case Admit(id, run) if run != self._joins.get(group.generation):
+                    await self._change(partial(multi_writer.change_member, id=id, counts=True))
+                    self._joins = {group.generation: run}
+
+    async def _copy(self, state: State, member: GroupMember) -> None:
+        is_new, fork = not state.has_volume(member.volume), member.volume + UNFINISHED
+        reason = "a new writer" if is_new else f"{member.id}: it could not catch up, and began as a copy"
+
+        def adopt(now: State) -> State:
+            now = multi_writer.give_volume(now, member, fork, reason, self._clock.now())
+            return (
+                now if is_new else multi_writer.change_member(now, member.id, copied_at_s=self._clock.now())
+            )
+
+        try:
+            await self._forks.fork(MAIN_VOLUME, fork)
+            await self._change(adopt)
+        finally:
+            await self._delete_unused([fork])
+        events.info("writer.copied", writer=member.id)
+
+    async def _delete_unused(self, forks: list[str]) -> None:
+        for fork in forks:
+            if (await self._metadata.state()).has_volume(fork):
+                await self._metadata.delete_volume(fork)
+
+    async def _change(self, rule: Callable[[State], State]) -> State:
+        state = await self._metadata.change(rule)
+        self.wake()
+        return state
+
+    def _heard(self, state: State) -> list[MemberReport]:
+        group, found = multi_writer.group_in(state), []
+        for member in group.members:
+            report, has_volume = self._instance_health.answer_of(member.id), state.has_volume(member.volume)
+            if report is None:
+                is_lost = self._candidate(state, member).liveness is Liveness.LOST
+                found.append(
+                    MemberReport(
+                        member, has_volume, is_dead=is_lost and not self._machines.engine_lives(member.id)
+                    )
+                )
+            elif (own := report.member).generation != group.generation or own.volume != state.volume(
+                member.volume
+            ).id:
+                found.append(MemberReport(member))
+            else:
+                said = (
+                    MemberState(own.state),
+                    own.run,
+                    own.position,
+                    own.transactions,
+                    tuple(own.sees),
+                    own.outdated,
+                )
+                found.append(MemberReport(member, True, *said))
+        return found
+
+    def _candidate(self, state: State, member: GroupMember) -> Candidate:
+        return self._instance_health.candidates([each for each in state.instances if each.id == member.id])[0]
+
+    def _trouble(self, state: State, awaited: tuple[str, ...]) -> str:
+        members = multi_writer.group_in(state).members
+        lost = [
+            each.id
+            for each in members
+            if self._candidate(state, each).liveness in (Liveness.LOST, Liveness.SILENT)
+        ]
+        if needed := [id for id in lost if id in awaited]:
+            return (
+                f"the writers are waiting for {' and '.join(needed)}, which may have the latest"
+                f" commits; {_start(needed)}"
+            )
+        if len(members) - len(lost) < (majority := majority_of(len(members))):
+            return f"{majority} of {len(members)} writers are needed; {_start(lost)}"
+        return ""
+
+
+def _start(ids: list[str]) -> str:
+    return f"start {ids[0]} with `sixfold start {ids[0]}`"

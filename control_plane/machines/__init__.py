@@ -1,0 +1,1 @@
+"""The machines of a deployment, and the processes that each of them runs."""

@@ -1,0 +1,245 @@
+"""The machine registry: the `Machines` of a deployment that listens beyond loopback.
+
+Each machine's desired processes are derived from the metadata alone. A machine reports every second, and the
+response carries its assignment. Only the latest reports are kept in memory. The processes of an unreachable
+machine may still be running.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from cluster.endpoint import Endpoint
+from cluster.processes import DesiredState, ProcessStatus, plan_processes
+from control_plane.machines import placement_rules
+from control_plane.machines.process_rules import full_name, hold, processes_of, targets_of
+from control_plane.metadata.metadata import Metadata
+from control_plane.state.cluster_specs import PORTS
+from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance
+from launcher.local_cluster import ProcessSpec
+from launcher.local_instances import check_room, next_name
+from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
+from proto import control_pb2
+from proto import machines_pb2 as pb
+from runtime.clock import Clock
+from volume.errors import InvalidRequest, VolumeBusy
+from volume.ids import MAIN_VOLUME
+
+_SILENT_S: Final = 3.0
+_GONE_S: Final = 10.0
+"""After a machine is unreachable for this long, the endpoints advertise another host.
+
+A cluster without another instance then gets a new one.
+"""
+
+_LOOK_S: Final = 0.02
+
+
+class _MachineReport(NamedTuple):
+    """A machine's latest report, with the time of its arrival."""
+
+    running: dict[str, pb.Running]
+    at_s: float
+    master_key: str = ""
+
+
+class MachineRegistry:
+    """The machine registry. It controls processes through the machines' assignments and reports."""
+
+    first_port = 0
+
+    def __init__(self, metadata: Metadata, clock: Clock, own_address: str) -> None:
+        self.ending = False
+        self.placing = asyncio.Lock()
+        self._metadata = metadata
+        self._clock = clock
+        self._own_address = own_address
+        self._started_s = clock.monotonic()
+        self._reports: dict[str, _MachineReport] = {}
+        self._told_to_end: set[str] | None = None
+        """The machines that were told to exit.
+
+        None until the instances of a stopping deployment have stopped.
+        """
+        self._changed = asyncio.Event()
+
+    # Reports
+
+    def note(self, report: pb.ReportRequest) -> None:
+        self._reports[report.machine] = _MachineReport(
+            {it.id: it for it in report.process}, self._clock.monotonic(), report.master_key
+        )
+
+    def master_key_of(self, name: str) -> str:
+        return self._reports[name].master_key if name in self._reports else ""
+
+    def heard(self) -> set[str]:
+        now_s = self._clock.monotonic()
+        return {name for name, each in self._reports.items() if now_s - each.at_s < _SILENT_S}
+
+    def gone(self) -> set[str]:
+        since_s = self._clock.monotonic() - _GONE_S
+        never = _MachineReport({}, self._started_s)
+        names = (each.name for each in self._metadata.known.machines)
+        return {name for name in names if self._reports.get(name, never).at_s < since_s}
+
+    async def confirm_lost(self, name: str) -> bool:
+        """Wait until the machine reports again, or this leader has had no report for _GONE_S.
+
+        True in that case.
+        """
+        last = self._reports.get(name)
+        while name not in self.gone() and self._reports.get(name) is last:
+            await self._clock.sleep(_LOOK_S)
+        return name in self.gone()
+
+    def is_gone(self, id: str) -> bool:
+        return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
+
+    def facts(self) -> list[ProcessStatus]:
+        """Return the observed state of the processes on reporting machines, except this control plane."""
+        state = self._metadata.known
+        return [
+            self._facts_of(each, name)
+            for name in sorted(self.heard())
+            for each in processes_of(state, name)
+            if each.address != self._own_address
+        ]
+
+    def _facts_of(self, process: ProcessSpec, machine: str) -> ProcessStatus:
+        running, at_s, _ = self._reports[machine]
+        told = running.get(process.id) or pb.Running()
+        age_s = told.age_s + self._clock.monotonic() - at_s if told.pid else 0.0
+        address = (told.address if process.role == "api" else "") or process.address
+        return ProcessStatus(
+            *(full_name(process, machine), process.role, process.az, address, process.wanted),
+            *(told.pid or None, told.paused, age_s, told.crashes),
+            last_exit=told.last_exit,
+        )
+
+    def crashes(self) -> dict[str, int]:
+        return {each.id: each.crashes for each in self.facts()}
+
+    def engine_lives(self, id: str) -> bool:
+        return True  # a report may be stale, so a new writer waits for the old one's response or lease
+
+    def has(self, role: str, id: str) -> bool:
+        state = self._metadata.known
+        return any(
+            it.id == id and it.machine for it in (state.nodes if role == "storage" else state.instances)
+        )
+
+    async def report_machine(
+        self, request: control_pb2.ReportMachineRequest
+    ) -> control_pb2.ReportMachineReply:
+        raise InvalidRequest("add machines to this deployment with `sixfold join`")
+
+    # Assignments
+
+    def desired_processes(self, machine: str) -> list[ProcessSpec]:
+        return [
+            replace(each, wanted=DesiredState.STOPPED) if self.ending and each.role == "instance" else each
+            for each in processes_of(self._metadata.known, machine)
+        ]
+
+    def must_end(self, machine: str) -> bool:
+        """Should the response tell this machine to exit?
+
+        The leader's own machine is last, since it tells the others.
+        """
+        if self._told_to_end is None:
+            return False
+        is_ours = any(each.address == self._own_address for each in self.desired_processes(machine))
+        if is_ours and self.heard() - self._told_to_end - {machine}:
+            return False
+        if machine not in self._told_to_end:
+            self._told_to_end.add(machine)
+            self.wake()
+        return True
+
+    def wake(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def until_woken(self) -> None:
+        await self._changed.wait()
+
+    async def run(self) -> None:
+        """Do nothing: the machines restart their processes themselves."""
+
+    # Requests
+
+    def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+        if cluster == MAIN_VOLUME:
+            raise InvalidRequest("the port of main is the base port, and cannot be changed")
+        if port and port not in PORTS:
+            raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}")
+        return placement_rules.endpoints_for(self._metadata.known, cluster, port)
+
+    def place(self, spec: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
+        state = replace(self._metadata.known, endpoints=tuple(endpoints))
+        if spec.az:
+            placement_rules.check_zone(state, spec.az)
+        check_room(len(state.instances_of(spec.cluster)))
+        spec = replace(spec, id=spec.id or next_name(spec.cluster, {each.id for each in instances}))
+        # A control plane that has just started has no reports from some machines yet.
+        is_new = self._clock.monotonic() - self._started_s < _SILENT_S
+        able = self.heard() or {each.name for each in state.machines if is_new}
+        return placement_rules.instance_on(state, spec, placement_rules.machine_for(state, spec, able))
+
+    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
+        self.wake()
+
+    async def stop(self, ids: Sequence[str]) -> None:
+        """Wait for processes that the metadata already marks as stopped.
+
+        An unreachable machine stops them later.
+        """
+        if not await self._until(lambda: not self._running(ids), END_S_MAX + SETTLE_S_MAX):
+            raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
+
+    async def remove(self, id: str) -> None:
+        """Stop the process.
+
+        Its machine deletes the directory once the process is removed from the metadata.
+        """
+        await self.stop([id])
+
+    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
+        if self.ending:
+            raise VolumeBusy(f"{target}: the deployment is stopping")
+        machines = targets_of(await self._metadata.state(), target)
+        if wanted is not DesiredState.RUNNING and self.heard().isdisjoint(machines.values()):
+            raise VolumeBusy(f"{target}: the machine {min(machines.values())} is unreachable")
+        ids = set(machines)
+        if wanted is DesiredState.PAUSED and not (
+            ids := {it.id for it in self.facts() if it.id in ids and it.pid}
+        ):
+            raise InvalidRequest(f"cannot pause {target}: it is not running")
+        await self._metadata.change(lambda state: hold(state, ids, wanted))
+        await self._until(lambda: not plan_processes(it for it in self.facts() if it.id in ids), SETTLE_S_MAX)
+        return sorted(ids)
+
+    async def stop_all(self) -> None:
+        """Stop the whole deployment. Instances stop first, because they need the other processes."""
+        self.ending = True
+        with suppress(VolumeBusy):
+            await self.stop([each.id for each in self._metadata.known.instances])
+        told = self._told_to_end = set()
+        await self._until(lambda: self.heard() <= told, _SILENT_S)
+
+    def _running(self, ids: Collection[str]) -> list[str]:
+        reports = (self._reports[name].running for name in self.heard())
+        return [id for running in reports for id in ids if id in running and running[id].pid]
+
+    async def _until(self, done: Callable[[], bool], deadline_s: float) -> bool:
+        """Send the machines their assignments, and wait until `done`. Returns False on a timeout."""
+        self.wake()
+        give_up_s = self._clock.monotonic() + deadline_s
+        while not done():
+            if self._clock.monotonic() >= give_up_s:
+                return False
+            await self._clock.sleep(_LOOK_S)
+        return True

@@ -1,0 +1,228 @@
+"""The RPC handlers of proto/machines.proto."""
+
+import asyncio
+import secrets
+import zlib
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Final
+
+from control_plane.machines import join_rules
+from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.process_rules import release
+from control_plane.machines.registry import MachineRegistry
+from control_plane.metadata.metadata import Metadata
+from control_plane.pki.certificate_authority import certify, policy_of
+from control_plane.state.machine_model import JoinToken
+from control_plane.state.model import segments_by_node
+from control_plane.state.state import State
+from proto import machines_pb2 as pb
+from runtime.aws_signature import KEY_FILE
+from runtime.clock import Clock, until_tick
+from runtime.encryption.master_key import DataKey
+from runtime.password_file import read_password
+from runtime.rpc.callers import caller
+from runtime.tls.directory import ca_hash
+from volume.errors import InvalidRequest, NotTrusted, VolumeError
+from volume.typed_json import as_json
+
+_WAIT_S: Final = 1.0
+_PROCESS_FIELDS: Final = tuple(pb.Process.DESCRIPTOR.fields_by_name)
+_ALONE: Final = (
+    "this deployment accepts no other machines: run `sixfold down`, then `sixfold up --listen ADDRESS`"
+    " with its data directory"
+)
+
+
+class MachineHandlers:
+    """The RPC handlers with which machines join, report and leave."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        machine_registry: MachineRegistry | None,
+        folder: Path | None,
+        clock: Clock,
+        conflicts: AddressConflicts | None = None,
+    ) -> None:
+        """`folder` is the data directory of this machine.
+
+        Without it and `machine_registry`, every request is rejected.
+        """
+        self._metadata = metadata
+        self._parts = (machine_registry, folder) if machine_registry and folder else None
+        self._clock = clock
+        self._conflicts = conflicts
+
+    def _registry_and_directory(self) -> tuple[MachineRegistry, Path]:
+        if self._parts is None:
+            raise InvalidRequest(_ALONE)
+        return self._parts
+
+    async def claim_address(self, request: pb.ClaimAddressRequest) -> None:
+        if self._conflicts is None:
+            raise InvalidRequest("this deployment has no machines, so no claim concerns it")
+        self._conflicts.note_claim()
+
+    async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
+        self._registry_and_directory()
+        secret, now_s = secrets.token_hex(16), self._clock.now()
+        state = await self._metadata.change(lambda state: join_rules.add_token(state, secret, now_s))
+        token = f"{secret}.{ca_hash(_authority(state))}"
+        return pb.MakeJoinTokenReply(token=token, expires_s=now_s + join_rules.TOKEN_S)
+
+    async def join(self, request: pb.JoinRequest) -> pb.JoinReply:
+        _, folder = self._registry_and_directory()
+        reply = pb.JoinReply()
+
+        def admit(state: State) -> State:
+            """Do everything that can fail before the change is stored."""
+            state = join_rules.join(
+                state, self._token(state, request), request.name, request.az, request.host
+            )
+            machine, asked = state.machines[-1], request.certificate_request.decode(errors="replace")
+            reply.name = machine.name
+            reply.wrapped_key = _wrapped_key(
+                self._metadata.key, request.master_key, *request.other_master_keys
+            )
+            reply.certificate = certify(
+                state, asked, machine.name, [machine.host], self._clock.now()
+            ).encode()
+            reply.password, reply.api_key_file = _secrets_in(folder)
+            return state
+
+        state = await self._metadata.change(admit)
+        reply.authority = _authority(state).encode()
+        reply.settings.CopyFrom(_settings(state))
+        reply.control_planes.extend(state.control_planes())
+        return reply
+
+    def _token(self, state: State, request: pb.JoinRequest) -> JoinToken:
+        if token := join_rules.token_of(state, request.secret, self._clock.now()):
+            return token
+        raise NotTrusted(
+            "the join token is invalid, already used, or expired; create a new one with `sixfold invite`"
+        )
+
+    async def report(self, request: pb.ReportRequest) -> pb.ReportReply:
+        (machine_registry, _), name = self._registry_and_directory(), request.machine
+        if not name or caller().name != name:
+            raise NotTrusted(
+                f"only the machine {name[:80]!r} may report for itself, with its own certificate"
+            )
+        machine = (await self._metadata.state()).machine(name)
+        if not machine.removed:
+            machine_registry.note(request)
+        if request.fresh or not machine.arrived:
+            async with machine_registry.placing:
+                await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))
+            machine_registry.wake()
+        reply = _orders(await self._metadata.state(), machine_registry, name)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(until_tick(_WAIT_S)):
+                while reply.version == request.known_version:
+                    await machine_registry.until_woken()
+                    reply = _orders(self._metadata.known, machine_registry, name)
+        self._metadata.check_leading()  # a stale assignment would make the machine delete newer processes
+        return reply
+
+    async def leave(self, request: pb.LeaveRequest) -> pb.LeaveReply:
+        (machine_registry, _), name = self._registry_and_directory(), request.machine
+        machine = (await self._metadata.state()).machine(name)
+        lost = request.lost and machine.arrived and not machine.removed
+        if lost and not await machine_registry.confirm_lost(name):
+            raise InvalidRequest(
+                f"{name} is still responding, so it is not lost. Omit --lost to drain and remove it"
+            )
+        if (
+            machine.stays
+            and not lost
+            and name not in machine_registry.heard()
+            and await machine_registry.confirm_lost(name)
+        ):
+            raise InvalidRequest(
+                f"{name} is unreachable. Start it first, or add --lost if it is permanently lost"
+            )
+        async with machine_registry.placing:
+            state = await self._metadata.change(
+                lambda state: join_rules.leave(state, name, stand_ins=request.stand_ins, lost=lost)
+            )
+        machine_registry.wake()
+        held = segments_by_node(state.volumes())
+        return pb.LeaveReply(
+            removed=state.machine(name).removed,
+            segments=sum(held[each.id] for each in state.nodes if each.machine == name),
+            instances=sum(each.machine == name for each in state.instances),
+        )
+
+    async def change_settings(self, request: pb.ChangeSettingsRequest) -> None:
+        (machine_registry, _), told = self._registry_and_directory(), request.settings
+        cache_mib = told.local_cache_mib if told.HasField("local_cache_mib") else None
+
+        def rule(state: State) -> State:
+            shared = replace(
+                state.shared, engine_settings=tuple(told.engine_settings), local_cache_mib=cache_mib
+            )
+            return replace(state, shared=shared)
+
+        await self._metadata.change(rule)
+        machine_registry.wake()
+
+
+def _orders(state: State, machine_registry: MachineRegistry, name: str) -> pb.ReportReply:
+    """Build a machine's assignment.
+
+    Its version is a checksum, so every control plane computes the same one.
+    """
+    policy = policy_of(state)
+    reply = pb.ReportReply(
+        settings=_settings(state),
+        control_planes=state.control_planes(),
+        end=machine_registry.must_end(name),
+        removed=state.machine(name).removed,
+        removed_machines=policy.removed,
+        accepts_plain=policy.accepts_plain,
+        hosts=policy.hosts,
+    )
+    for each in machine_registry.desired_processes(name):
+        reply.process.add(**{field: getattr(each, field) for field in _PROCESS_FIELDS})
+    reply.version = 1 + zlib.crc32(reply.SerializeToString(deterministic=True))
+    return reply
+
+
+def _settings(state: State) -> pb.Settings:
+    return pb.Settings(**asdict(state.shared))
+
+
+def _authority(state: State) -> str:
+    assert state.trust is not None  # a machine's control plane does not start without a CA
+    return state.trust.authority
+
+
+def _wrapped_key(key: DataKey | None, master_id: str, *other_ids: str) -> bytes:
+    """Return the wrapped data key for a machine that has these master keys.
+
+    Raises InvalidRequest if none of them can unwrap it.
+    """
+    if key is None:
+        if master_id:
+            raise InvalidRequest("this deployment is not encrypted: join without a master key")
+        return b""
+    if (wrapped := key.wrapped()).master_id not in (master_id, *other_ids):
+        raise InvalidRequest(
+            f"{'wrong master key' if master_id else 'this deployment is encrypted'}: pass the key with"
+            f" the id {wrapped.master_id} in --master-key-file or --master-key-command. The join token"
+            " is still valid"
+        )
+    return as_json(wrapped)
+
+
+def _secrets_in(folder: Path) -> tuple[str, bytes]:
+    """Read the engines' password and the API's access key, which every machine has."""
+    try:
+        return read_password(folder / "password"), (folder / "api" / KEY_FILE).read_bytes()
+    except OSError as error:
+        raise VolumeError(
+            f"cannot read {error.filename} on the control plane's machine: {error.strerror}"
+        ) from error

@@ -1,0 +1,1 @@
+"""Meters the usage of clusters, and keeps recent metric samples."""

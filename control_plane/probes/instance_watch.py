@@ -1,0 +1,136 @@
+"""The instance watch: sends each instance its assignment, and learns at once when its state changes.
+
+One long poll is pending at each instance (`Attend` in proto/instance.proto). The instance responds when its
+state changes, or after a timeout. If its process exits, the connection breaks, which is noticed within
+milliseconds. If the process is frozen or partitioned, the request times out.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients, attend_request
+from control_plane.state.model import ClusterAssignment, Instance, InstanceReport
+from runtime.clock import Clock, until_tick
+from volume.errors import DeadlineExceeded, VolumeError
+
+WAIT_S: Final = 0.5
+IDLE_WAIT_S: Final = 1.0
+"""The poll interval for an instance that has no clients and whose report does not change."""
+
+SILENCE_S_MAX: Final = 2.0
+"""An instance is unresponsive when its response is later than this. The margin is for busy machines."""
+
+_AGAIN_S: Final = 0.1
+_STARTING_AGAIN_S: Final = 0.01
+"""The retry interval in the first second, because clients may be waiting for an instance that is starting."""
+
+
+@dataclass(frozen=True, slots=True)
+class PollResult:
+    """The latest poll result for one instance."""
+
+    report: InstanceReport | None
+    """Its last report."""
+    answered_s: float
+    """When the last report arrived, or when the instance was first polled."""
+    failure: str = ""
+    """Why the last poll failed; empty if it succeeded."""
+    is_idle: bool = False
+
+
+class InstanceWatch:
+    """The long polls to the instances of one cluster, with their latest results."""
+
+    def __init__(
+        self, rpc_clients: RpcClients, observer: NodePoller, clock: Clock, on_change: Callable[[], None]
+    ) -> None:
+        self.seen: dict[str, PollResult] = {}
+        self._rpc_clients = rpc_clients
+        self._observer = observer
+        self._clock = clock
+        self._on_change = on_change
+        self._tasks: dict[str, tuple[Instance, ClusterAssignment, asyncio.Task[None]]] = {}
+
+    def attend(self, instances: Sequence[Instance], assignment: ClusterAssignment) -> None:
+        """Send this assignment to these instances from now on, and stop polling all others."""
+        self.assign_each(dict.fromkeys(instances, assignment))
+
+    def assign_each(self, assignment: Mapping[Instance, ClusterAssignment]) -> None:
+        wanted = {instance.id: instance for instance in assignment}
+        for id, (instance, told, task) in list(self._tasks.items()):
+            if told != assignment.get(instance):
+                task.cancel()
+                del self._tasks[id]
+            if id not in wanted:
+                self.seen.pop(id, None)
+        for id, instance in wanted.items():
+            if id not in self._tasks:
+                self._tasks[id] = (
+                    instance,
+                    assignment[instance],
+                    asyncio.create_task(self._attend(instance, assignment[instance])),
+                )
+
+    @property
+    def wait_s(self) -> float:
+        """How soon the next response is due."""
+        return min((IDLE_WAIT_S if each.is_idle else WAIT_S for each in self.seen.values()), default=WAIT_S)
+
+    @property
+    def tells_that_writer_serves(self) -> bool:
+        return all(assignment.writer_serves for _, assignment, _ in self._tasks.values())
+
+    async def close(self) -> None:
+        tasks = [task for _, _, task in self._tasks.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _attend(self, instance: Instance, assignment: ClusterAssignment) -> None:
+        request = attend_request(instance, assignment)
+        known = 0  # so that the first poll returns at once
+        wait_s = WAIT_S
+        if instance.is_new and instance.id not in self.seen:
+            self._observer.forget_instance(instance.id)
+        while True:
+            seen = self.seen.setdefault(instance.id, PollResult(None, self._clock.monotonic()))
+            try:
+                report = await self._rpc_clients.attend(
+                    instance.address, request, known, until_tick(wait_s), timeout_s=wait_s + SILENCE_S_MAX
+                )
+            except VolumeError as error:
+                why = "no answer" if isinstance(error, DeadlineExceeded) else "it cannot be reached"
+                self._note(instance.id, PollResult(seen.report, seen.answered_s, why))
+                starts = seen.report is None and self._clock.monotonic() - seen.answered_s < 1
+                await self._clock.sleep(_STARTING_AGAIN_S if starts else _AGAIN_S)
+            else:
+                known = report.version
+                is_idle = report.serves and not report.connections and _says_the_same(report, seen.report)
+                wait_s = IDLE_WAIT_S if is_idle else WAIT_S
+                self._observer.note_instance(instance.id, report)
+                self._note(instance.id, PollResult(report, self._clock.monotonic(), is_idle=is_idle))
+
+    def _note(self, id: str, now: PollResult) -> None:
+        before, self.seen[id] = self.seen[id], now
+        if _essence(before) != _essence(now):
+            self._on_change()
+
+
+def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> bool:
+    """Compare two reports without the usage counters, which advance even in an idle instance."""
+    if before is None:
+        return False
+    updated = InstanceReport()
+    updated.CopyFrom(before)
+    if report.HasField("counts"):
+        updated.counts.CopyFrom(report.counts)
+    return updated == report
+
+
+def _essence(seen: PollResult) -> tuple[str, int, bool, bool]:
+    if (report := seen.report) is None:
+        return seen.failure, 0, False, False
+    return seen.failure, report.version, report.serves, seen.is_idle

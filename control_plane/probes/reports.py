@@ -1,0 +1,31 @@
+"""What storage nodes and instances have reported to the control plane. Pure."""
+
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from volume.ids import Epoch, Lsn
+
+Report = TypeVar("Report")
+
+
+@dataclass(frozen=True, slots=True)
+class AgedReport(Generic[Report]):
+    """The last response of a process, with its age."""
+
+    report: Report
+    ago_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class MembershipAck:
+    """A segment's state at the time when it learned a membership epoch."""
+
+    scl: Lsn
+    timeline_epoch: Epoch
+    promised: Epoch
+    keeps_lease: bool = False
+    """Its node can take over a lease. Those of older releases cannot."""
+
+
+RESTART_S: Final = 60.0
+"""An instance that restarts within this time does not count as stopped. Older reports are ignored."""

@@ -1,0 +1,322 @@
+"""The control plane's RPCs to storage nodes and instances, translated from and to its own data model."""
+
+import math
+from collections.abc import Mapping, Sequence
+
+from backup.envelope import wrap
+from backup.restore_plan import RestorePlan
+from clients.capacity import capacity_message
+from clients.instance import INSTANCE, group_message, options_message
+from clients.regions import region_state_message
+from clients.storage import StorageClient
+from control_plane.probes.reports import MembershipAck
+from control_plane.state.fork_points import Bound, CommitLookup
+from control_plane.state.model import (
+    ClusterAssignment,
+    Fill,
+    Group,
+    Instance,
+    InstanceReport,
+    Node,
+    NodeId,
+    NodeReport,
+    PlacedVolume,
+    SegmentReport,
+    SlotHolder,
+)
+from proto import instance_pb2
+from proto import storage_pb2 as pb
+from proto.archive_pb2 import ObjectAccess
+from runtime.objects.access import ObjectStoreAccess
+from runtime.rpc.storage_messages import tail_of
+from runtime.rpc.transport import Transport
+from volume.errors import InvalidRequest
+from volume.ids import Epoch, GroupId, Lsn, SegmentId, VolumeId
+from volume.limits import CALL_TIMEOUT_S
+from volume.recovery import SegmentTail
+from volume.redo_record import Commit
+from volume.segment_state import SegmentState
+from volume.timeline import Timeline
+
+
+class RpcClients:
+    """The RPC client for all storage nodes and instances."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._told: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
+        """By node address: its last segment statuses and their translation.
+
+        An idle node sends the same ones again.
+        """
+
+    def _node(self, address: str, timeout_s: float = CALL_TIMEOUT_S) -> StorageClient:
+        return StorageClient(self._transport, address, timeout_s)
+
+    async def create_segment(
+        self, volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]
+    ) -> None:
+        """Create a segment: an empty one, or for a fork one with the source's layers. Idempotent."""
+        request = _segment_request(volume, group, member, nodes)
+        await self._node(nodes[member.node].address).ask(request, pb.CreateSegmentReply)
+
+    async def restore_segment(
+        self,
+        volume: PlacedVolume,
+        group: Group,
+        member: SlotHolder,
+        nodes: Mapping[NodeId, Node],
+        access: ObjectStoreAccess,
+        restore_plan: RestorePlan,
+    ) -> bool:
+        """Create a segment from a backup. Returns False if the node is still working on it."""
+        request = pb.RestoreSegmentRequest(
+            segment=_segment_request(volume, group, member, nodes),
+            access=ObjectAccess(url=access.url, keys=access.keys),
+            recipe=wrap(restore_plan.of_group(group.id)),
+            lsn=restore_plan.mark.lsn,
+            timeline=restore_plan.timeline.encode(),
+        )
+        return (await self._node(nodes[member.node].address).ask(request, pb.RestoreSegmentReply)).made
+
+    async def set_keys(self, access: ObjectStoreAccess, address: str) -> None:
+        request = pb.SetKeysRequest(access=ObjectAccess(url=access.url, keys=access.keys))
+        await self._node(address).ask(request, pb.SetKeysReply)
+
+    async def tell_tail(self, volume: VolumeId, group: GroupId, address: str) -> SegmentTail:
+        """Return the log tail of the segment at this address."""
+        request = pb.TellTailRequest(volume=volume, group=group)
+        reply = await self._node(address).ask(request, pb.TellTailReply)
+        return tail_of(group, reply.slot, reply.tail)
+
+    async def look_back(
+        self, volume: VolumeId, group: GroupId, bound: Bound, timeline: Timeline, address: str
+    ) -> CommitLookup:
+        """Ask a segment for its last commit within the bound that is valid in the timeline."""
+        request = pb.LookBackRequest(
+            volume=volume,
+            group=group,
+            lsn=bound.lsn,
+            time_us=bound.time_us,
+            timeline=timeline.encode(),
+            wants_next=bound.wants_next,
+        )
+        reply = await self._node(address).ask(request, pb.LookBackReply)
+        return CommitLookup(
+            reply.slot,
+            Lsn(reply.scl),
+            Epoch(reply.timeline_epoch),
+            Epoch(reply.promised),
+            Commit(Lsn(reply.commit_lsn), reply.commit_us),
+            Lsn(reply.end),
+            reply.retained,
+            reply.next_commit_us if reply.HasField("next_commit_us") else None,
+        )
+
+    async def pin(self, volume: VolumeId, holder: str, lsn: Lsn, address: str) -> frozenset[GroupId]:
+        """Keep the LSN readable for a while. Returns the groups of which this node can read pages at that LSN."""
+        request = pb.PinRequest(volume=volume, holder=holder, lsn=lsn)
+        reply = await self._node(address).ask(request, pb.PinReply)
+        return frozenset(map(GroupId, reply.group))
+
+    async def set_window(self, volume: VolumeId, window_from: Lsn, address: str) -> None:
+        """Tell the node to keep the volume's history from this LSN on."""
+        request = pb.SetWindowRequest(volume=volume, window_from=window_from)
+        await self._node(address).ask(request, pb.SetWindowReply)
+
+    async def set_membership(
+        self,
+        volume: PlacedVolume,
+        group: Group,
+        member: SlotHolder,
+        nodes: Mapping[NodeId, Node],
+        promised: Epoch,
+        lease_left_s: float = 0.0,
+    ) -> MembershipAck:
+        """Send the membership to a segment, which then rejects writers and peers with an older one.
+
+        Idempotent.
+        """
+        request = pb.SetMembershipRequest(
+            membership=pb.Membership(
+                volume=volume.id,
+                group=group.id,
+                epoch=group.membership_epoch,
+                member=member_messages(group, nodes),
+            ),
+            promised=promised,
+            lease_left_ms=math.ceil(1000 * lease_left_s),
+        )
+        address = nodes[member.node].address
+        reply = await self._node(address).ask(request, pb.SetMembershipReply)
+        return MembershipAck(
+            Lsn(reply.scl), Epoch(reply.timeline_epoch), Epoch(reply.promised), reply.keeps_lease
+        )
+
+    async def drop_segment(self, volume: VolumeId, group: Group, address: str) -> None:
+        request = pb.DropSegmentRequest(
+            volume=volume, group=group.id, membership_epoch=group.membership_epoch
+        )
+        await self._node(address).ask(request, pb.DropSegmentReply)
+
+    async def scrub(self, address: str, *, start: bool) -> pb.ScrubReply:
+        request = pb.ScrubRequest(start=start)
+        return await self._node(address).ask(request, pb.ScrubReply)
+
+    async def who_is(self, address: str) -> tuple[str, str]:
+        """The name and the zone of the storage node at this address."""
+        reply = await self._node(address).ask(pb.NodeStatusRequest(), pb.NodeStatusReply)
+        return reply.node, reply.az
+
+    async def node_status(self, address: str, timeout_s: float) -> NodeReport:
+        reply = await self._node(address, timeout_s).ask(pb.NodeStatusRequest(), pb.NodeStatusReply)
+        told, segments = self._told.get(address, ([], ()))
+        if reply.segment != told:
+            segments = tuple(_segment_report(each) for each in reply.segment)
+            self._told[address] = reply.segment, segments
+        return NodeReport(
+            segments, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
+        )
+
+    async def checkpoint(self, address: str, timeout_s: float) -> Mapping[str, bytes]:
+        """Make the writer's engine write a checkpoint. Returns its settings files, for `try_start`."""
+        request = instance_pb2.CheckpointRequest()
+        reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.CheckpointReply, timeout_s)
+        return reply.start_files
+
+    async def try_start(self, address: str, files: Mapping[str, bytes], timeout_s: float) -> str:
+        """Return why the instance could not start a writer with these settings; empty if it could."""
+        request = instance_pb2.TryStartRequest(start_files=files)
+        reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.TryStartReply, timeout_s)
+        return reply.problem
+
+    async def catch_up(self, address: str, volume: VolumeId, timeout_s: float) -> None:
+        request = instance_pb2.CatchUpRequest(volume=volume)
+        await INSTANCE.ask(self._transport, address, request, instance_pb2.CatchUpReply, timeout_s)
+
+    async def step_down(self, address: str, writer: str, term: int, timeout_s: float) -> None:
+        request = instance_pb2.StepDownRequest(instance=writer, term=term)
+        await INSTANCE.ask(self._transport, address, request, instance_pb2.StepDownReply, timeout_s)
+
+    async def fresh_report(self, address: str) -> InstanceReport:
+        """Return the instance's report, for which it queries its engine first."""
+        request = instance_pb2.StatusRequest(fresh=True)
+        return await INSTANCE.ask(self._transport, address, request, InstanceReport)
+
+    async def attend(
+        self,
+        address: str,
+        request: instance_pb2.AttendRequest,
+        known_version: int,
+        wait_s: float,
+        timeout_s: float,
+    ) -> InstanceReport:
+        """Send an instance its assignment, as a long poll.
+
+        The instance responds once its version differs from `known_version`, or after `wait_s`.
+        """
+        request.known_version, request.wait_ms = known_version, round(1000 * wait_s)
+        return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
+
+
+def attend_request(instance: Instance, assignment: ClusterAssignment) -> instance_pb2.AttendRequest:
+    """The orders as a request, which `RpcClients.attend` can send many times."""
+    return instance_pb2.AttendRequest(
+        instance=instance.id,
+        term=assignment.term,
+        writer=assignment.writer.id,
+        writer_address=assignment.writer.address,
+        writer_sql=assignment.writer.sql,
+        alone=assignment.alone,
+        renews=assignment.renews,
+        writer_serves=assignment.writer_serves,
+        group=group_message(assignment.group) if assignment.group else None,
+        options=options_message(assignment.setup.options),
+        restarts=instance.restarts,
+        sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in assignment.setup.siblings],
+        reached_at=assignment.setup.reached_at,
+        capacity=capacity_message(assignment.setup.capacity),
+        database=instance_pb2.Database(
+            volume=assignment.database.volume,
+            owner=assignment.database.owner,
+            timelines_used=assignment.database.histories_used,
+            before=assignment.database.before,
+            standing=region_state_message(assignment.database.standing),
+        ),
+    )
+
+
+def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Member]:
+    return [
+        pb.Member(
+            slot=member.slot,
+            node=member.node,
+            address=nodes[member.node].address,
+            az=nodes[member.node].az,
+            filling=member.filling,
+        )
+        for member in group.members
+    ]
+
+
+def _segment_request(
+    volume: PlacedVolume, group: Group, member: SlotHolder, nodes: Mapping[NodeId, Node]
+) -> pb.CreateSegmentRequest:
+    return pb.CreateSegmentRequest(
+        volume=volume.id,
+        group=group.id,
+        slot=member.slot,
+        membership_epoch=group.membership_epoch,
+        member=member_messages(group, nodes),
+        origin=None if member.filling else _origin(volume, group),
+    )
+
+
+def _origin(volume: PlacedVolume, group: Group) -> pb.Origin | None:
+    """Return None for a group that started empty: its volume is no fork, or added it after the fork."""
+    origin = volume.origin
+    if origin is None or group.inherited_end is None:
+        return None
+    return pb.Origin(
+        volume=origin.source,
+        lsn=origin.lsn,
+        end=group.inherited_end,
+        source_epoch=origin.source_epoch,
+        timeline=origin.timeline.encode(),
+    )
+
+
+def _segment_report(told: pb.SegmentStatus) -> SegmentReport:
+    fill = told.fill
+    return SegmentReport(
+        volume=VolumeId(told.volume),
+        id=SegmentId(GroupId(told.group), told.slot),
+        scl=Lsn(told.scl),
+        known_vdl=Lsn(told.known_vdl),
+        promised_epoch=Epoch(told.promised_epoch),
+        timeline_epoch=Epoch(told.timeline_epoch),
+        membership_epoch=Epoch(told.membership_epoch),
+        state=_state_of(told.state),
+        hot_bytes=told.hot_bytes,
+        delta_layers=told.delta_layers,
+        image_layers=told.image_layers,
+        layer_bytes=told.layer_bytes,
+        fill=Fill(fill.source, fill.bytes_done, fill.bytes_total, fill.bytes_per_s) if fill.source else None,
+        retained_from=Lsn(told.retained_from),
+        shared_bytes=told.shared_bytes,
+        history_bytes=told.history_bytes,
+        window_from=Lsn(told.window_from),
+        hears_writer=told.hears_writer,
+        writer_is_overdue=told.writer_is_overdue,
+        failure=told.failure,
+        remote_bytes=told.remote_bytes,
+        remote_problem=told.remote_problem,
+        remote_damaged=told.remote_damaged,
+    )
+
+
+def _state_of(told: pb.SegmentStatus.State.ValueType) -> SegmentState:
+    try:
+        return SegmentState[pb.SegmentStatus.State.Name(told)]
+    except (ValueError, KeyError):
+        raise InvalidRequest(f"unknown segment state {told}: it may come from a later release") from None

@@ -1,0 +1,1 @@
+"""Global databases: the exchange of the topology, switchover, promotion and failback."""

@@ -1,0 +1,231 @@
+"""Exchanges the global topology with other regions, watches the local writer, and fails back."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from clients.instance import login_from, survey
+from clients.regions import meet
+from cluster.regions import Progress, Region, RegionState
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.metadata.metadata import Metadata
+from control_plane.state import regions as rules
+from control_plane.state.model import Instance
+from runtime.clock import Clock, until_tick
+from runtime.logs import get_logger
+from runtime.rpc.transport import Transport
+from runtime.uninterrupted import uninterrupted
+from volume.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    LsnCollected,
+    NotAllowed,
+    NotTrusted,
+    PeerUnavailable,
+    VolumeBusy,
+    VolumeError,
+)
+from volume.ids import MAIN_VOLUME
+
+events = get_logger("control.regions")
+
+LOST: Final = "lost-"
+"""The name prefix of the snapshot that keeps the data discarded in a failback. The term follows it."""
+
+SOON_S: Final = 0.05
+_LOOK_S: Final = 1.0
+_HURRY_S: Final = 5.0
+"""For this long after a change, the writer is polled more often until it serves."""
+
+_MEET_S: Final = 3.0
+_UNKNOWN: Final = Progress(problem="not heard yet")
+
+
+def _problem_with(region: Region, error: VolumeError) -> str:
+    if isinstance(error, NotTrusted | NotAllowed):
+        return f"{error} (`sixfold region-token {region.name}`)"
+    return str(error) if isinstance(error, InvalidRequest) else "no answer"
+
+
+class RegionController:
+    """The controller of this region's part in a global database."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        clusters: Clusters,
+        transport: Transport,
+        clock: Clock,
+        region_transport: Transport | None = None,
+    ) -> None:
+        self.region_transport: Final = region_transport or transport
+        """The transport to the other regions."""
+        self.standing = RegionState()
+        self.stuck = ""
+        """Why the failback has failed."""
+        self.silent: set[str] = set()
+        """The regions that did not respond to the last request."""
+        self.lacks_backup: dict[str, bool] = {}
+        """By region: whether it had no backup when it last reported."""
+        self._seen: dict[str, Progress] = {}
+        self._metadata = metadata
+        self._clusters = clusters
+        self._transport = transport
+        self._clock = clock
+        self._news = asyncio.Event()
+        self._surveying = asyncio.Lock()
+        self._changed_s = 0.0
+        self._tries = 0
+
+    def progress_of(self, name: str) -> Progress:
+        return self._seen.get(name, _UNKNOWN)
+
+    async def start(self, first: RegionState | None) -> None:
+        """Load the state, and abort an uncommitted switchover.
+
+        `first` is the initial state of a new secondary.
+        """
+        await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
+
+    async def exchange_with_all(self) -> None:
+        """Exchange the topology with all other regions.
+
+        Call this before any instance gets an assignment: another region may have been promoted while this one
+        was down.
+        """
+        await asyncio.gather(*map(self.meet, self.standing.others))
+
+    async def run(self) -> None:
+        """Exchange the topology and watch the writer, until cancelled."""
+        while True:
+            self._news.clear()
+            async with asyncio.TaskGroup() as group:
+                meetings = [group.create_task(self._keep_meeting(each)) for each in self.standing.others]
+                while not self._news.is_set():
+                    pause_s = await self._act() if self.standing.charter else None
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(self._news.wait(), pause_s)
+                for each in meetings:
+                    each.cancel()
+
+    async def change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
+        """Store the next region state. It takes effect even if the caller is cancelled."""
+        return await uninterrupted(self._change(rule))
+
+    async def _change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
+        state = await self._metadata.change(
+            lambda state: rules.with_region_state(state, rule(state.standing))
+        )
+        old, new = self.standing, state.standing
+        if new != old and (topology := new.charter):
+            self.standing, self._changed_s = new, self._clock.monotonic()
+            if old.charter is None or old.charter.mark != topology.mark:
+                self._seen, self._tries, self.stuck = {}, 0, ""
+                events.info(
+                    "region.primary", primary=topology.primary_term.primary, term=topology.primary_term.term
+                )
+            self._clusters.directory.route_to_primary(topology if new.follows else None)
+            self._clusters.wake()
+            self._news.set()
+        return new
+
+    async def meet(self, region: Region, awaits: str = "") -> Progress:
+        assert self.standing.charter is not None
+        try:
+            told, progress, self.lacks_backup[region.name] = await meet(
+                self.region_transport, region, self.standing.charter, awaits, _MEET_S
+            )
+            await self.change(lambda own: rules.merge_topology(own, told))
+        except VolumeError as error:
+            progress = Progress(problem=_problem_with(region, error))
+            self.silent.add(region.name)
+        else:
+            self.silent.discard(region.name)
+            if told.mark != self.standing.charter.mark:
+                return _UNKNOWN
+        return self._note(region.name, progress)
+
+    async def note_own_backup(self) -> bool:
+        """Update this region's entry in `lacks_backup`, and return it."""
+        backups = (await self._metadata.state()).backups
+        lacks = not any(each.on and each.cluster == MAIN_VOLUME for each in backups)
+        self.lacks_backup[self.standing.own] = lacks
+        return lacks
+
+    async def _keep_meeting(self, region: Region) -> None:
+        while True:
+            await self.meet(region)
+            await self._clock.sleep(until_tick(_LOOK_S))
+
+    async def survey(self, awaits: str = "") -> Progress:
+        """Ask this region's writer for its progress. The result is valid for the current region state."""
+        async with self._surveying:
+            try:
+                database, writer = await self._metadata.database(MAIN_VOLUME), await self.writer()
+                positions = {name: each.position for name, each in self._seen.items()}
+                progress = await survey(self._transport, writer.address, database, positions, awaits)
+                if await self.writer() != writer or database.standing != self.standing:
+                    return _UNKNOWN
+            except (PeerUnavailable, DeadlineExceeded):
+                progress = Progress(problem="its writer does not answer")
+            except VolumeError as error:
+                progress = Progress(problem=str(error))
+            return self._note(self.standing.own, progress)
+
+    def _note(self, name: str, progress: Progress) -> Progress:
+        before = self.progress_of(name)
+        if bool(before.problem) != bool(progress.problem):
+            events.info("region.state", region=name, state=progress.problem or "ok")
+        self._seen[name] = progress._replace(complete_s=max(before.complete_s, progress.complete_s))
+        return self._seen[name]
+
+    async def writer(self) -> Instance:
+        state = await self._metadata.state()
+        newest = [each.writer for each in state.appointments(MAIN_VOLUME)[:1]]
+        for each in state.instances:
+            if each.id in newest:
+                return each
+        raise VolumeBusy("the cluster has no writer yet")
+
+    async def user(self) -> str:
+        """Return the database role with which secondary regions log in to this one."""
+        writer = await self.writer()
+        seen = self._clusters.failover_of(MAIN_VOLUME).instance_watch.seen.get(writer.id)
+        if seen is None or seen.report is None or not seen.report.serves:
+            raise VolumeBusy(f"{writer.id} is not accepting connections yet; try again")
+        return login_from(seen.report.login).user
+
+    async def _act(self) -> float | None:
+        """Run one round. Returns the time until the next, or None if only a change needs one."""
+        own, region_state = await self.survey(), self.standing
+        assert region_state.charter is not None
+        try:
+            if own.diverged and not self.stuck:
+                await self._go_back(region_state.charter.primary_term.term)
+            elif own.serves and not region_state.follows:
+                mark, user = region_state.charter.mark, await self.user()
+                await self.change(lambda now: rules.served(now, mark, own.parting, user))
+                return until_tick(_LOOK_S) if region_state.others else None
+        except VolumeError as error:
+            events.info("region.round_failed", reason=str(error))
+        is_settled = region_state.follows and not own.problem
+        hurries = not is_settled and self._clock.monotonic() < self._changed_s + _HURRY_S
+        return SOON_S if hurries else until_tick(_LOOK_S)
+
+    async def _go_back(self, term: int) -> None:
+        """Fail back: keep the volume as a snapshot, and backtrack to a time before the divergence point."""
+        if (time_s := rules.failback_time_s(self.standing, self._tries)) <= 0:
+            self.stuck = "its data has diverged from the primary's"
+            return
+        if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
+            await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
+        # If the database was idle, the oldest retained point in time may be early enough.
+        oldest = () if self._tries else (await self._metadata.moments(MAIN_VOLUME))[:2]
+        for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
+            with suppress(LsnCollected):
+                await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * to_s))
+                self._tries += 1
+                events.warning("region.went_back", to_s=to_s, snapshot=f"{LOST}{term}")
+                return
+        self.stuck = "its history does not reach back to the promotion"

@@ -1,0 +1,75 @@
+"""The regions in `sixfold status` and in the metrics."""
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from cluster.regions import Region
+from control_plane.regions.controller import LOST, RegionController
+from control_plane.state.model import PlacedVolume
+from proto import regions_pb2 as pb
+from runtime.clock import Clock
+
+
+def global_status(
+    regions: RegionController, volumes: Iterable[PlacedVolume], now_s: float
+) -> pb.GlobalStatus | None:
+    region_state, topology = regions.standing, regions.standing.charter
+    if topology is None or not region_state.others:
+        return None
+    return pb.GlobalStatus(
+        own=region_state.own,
+        primary=topology.primary_term.primary,
+        max_lag_s=topology.max_lag_s,
+        members=[_member(it, regions, now_s, follows=it != topology.primary) for it in topology.regions],
+        reigns=[pb.Reign(**asdict(each)) for each in topology.reigns],
+        trouble=regions.stuck if topology.region(region_state.own) else "the primary has removed it",
+        lost=[each.name for each in volumes if re.fullmatch(rf"{LOST}\d+", each.name)],
+    )
+
+
+def _member(region: Region, regions: RegionController, now_s: float, *, follows: bool) -> pb.RegionStatus:
+    seen = regions.progress_of(region.name)
+    found = pb.RegionStatus(
+        name=region.name,
+        role="follower" if follows else "primary",
+        sql=region.sql,
+        control=region.control,
+        state=seen.problem or "ok",
+        holds_commits=seen.holds_commits,
+        lacks_backup=regions.lacks_backup.get(region.name, False),
+    )
+    if follows and not seen.problem:
+        found.lag_s, found.lag_bytes = seen.lag_s, seen.lag_bytes
+    elif follows and seen.complete_s:
+        found.lag_s = max(0.0, now_s - seen.complete_s)
+    return found
+
+
+class RegionMetrics:
+    """The Prometheus collector for the regions of a global database."""
+
+    def __init__(self, regions: RegionController, clock: Clock) -> None:
+        self._regions = regions
+        self._clock = clock
+
+    def collect(self) -> Iterator[Metric]:
+        by = ["region"]
+        lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Replica lag of a secondary region", labels=by)
+        well = GaugeMetricFamily(
+            "sixfold_region_ok", "1 while the region responds and, as a secondary, replicates", labels=by
+        )
+        primary = GaugeMetricFamily("sixfold_region_primary", "1 for the primary region", labels=by)
+        holds = GaugeMetricFamily(
+            "sixfold_region_commits_wait", "1 while no secondary region is within the lag limit", labels=by
+        )
+        found = global_status(self._regions, (), self._clock.now())
+        for each in found.members if found else ():
+            if each.HasField("lag_s"):
+                lag.add_metric([each.name], each.lag_s)
+            well.add_metric([each.name], each.state == "ok")
+            primary.add_metric([each.name], each.role == "primary")
+            holds.add_metric([each.name], each.holds_commits)
+        yield from (lag, well, primary, holds)

@@ -1,0 +1,248 @@
+"""The RPC handlers of a global database: join, switchover, promote and leave."""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from clients.instance import ask_writer
+from clients.regions import (
+    FIRST_REGION_STATE,
+    REGIONS,
+    region_from,
+    region_state_from,
+    region_state_message,
+    topology_from,
+)
+from cluster.regions import Progress, Region, RegionState
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.regions.controller import SOON_S, RegionController, events
+from control_plane.regions.report import global_status
+from control_plane.state import regions as rules
+from proto import regions_pb2 as pb
+from runtime.clock import Clock
+from runtime.rpc.transport import Transport
+from runtime.uninterrupted import uninterrupted
+from volume.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    PeerUnavailable,
+    UnknownFormat,
+    VolumeBusy,
+    VolumeError,
+)
+from volume.ids import MAIN_VOLUME
+
+_STEP_S: Final = 15.0
+"""How long each step of a switchover may take."""
+
+
+class RegionHandlers:
+    """The RPC handlers for requests from operators and from other regions."""
+
+    def __init__(
+        self, regions: RegionController, metadata: Metadata, transport: Transport, clock: Clock
+    ) -> None:
+        self._regions = regions
+        self._metadata = metadata
+        self._transport = transport
+        self._clock = clock
+
+    async def start(self, folder: Path) -> None:
+        """Load the region state. `sixfold follow` leaves the initial one in `folder`."""
+        file = folder / FIRST_REGION_STATE
+        try:
+            first = region_state_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
+        except DecodeError as error:
+            raise UnknownFormat(f"{file} is corrupt: run `sixfold follow` with an empty --dir") from error
+        await self._regions.start(first)
+        file.unlink(missing_ok=True)
+
+    async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
+        regions, told = self._regions, topology_from(request.charter)
+        if request.region != regions.standing.own:
+            raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
+        await regions.change(lambda own: rules.merge_topology(own, told))
+        progress = (
+            await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
+        )
+        return pb.MeetReply(
+            charter=asdict(regions.standing)["charter"],
+            progress=pb.Progress(**progress._asdict()),
+            lacks_backup=await regions.note_own_backup(),
+        )
+
+    async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
+        regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
+        if (await self._metadata.state()).writer_group:
+            raise InvalidRequest(
+                "a multi-writer cluster cannot have secondary regions. Create a single-writer cluster"
+                " from its backup with `sixfold restore --from`, and use that as the primary"
+            )
+        if (await self._metadata.state()).profile(MAIN_VOLUME).capacity.has_gateway:
+            raise InvalidRequest(
+                "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
+                " capacity --no-gateway --min 0.5` there first"
+            )
+        writer, volume = await regions.writer(), await self._metadata.volume(MAIN_VOLUME)
+        news = await ask_writer(self._transport, writer.address, volume.id)
+        if news.refuses_readers:
+            raise InvalidRequest(f"a primary with {news.refuses_readers} cannot have secondary regions")
+        first = rules.new_global_database(
+            replace(own, name=own.name or "region1"), news.login.user, *self._stamp()
+        )
+        region_state = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
+        await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
+        return region_state_message(RegionState(region_state.others[-1].name, region_state.charter))
+
+    async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
+        region_state = self._region_state(request.database)
+        if region_state.follows:
+            request.to = request.to or region_state.own
+            return await self._pass_on(request, 5 * _STEP_S)
+        return region_state_message(
+            await uninterrupted(self._hand_over(rules.follower(region_state, request.to)))
+        )
+
+    async def _hand_over(self, to: Region) -> RegionState:
+        regions = self._regions
+        stays = f"{regions.standing.own} remains the primary"
+        behind = f"{stays}, because {to.name} is not catching up"
+        await RpcClients(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
+        own = await self._until(regions.survey, lambda it: it.serves, stays)
+        await self._until(
+            partial(regions.meet, to, own.position), lambda it: it.reached and not it.problem, behind
+        )
+        pause = (await regions.change(rules.paused)).pause
+        try:
+            end = (await self._until(regions.survey, lambda it: it.paused, stays)).position
+            if not end:
+                raise VolumeBusy(f"{stays}, because its writer did not shut down cleanly; try again")
+            await self._until(partial(regions.meet, to, end), lambda it: it.reached, behind)
+            return await regions.change(
+                lambda now: rules.commit_switchover(now, pause, to.name, *self._stamp())
+            )
+        finally:
+            await regions.change(rules.resumed)
+
+    async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
+        regions, topology = self._regions, rules.topology_of(self._regions.standing)
+        primary = topology.primary
+        may_live = regions.standing.follows and not request.force and primary.name not in regions.silent
+        if may_live and (await regions.meet(primary)).serves:
+            raise InvalidRequest(
+                f"the primary {primary.name} is reachable: use `sixfold switchover`, which loses no"
+                " data, or add --force to promote anyway"
+            )
+        own = await self._until(
+            regions.survey,
+            lambda it: it.serves or topology.primary_term.is_undecided,
+            "this region cannot become the primary now",
+        )
+        surveyed = regions.standing
+
+        def rule(now: RegionState) -> RegionState:
+            if now.course != surveyed.course:
+                raise VolumeBusy("the primary has just changed: see `sixfold regions`")
+            return rules.promoted(now, own, *self._stamp())
+
+        return region_state_message(await regions.change(rule))
+
+    async def catch_up(self, request: pb.CatchUpRequest) -> pb.Standing | None:
+        regions, region_state = self._regions, self._regions.standing
+        if region_state.follows and region_state.charter:
+            primary = region_state.charter.primary
+            behind = (
+                f"{region_state.own} is a secondary region, and may lack recent commits of {primary.name}"
+            )
+            # A request that names a position gets a fresh response.
+            told = await regions.meet(primary, (await regions.survey()).position)
+            if not told.serves:
+                raise VolumeBusy(f"{behind}: {told.problem}")
+            await self._until(partial(regions.survey, told.position), lambda it: it.reached, behind)
+        return region_state_message(regions.standing)
+
+    async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
+        if self._region_state(request.database).follows:
+            return await self._pass_on(request)
+        return region_state_message(
+            await self._regions.change(lambda now: rules.limited(now, request.max_lag_s))
+        )
+
+    async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
+        """Remove a region.
+
+        A secondary returns its last state: if that still lists it, the primary was not told.
+        """
+        regions, region_state = self._regions, self._region_state(request.database)
+        if not region_state.follows:
+            return region_state_message(await regions.change(lambda now: rules.without(now, request.region)))
+        if request.region not in ("", region_state.own):
+            return await self._pass_on(request)
+        try:
+            await self._pass_on(pb.LeaveRequest(region=region_state.own))
+        except VolumeError as error:
+            events.warning("region.left_unheard", reason=str(error))
+        last, topology = regions.standing, rules.topology_of(region_state)
+        own = replace(
+            topology.primary, name=region_state.own
+        )  # its first secondary will correct the addresses
+        await regions.change(lambda _: rules.new_global_database(own, topology.user, *self._stamp()))
+        await self._until(
+            regions.survey,
+            lambda it: it.serves,
+            f"{own.name} was detached, but is not accepting connections yet",
+        )
+        return region_state_message(last)
+
+    async def status(self) -> pb.GlobalStatus | None:
+        if self._regions.standing.others:
+            await self._regions.note_own_backup()
+        return global_status(self._regions, await self._metadata.volumes(), self._clock.now())
+
+    def _region_state(self, database: str) -> RegionState:
+        """Return the region state.
+
+        Rejects a request that another region has forwarded, unless this is its primary.
+        """
+        region_state = self._regions.standing
+        if database and (database != rules.topology_of(region_state).id or region_state.follows):
+            raise InvalidRequest("the primary has changed: see `sixfold regions`")
+        return region_state
+
+    async def _pass_on(
+        self, request: pb.SwitchoverRequest | pb.LimitLagRequest | pb.LeaveRequest, timeout_s: float = 5.0
+    ) -> pb.Standing | None:
+        topology = rules.topology_of(self._regions.standing)
+        request.database = topology.id
+        try:
+            reply = await REGIONS.ask(
+                self._regions.region_transport, topology.primary.control, request, pb.Standing, timeout_s
+            )
+        except (PeerUnavailable, DeadlineExceeded) as error:
+            raise VolumeBusy(
+                f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold promote`"
+            ) from error
+        return region_state_message(
+            await self._regions.change(lambda now: rules.merge_topology(now, topology_from(reply.charter)))
+        )
+
+    async def _until(
+        self, ask: Callable[[], Awaitable[Progress]], is_done: Callable[[Progress], bool], failure: str
+    ) -> Progress:
+        give_up_s = self._clock.monotonic() + _STEP_S
+        while not is_done(progress := await ask()):
+            if self._clock.monotonic() > give_up_s:
+                raise VolumeBusy(f"{failure}: {progress.problem or f'it is {progress.lag_s:.1f} s behind'}")
+            await asyncio.sleep(SOON_S)
+        return progress
+
+    def _stamp(self) -> tuple[str, float]:
+        """Return a new id and the current time."""
+        return secrets.token_hex(8), self._clock.now()

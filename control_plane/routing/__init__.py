@@ -1,0 +1,1 @@
+"""The routes from endpoints to instances, and the gateways that apply them."""

@@ -1,0 +1,59 @@
+"""Rules for custom endpoints. Pure.
+
+On loopback, each gets its own host and the cluster's port, as Aurora's clients expect.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from cluster.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
+from control_plane.machines.placement_rules import advertised_machine, free_ports
+from control_plane.state.rules import check_name, put_endpoints
+from control_plane.state.state import State
+from volume.errors import InvalidRequest
+
+_TOO_MANY: Final = f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints"
+_FIRST_HOST: Final = 200
+"""The last octet of the first custom endpoint's host: 127.0.n.200."""
+
+
+def check_custom(name: str) -> None:
+    if name in BUILT_IN_ENDPOINTS:
+        raise InvalidRequest(f"the endpoint {name} is built in: choose another name")
+
+
+def put_custom(state: State, spec: Endpoint) -> State:
+    """Add or change a custom endpoint. An existing one keeps its address."""
+    check_custom(spec.name)
+    check_name(spec.name, "cannot add an endpoint")
+    addresses = {each.name: each.address for each in state.endpoints if each.cluster == spec.cluster}
+    known = {each.id for each in state.instances_of(spec.cluster)}
+    for each in state.endpoints:
+        if (each.cluster, each.name) == (spec.cluster, spec.name):
+            known |= {*each.only, *each.besides}  # they may have been removed since
+    if unknown := {*spec.only, *spec.besides} - known:
+        raise InvalidRequest(
+            f"endpoint {spec.name}: {spec.cluster} has no instance {', '.join(sorted(unknown))}"
+        )
+    if not (address := addresses.get(spec.name)):
+        address = _free_port(state, addresses) if state.machines else _free_address(addresses)
+    return put_endpoints(state, [replace(spec, address=address)])
+
+
+def _free_port(state: State, names: Collection[str]) -> str:
+    """On several machines, each endpoint gets its own port. `names` lists the cluster's endpoints."""
+    if len(set(names) - set(BUILT_IN_ENDPOINTS)) >= CUSTOM_ENDPOINTS_MAX:
+        raise InvalidRequest(_TOO_MANY)
+    return advertised_machine(state).at_port(free_ports(state, 1))
+
+
+def _free_address(addresses: dict[str, str]) -> str:
+    """Return a free loopback address. `addresses` maps the cluster's endpoint names to their addresses."""
+    if SAME_PORT_READER_ENDPOINT not in addresses:
+        raise InvalidRequest("custom endpoints are available only in a deployment on one machine")
+    host, _, port = addresses[SAME_PORT_READER_ENDPOINT].rpartition(":")
+    for number in range(_FIRST_HOST, _FIRST_HOST + CUSTOM_ENDPOINTS_MAX):
+        if (address := f"{host.rpartition('.')[0]}.{number}:{port}") not in addresses.values():
+            return address
+    raise InvalidRequest(_TOO_MANY)

@@ -1,0 +1,142 @@
+"""The routing table from endpoints to instances, for the endpoints process and `sixfold endpoints`."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from cluster.endpoint import (
+    GATEWAY_ENDPOINT,
+    GATEWAY_PORT,
+    PRIMARY_REGION,
+    WRITER_ENDPOINT,
+    BalancingPolicy,
+    ClusterRoute,
+    Endpoint,
+    Target,
+)
+from cluster.regions import GlobalTopology
+from control_plane.machines.placement_rules import endpoint_at, port_of
+from control_plane.metadata.metadata import Metadata
+from control_plane.routing.gateway_registry import GatewayRegistry
+from control_plane.state.cluster_specs import why_idle
+from control_plane.state.rules import put_endpoints
+from control_plane.state.state import State
+from runtime.addresses import address_at, host_and_port
+from runtime.clock import RealClock
+from volume.ids import MAIN_VOLUME
+
+
+class RoutingTable:
+    """The versioned routing table. Callers can wait for its next change."""
+
+    def __init__(self, metadata: Metadata, base_port: Callable[[], int] = int) -> None:
+        self.version = 1
+        """Increases with every change."""
+        self._targets: dict[str, tuple[Target, ...]] = {}
+        """By cluster."""
+        self._primary = ""
+        """The name of the primary region, if this region is a secondary."""
+        self.gateways: Final = GatewayRegistry(RealClock(), self.note_change)
+        self._base_port = base_port
+        self._metadata = metadata
+        self._changed = asyncio.Event()
+
+    def update(self, cluster: str, targets: Sequence[Target]) -> None:
+        """Set the cluster's instances and their state; none when the cluster is deleted."""
+        if tuple(targets) != self._targets.get(cluster, ()):
+            self._targets[cluster] = tuple(targets)
+            if not targets:
+                del self._targets[cluster]
+            self.note_change()
+
+    def route_to_primary(self, topology: GlobalTopology | None) -> None:
+        """Route the cluster endpoint of `main` to the primary region or, with None, to the local writer.
+
+        Clients wait until the primary serves. Before that, its endpoint may still route back here.
+        """
+        self._primary = topology.primary.name if topology else ""
+        addresses = [topology.primary.sql] if topology and topology.primary_term.begun else []
+        self._targets[PRIMARY_REGION] = tuple(
+            Target(self._primary, each, True, True, PRIMARY_REGION) for each in addresses
+        )
+        self.note_change()
+
+    def targets(self) -> list[Target]:
+        return [target for of_cluster in self._targets.values() for target in of_cluster]
+
+    async def endpoints(self) -> list[Endpoint]:
+        """The endpoints that need a relay or a gateway."""
+        found, state = [], await self._metadata.state()
+        for each in state.endpoints:
+            if each.name != WRITER_ENDPOINT or state.has_group(each.cluster):
+                found.append(each)
+            elif each.cluster == MAIN_VOLUME and self._primary:
+                found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
+            else:
+                found += self._to_writer(state, replace(each, spread=BalancingPolicy.WRITER))
+        return [
+            it if it.cluster == PRIMARY_REGION else replace(it, engine=state.engine_of(it.cluster))
+            for it in found
+        ]
+
+    def _to_writer(self, state: State, endpoint: Endpoint) -> list[Endpoint]:
+        """Return the cluster endpoint, unless the writer listens there itself, and the gateway's port."""
+        has_gateway = state.profile(endpoint.cluster).capacity.has_gateway
+        found = [replace(endpoint, gateway=has_gateway)] if has_gateway or state.machines else []
+        # On several machines, all clusters share the same hosts.
+        base_port = state.shared.base_port if state.machines else self._base_port()
+        if base_port and (endpoint.cluster == MAIN_VOLUME or not state.machines):
+            address = address_at(host_and_port(endpoint.address)[0], base_port + GATEWAY_PORT)
+            found.append(replace(endpoint, name=GATEWAY_ENDPOINT, address=address, gateway=True))
+        return found
+
+    async def routes(self) -> list[ClusterRoute]:
+        state = await self._metadata.state()
+        return [
+            ClusterRoute(
+                name,
+                record.profile.paused,
+                record.profile.capacity.quiet_clients,
+                *self.gateways.hold_of(name),
+                may_pause=record.profile.capacity.pauses,
+                stopped=bool(why_idle(state, name)),
+                volume=record.volume.id,
+            )
+            for name, record in state.named().items()
+            if state.is_cluster(name)
+        ]
+
+    async def writer_address(self, cluster: str) -> str:
+        """Return the cluster endpoint, or else the writer's own address; "" if there is no writer."""
+        for each in await self._metadata.endpoints():
+            if (each.cluster, each.name) == (cluster, WRITER_ENDPOINT):
+                return each.address
+        return next((each.sql for each in self._targets.get(cluster, ()) if each.writes), "")
+
+    async def put(self, endpoint: Endpoint) -> None:
+        """Add or replace an endpoint. On several machines, only the port of its address is used."""
+
+        def rule(state: State) -> State:
+            row = endpoint_at(state, endpoint, port_of(endpoint.address)) if state.machines else endpoint
+            return put_endpoints(state, [row])
+
+        await self._metadata.change(rule)
+        self.note_change()
+
+    async def remove(self, name: str) -> None:
+        await self._metadata.remove_endpoint(name)
+        self.note_change()
+
+    async def until_changed(self, known_version: int, longest_s: float) -> None:
+        """Return once `version` is not `known_version` any more, or after `longest_s`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(longest_s):
+                while self.version == known_version:
+                    self._changed.clear()
+                    await self._changed.wait()
+
+    def note_change(self) -> None:
+        self.version += 1
+        self._changed.set()

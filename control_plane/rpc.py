@@ -1,0 +1,377 @@
+"""The handlers of the `Control` service, for instances, the endpoints process and the command line."""
+
+import asyncio
+import json
+import math
+import os
+from collections.abc import Callable
+from typing import Final
+
+from clients.as_json import json_object
+from clients.backup import BACKUP
+from clients.control import CONTROL
+from clients.regions import REGIONS
+from cluster.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
+from cluster.processes import DesiredState, ProcessStatus
+from control_plane.backup.restore_rpc import restore_status
+from control_plane.backup.rpc import BackupHandlers
+from control_plane.capacity.rpc import CapacityHandlers
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.clusters.volume_rpc import VolumeHandlers
+from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.interface import Machines, start_instance, start_node
+from control_plane.metadata.metadata import Metadata
+from control_plane.pki.certificate_authority import is_open_to_all
+from control_plane.probes.deployment_clock import DeploymentClock
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients, member_messages
+from control_plane.regions.rpc import RegionHandlers
+from control_plane.state import multi_writer
+from control_plane.state.cluster_specs import refuse_idle, why_idle
+from control_plane.state.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
+from control_plane.state.state import State
+from control_plane.status.cluster_status import StatusSources, describe
+from control_plane.status.machine_status import add_machines, add_metadata
+from control_plane.volumes.controller import Volumes
+from proto import control_pb2 as pb
+from proto.status_pb2 import ClockStatus
+from runtime.encryption.master_key import master_id_in
+from runtime.rpc.transport import Handlers
+from runtime.uninterrupted import uninterrupted
+from volume.errors import InvalidRequest, VolumeError
+from volume.ids import MAIN_VOLUME, Epoch, GroupId
+from volume.limits import TIER_LAST
+from volume.typed_json import as_object
+
+STATUS_LOOK_S: Final = 0.3
+"""How long `status` waits for storage nodes. For slower ones, it shows their last report."""
+
+
+class ControlServer:
+    """The RPC handlers for volumes, nodes, instances, endpoints, processes and status."""
+
+    def __init__(
+        self,
+        own: ProcessStatus,
+        cluster: str,
+        metadata: Metadata,
+        volumes: Volumes,
+        observer: NodePoller,
+        rpc_clients: RpcClients,
+        clusters: Clusters,
+        machines: Machines,
+        end: Callable[[], None],
+        backup: BackupHandlers | None = None,
+        regions: RegionHandlers | None = None,
+        capacity: CapacityHandlers | None = None,
+        deployment: str = "",
+        conflicts: AddressConflicts | None = None,
+    ) -> None:
+        """`end` stops the control plane."""
+        self._own = own
+        self._cluster = cluster
+        self._metadata = metadata
+        self._volumes = volumes
+        self._observer = observer
+        self._rpc_clients = rpc_clients
+        self._clusters = clusters
+        self._machines = machines
+        self._end = end
+        self._backup = backup
+        self._regions = regions
+        self._capacity = capacity
+        self._deployment = deployment
+        self._conflicts = conflicts
+
+    def handlers(self) -> Handlers:
+        own = CONTROL.handlers_of(self, VolumeHandlers(self._metadata, self._observer, self._clusters))
+        backup = BACKUP.handlers_of(self._backup) if self._backup else Handlers()
+        regions = REGIONS.handlers_of(self._regions) if self._regions else Handlers()
+        return own | backup | regions
+
+    async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
+        volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)
+        opened = await self._message_of(volume)
+        opened.lease_left_ms = math.ceil(1000 * self._volumes.lease_left_s(volume.id))
+        return opened
+
+    async def get_volume(self, request: pb.GetVolumeRequest) -> pb.Volume:
+        volume = await self._volumes.confirm(request.volume or MAIN_VOLUME, Epoch(request.epoch))
+        return await self._message_of(volume)
+
+    async def add_group(self, request: pb.AddGroupRequest) -> pb.Volume:
+        name, group = request.volume or MAIN_VOLUME, GroupId(request.group)
+        return await self._message_of(await self._volumes.add_group(name, group, Epoch(request.epoch)))
+
+    async def _message_of(self, volume: PlacedVolume) -> pb.Volume:
+        nodes = {node.id: node for node in await self._metadata.nodes()}
+        return pb.Volume(
+            volume=volume.id,
+            name=volume.name,
+            epoch=volume.epoch,
+            writer=volume.writer,
+            segment_size=volume.segment_size,
+            first_opened_us=volume.first_opened_us,
+            clock_s=self._volumes.clock.now(),
+            group=[
+                pb.Group(
+                    group=group.id,
+                    membership_epoch=group.membership_epoch,
+                    member=member_messages(group, nodes),
+                )
+                for group in volume.groups
+            ],
+        )
+
+    async def add_node(self, request: pb.AddNodeRequest) -> pb.AddNodeReply:
+        if (await self._metadata.state()).machines and not (request.node or request.address):
+            added = await start_node(self._metadata, self._machines, request.az)
+        else:
+            added = await self._add_running_node(request)
+        self._machines.wake()  # on loopback, the command line has added the process to cluster.json
+        return pb.AddNodeReply(node=added.id, az=added.az, address=added.address)
+
+    async def _add_running_node(self, request: pb.AddNodeRequest) -> Node:
+        if not (request.node and request.az and request.address):
+            raise InvalidRequest("cannot add a storage node without a name, a zone and an address")
+        added = Node(NodeId(request.node), request.az, request.address)
+        for node in await self._metadata.nodes():
+            if node.id == added.id and (node.az, node.address) != (added.az, added.address):
+                raise InvalidRequest(
+                    f"cannot add {added.id}: it already exists, in {node.az} at {node.address}"
+                )
+            if node.id != added.id and node.address == added.address:
+                raise InvalidRequest(f"cannot add {added.id}: {node.address} is the address of {node.id}")
+            if node.id == added.id and node.machine:
+                return node
+        if not self._machines.has("storage", added.id):
+            await self._check_identity(added)
+        await self._metadata.put_nodes([added], [])
+        return added
+
+    async def _check_identity(self, added: Node) -> None:
+        id, az = await self._rpc_clients.who_is(added.address)
+        if (id, az) != (added.id, added.az):
+            raise InvalidRequest(
+                f"cannot add {added.id} in {added.az}: {id} in {az} is listening at {added.address}"
+            )
+
+    async def add_instance(self, request: pb.AddInstanceRequest) -> pb.AddInstanceReply:
+        added = Instance(
+            request.instance,
+            request.az,
+            request.address,
+            request.sql,
+            request.tier,
+            request.cluster or MAIN_VOLUME,
+            engine=(await self._metadata.state()).engine_of(request.cluster or MAIN_VOLUME),
+        )
+        if added.tier > TIER_LAST:
+            raise InvalidRequest(f"cannot add {added.id} in tier {added.tier}: the highest is {TIER_LAST}")
+        self._clusters.refuse_group(await self._metadata.state(), added.cluster)
+        if not (added.id or added.address or added.sql):
+            async with self._clusters.awake(added.cluster, "a new instance"):
+                added = await uninterrupted(
+                    start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
+                )
+        elif added.id and added.az and added.address and added.sql:
+            await self._metadata.put_nodes([], [added])
+        else:
+            raise InvalidRequest("cannot add an instance without a name, a zone and two addresses")
+        self._clusters.wake()
+        return pb.AddInstanceReply(instance=added.id, az=added.az, sql=added.sql)
+
+    async def remove_instance(self, request: pb.RemoveInstanceRequest) -> None:
+        """Remove an instance. A retry completes a removal that was interrupted."""
+        id = request.instance
+        found = next((each for each in await self._metadata.instances() if each.id == id), None)
+        if found is not None:
+            refuse_idle(await self._metadata.state(), found.cluster)
+            async with self._clusters.awake(found.cluster, f"the removal of {id}"):
+                await self._clusters.failover_of(found.cluster).forget(id)
+        elif not self._machines.has("instance", id):
+            raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
+        await self._machines.remove(id)
+
+    async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
+        refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
+        async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a failover"):
+            writer_term = await self._clusters.failover_of(request.cluster).hand_over(request.to)
+        return pb.FailoverReply(writer=writer_term.writer, term=writer_term.term)
+
+    async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
+        state, cluster = await self._metadata.state(), request.cluster or MAIN_VOLUME
+        history = (
+            multi_writer.appointments(state) if state.has_group(cluster) else state.appointments(cluster)
+        )
+        return pb.GetWritersReply(
+            writer=[
+                pb.Writer(
+                    term=each.term,
+                    instance=each.writer,
+                    reason=each.reason,
+                    lost_at_s=each.lost_at_s,
+                    served_at_s=each.served_at_s or 0.0,
+                )
+                for each in history
+            ]
+        )
+
+    async def get_endpoints(self, request: pb.GetEndpointsRequest) -> pb.GetEndpointsReply:
+        directory = self._clusters.directory
+        with directory.gateways.asking(request.gateway):
+            if request.known_version:
+                await directory.until_changed(request.known_version, request.wait_ms / 1000)
+        reply = pb.GetEndpointsReply(
+            version=directory.version, wants_report=directory.gateways.lacks_report(request.gateway)
+        )
+        for endpoint in await directory.endpoints():
+            reply.endpoint.add(**as_object(endpoint))
+        for target in directory.targets():
+            reply.target.add(
+                instance=target.id,
+                sql=target.sql,
+                writes=target.writes,
+                serves=target.serves,
+                cluster=target.cluster,
+                term=target.term,
+                address=target.address,
+                leaving=target.leaving,
+            )
+        for route in await directory.routes():
+            reply.cluster.add(**as_object(route))
+        return reply
+
+    async def set_endpoint(self, request: pb.SetEndpointRequest) -> None:
+        wanted, directory = request.endpoint, self._clusters.directory
+        if wanted.name in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
+            raise InvalidRequest("the cluster endpoint cannot be changed")
+        if request.remove:
+            await directory.remove(wanted.name)
+            return
+        known = {each.id for each in await self._metadata.instances()}
+        if unknown := {*wanted.only, *wanted.besides} - known:
+            raise InvalidRequest(f"endpoint {wanted.name}: no instance is named {', '.join(sorted(unknown))}")
+        members = tuple(wanted.only), tuple(wanted.besides)
+        await directory.put(
+            Endpoint(wanted.name, wanted.address, *members, spread=spread_called(wanted.spread))
+        )
+
+    async def drain(self, request: pb.DrainRequest) -> pb.DrainReply:
+        node = NodeId(request.node)
+        await self._metadata.set_draining(node, not request.undo)
+        return pb.DrainReply(segments=segments_by_node(await self._metadata.volumes())[node])
+
+    async def remove_node(self, request: pb.RemoveNodeRequest) -> None:
+        """Remove a storage node. A retry completes a removal that was interrupted."""
+        known = {node.id for node in await self._metadata.nodes()}
+        if request.node in known or not self._machines.has("storage", request.node):
+            await self._metadata.remove_node(NodeId(request.node))
+        await self._machines.remove(request.node)
+
+    async def scrub(self, request: pb.ScrubRequest) -> pb.ScrubReply:
+        nodes = [node for node in await self._metadata.nodes() if not request.node or node.id in request.node]
+        if unknown := set(request.node) - {node.id for node in nodes}:
+            raise InvalidRequest(
+                f"cannot scrub {', '.join(sorted(unknown))}: there is no storage node of that name"
+            )
+        found = await asyncio.gather(*(self._scrub_of(node, request.start) for node in nodes))
+        plain = {id: {"error": each.error} if each.error else json_object(each.report) for id, each in found}
+        return pb.ScrubReply(node=dict(found), json=json.dumps(plain))
+
+    async def _scrub_of(self, node: Node, start: bool) -> tuple[str, pb.NodeScrub]:
+        try:
+            return node.id, pb.NodeScrub(report=await self._rpc_clients.scrub(node.address, start=start))
+        except VolumeError as error:
+            return node.id, pb.NodeScrub(error=f"{type(error).__name__}: {error}")
+
+    async def accept_loss(self, request: pb.AcceptLossRequest) -> None:
+        await self._metadata.set_loss_accepted(request.volume or MAIN_VOLUME, GroupId(request.group), True)
+
+    async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
+        await self._observer.look(STATUS_LOOK_S)
+        cluster = request.cluster or MAIN_VOLUME
+        state = await self._metadata.state()
+        view = await self._sources(state, cluster)
+        status = describe(view)
+        status.engine, status.deployment = state.engine_of(cluster), self._deployment
+        status.clock.CopyFrom(clock_status(self._observer.deployment_clock))
+        status.accepts_plain = is_open_to_all(state, self._own.address)
+        if key := self._metadata.key:
+            status.encrypted, status.master_key = True, master_id_in(key.file)
+        if why := why_idle(state, cluster):
+            status.idle, status.trouble = True, why
+            status.ClearField("writer")
+        if self._capacity:
+            self._capacity.add_to(status, state, cluster)
+        reports = (seen.report for seen in view.node_reports.values())
+        if restore := restore_status(state, cluster, reports):
+            status.restore.CopyFrom(restore)
+        status.endpoint = await self._clusters.directory.writer_address(cluster)
+        if state.machines:
+            add_machines(status, state, self._machines.heard(), view.node_reports)
+            for machine in status.machines:
+                machine.master_key = self._machines.master_key_of(machine.name)
+            add_metadata(status, state, self._own.address)
+        if self._conflicts:
+            status.foreign_hosts.extend(sorted(self._conflicts.foreign_hosts))
+            status.claimed_by.extend(self._conflicts.claimed_by())
+        if self._backup and (backup := await self._backup.status_of(cluster)):
+            status.backup.CopyFrom(backup)
+        if self._regions and cluster == MAIN_VOLUME and (regions := await self._regions.status()):
+            status.regions.CopyFrom(regions)
+        return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
+
+    async def _sources(self, state: State, cluster: str) -> StatusSources:
+        instances = state.instances
+        others = {each.id for each in instances if each.cluster != cluster}
+        processes = [self._own, *self._machines.facts()]
+        return StatusSources(
+            cluster=self._cluster if cluster == MAIN_VOLUME else cluster,
+            volumes=await self._metadata.volumes(),
+            nodes=await self._metadata.nodes(),
+            instances=[each for each in instances if each.cluster == cluster],
+            processes=[each for each in processes if each.id not in others],
+            node_reports=self._observer.node_reports(),
+            instance_reports=self._observer.instance_reports(),
+            silent_s=self._observer.silent_s(),
+            gone_after_s=self._observer.gone_after_s,
+            volume=cluster,
+            short_since_s=self._volumes.windows.short_since_s,
+            trouble=self._clusters.trouble_of(cluster),
+            writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
+        )
+
+    async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:
+        if request.wanted not in (DesiredState.RUNNING, DesiredState.PAUSED, DesiredState.KILLED):
+            raise InvalidRequest(f"unknown desired state {request.wanted!r} for {request.target}")
+        changed = await self._machines.set_wanted(request.target, DesiredState(request.wanted))
+        return pb.SetWantedReply(process=changed)
+
+    async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
+        return await self._machines.report_machine(request)
+
+    async def shutdown(self, request: pb.ShutdownRequest) -> None:
+        """Stop the deployment, even if the caller disconnects: half of it must not be left running."""
+        await uninterrupted(self._stop_all())
+
+    async def _stop_all(self) -> None:
+        if self._backup:
+            await self._backup.backups.write_last_log()
+        await self._machines.stop_all()
+        self._end()
+
+
+def clock_status(clock: DeploymentClock) -> ClockStatus:
+    status = ClockStatus()
+    if jump := clock.history().recent_jump():
+        status.jump.from_s, status.jump.to_s = jump.from_s, jump.to_s
+        status.jump.while_stopped = jump.while_stopped
+    for name, ahead_s in clock.skews().items():
+        status.skewed.add(name=name, ahead_s=ahead_s)
+    return status
+
+
+def own_facts(id: str, address: str) -> ProcessStatus:
+    """Describe the control plane itself as one of the processes in `status`."""
+    return ProcessStatus(id, "control", "", address, DesiredState.RUNNING, pid=os.getpid())

@@ -1,0 +1,58 @@
+"""Rules for API records, which clients store in the metadata: the records of proto/clusters.proto. Pure."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from control_plane.state.model import ApiRecord
+from control_plane.state.state import State
+from volume.errors import InvalidRequest, RecordChanged
+from volume.ids import MAIN_VOLUME
+
+API_RECORDS_MAX: Final = 10_000
+KEY_LENGTH_MAX: Final = 1024
+JSON_LENGTH_MAX: Final = 256 * 1024
+TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
+"""The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
+
+
+def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
+    """Write records by compare-and-swap on their versions. Empty JSON deletes a record.
+
+    Raises RecordChanged or InvalidRequest.
+    """
+    memos = dict(state.memos)
+    for spec in desired:
+        found = memos.pop(spec.key).version if spec.key in memos else 0
+        if found != spec.version:
+            raise RecordChanged(f"change {spec.key} after version {spec.version}: it has version {found}")
+        if spec.json:
+            _check(state, spec)
+            memos[spec.key] = replace(spec, version=found + 1)
+    if len(memos) > API_RECORDS_MAX:
+        raise InvalidRequest(
+            f"the limit of {API_RECORDS_MAX} API records is reached: delete a resource first"
+        )
+    if (length := _length(memos.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
+        raise InvalidRequest(
+            f"the limit of {TOTAL_LENGTH_MAX} characters for all API records is reached: delete a"
+            " resource first"
+        )
+    return replace(state, memos=memos)
+
+
+def _length(memos: Iterable[ApiRecord]) -> int:
+    return sum(len(each.key) + len(each.json) for each in memos)
+
+
+def _check(state: State, api_record: ApiRecord) -> None:
+    if not 0 < len(api_record.key) <= KEY_LENGTH_MAX or len(api_record.json) > JSON_LENGTH_MAX:
+        raise InvalidRequest(
+            f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"
+        )
+    if api_record.cluster not in ("", MAIN_VOLUME) and not state.has_volume(api_record.cluster):
+        raise InvalidRequest(
+            f"cannot store {api_record.key}: no cluster or snapshot is named {api_record.cluster!r}"
+        )
+    if api_record.instance:
+        state.instance(api_record.instance)

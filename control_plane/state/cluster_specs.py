@@ -1,0 +1,193 @@
+"""Rules for changing the spec of a cluster and its instances. Pure.
+
+Each rule returns the next state, or raises InvalidRequest.
+"""
+
+import re
+from dataclasses import replace
+from typing import Any, Final
+
+from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
+from cluster.parameters import ClusterParameters, Sibling
+from control_plane.state.model import EngineConfig, Instance
+from control_plane.state.rules import change_profile, put_endpoints, put_nodes
+from control_plane.state.state import State
+from volume.errors import InvalidRequest, no_such_cluster
+from volume.ids import MAIN_VOLUME
+from volume.limits import TIER_LAST
+
+TTL_S_MAX: Final = 10 * 365 * 24 * 3600
+PORTS: Final = range(1024, 65535)
+"""The reader endpoint also takes the port after the cluster's."""
+
+KEPT_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
+"""Names that are reserved for processes, zones and directories, including future ones."""
+
+_KEPT_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-planes")
+
+
+def check_cluster(state: State, name: str) -> None:
+    """Raise InvalidRequest unless the name is that of a cluster that is not being deleted."""
+    if not state.is_cluster(name):
+        raise InvalidRequest(no_such_cluster(name))
+    if state.profile(name).deleting:
+        raise InvalidRequest(f"{name} is being deleted")
+
+
+def check_runs(state: State, name: str) -> None:
+    check_cluster(state, name)
+    if state.profile(name).stopped:
+        raise InvalidRequest(why_idle(state, name))
+
+
+def refuse_idle(state: State, name: str) -> None:
+    if why := why_idle(state, name):
+        raise InvalidRequest(why)
+
+
+def why_idle(state: State, name: str) -> str:
+    """Return why the cluster is not meant to serve clients, and what to do; "" if it is meant to."""
+    if not state.is_cluster(name):
+        return ""
+    if state.profile(name).stopped:
+        return f"{name} is stopped; start it with `sixfold start-cluster {name}`"
+    if not state.instances_of(name):
+        return f"{name} has no instance; add a writer with `sixfold add-reader --cluster {name}`"
+    return ""
+
+
+def set_stopped(state: State, name: str, stopped: bool) -> State:
+    if stopped and name == MAIN_VOLUME and state.standing.others:
+        raise InvalidRequest(
+            f"cannot stop {name}: it is a region of a global database; run `sixfold leave` first"
+        )
+    if stopped == state.profile(name).stopped:
+        return state
+    return change_profile(
+        state, name, stopped=stopped, paused=False, halting=stopped or state.profile(name).halting
+    )
+
+
+def check_ttl(ttl_s: int) -> None:
+    if ttl_s > TTL_S_MAX:
+        raise InvalidRequest("the time to live must be at most ten years")
+
+
+def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
+    """Set the TTL; 0 removes it. A copy with a TTL expires no later than a source with a TTL."""
+    check_ttl(ttl_s)
+    if not ttl_s:
+        return change_profile(state, name, expires_s=0.0)
+    if name == MAIN_VOLUME:
+        raise InvalidRequest("main cannot be deleted, so it cannot have a time to live")
+    end_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
+    # A protected source outlives its expiry time, which must not delete a new copy at once.
+    return _end_at(state, name, min(end_s, source_s) if source_s > now_s else end_s)
+
+
+def _end_at(state: State, name: str, end_s: float) -> State:
+    state = change_profile(state, name, expires_s=end_s)
+    for copy, record in state.named().items():
+        if record.profile.expires_s > end_s and state.source_of(copy) == name:
+            state = _end_at(state, copy, end_s)
+    return state
+
+
+def set_options(state: State, name: str, options: ClusterParameters) -> State:
+    """Set the cluster's parameters, and increase their version if they have changed."""
+    old = state.profile(name).options
+    if replace(options, version=old.version) == old:
+        return state
+    return change_profile(state, name, options=replace(options, version=old.version + 1))
+
+
+def set_port(state: State, name: str, port: int, first_port: int) -> State:
+    """Set the cluster's port; 0 selects that of `main`. Instances whose address changes must restart."""
+    moved = move_to_port(state, name, port or first_port)
+    halting = moved.instances != state.instances or state.profile(name).halting
+    return change_profile(moved, name, port=port, halting=halting)
+
+
+def move_to_port(state: State, name: str, port: int) -> State:
+    """Change the port of a clone's endpoints and instances.
+
+    On several machines, only its two endpoints move.
+    """
+
+    def at(address: str, port: int) -> str:
+        return f"{address.rpartition(':')[0]}:{port}"
+
+    endpoints = [
+        replace(each, address=at(each.address, port + (each.name == READER_ENDPOINT)))
+        for each in state.endpoints
+        if each.cluster == name and (each.name in BUILT_IN_ENDPOINTS or not state.machines)
+    ]
+    instances = [
+        replace(each, sql=at(each.sql, port)) for each in state.instances_of(name) if not state.machines
+    ]
+    return put_nodes(put_endpoints(state, endpoints), (), instances)
+
+
+# Instances
+
+
+def check_instance_name(state: State, id: str) -> None:
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9-]{0,62}", id):
+        raise InvalidRequest(
+            f"invalid instance name {id[:80]!r}: use a letter, then up to 62 letters, digits and hyphens"
+        )
+    if any(each.id == id for each in state.instances):
+        raise InvalidRequest(f"{id!r} is already the name of an instance")
+    of_machines = any(id in (each.name, *_KEPT_ON_MACHINES) for each in state.machines)
+    if of_machines or KEPT_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
+        raise InvalidRequest(
+            f"the name {id!r} is reserved for Sixfold's processes and zones: choose another one"
+        )
+
+
+def check_tier(tier: int) -> None:
+    if tier > TIER_LAST:
+        raise InvalidRequest(f"invalid tier {tier}: the highest is {TIER_LAST}")
+
+
+def change_instance(state: State, id: str, **fields: Any) -> State:
+    return put_nodes(state, (), [replace(state.instance(id), **fields)])
+
+
+def restart_instance(state: State, id: str) -> State:
+    instance = state.instance(id)
+    check_runs(state, instance.cluster)
+    return change_instance(state, id, restarts=instance.restarts + 1)
+
+
+def restarts_writer(before: State, after: State, name: str) -> bool:
+    writers = [each.writer for each in before.appointments(name)[:1]] if before.has_volume(name) else []
+    was, now = ([it.restarts for it in state.instances if it.id in writers] for state in (before, after))
+    return was != now
+
+
+def as_configured(state: State, configured: Instance) -> Instance:
+    """Complete an instance from cluster.json or the command line with the metadata's own fields."""
+    known = next((each for each in state.instances if each.id == configured.id), configured)
+    kept = ("tier", "restarts", "is_new", "leaving", "scaled", "dismissed_s")
+    return replace(configured, **{name: getattr(known, name) for name in kept})
+
+
+def setup_of(state: State, name: str) -> EngineConfig:
+    instances = state.instances_of(name)
+    endpoints = [each.address for each in state.endpoints if each.cluster == name]
+    if state.machines:  # every machine listens on the endpoints' ports, also on loopback
+        ports = sorted(int(each.rpartition(":")[2]) for each in endpoints)
+        endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]
+        endpoints += [f"127.0.0.1:{port}" for port in ports]
+    # The DNS names of endpoints/names.py.
+    hosts = [
+        (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)
+    ]
+    named = sorted({f"{host}.sixfold:{each.sql.rpartition(':')[2]}" for host, each in hosts})
+    return EngineConfig(
+        state.profile(name).options,
+        tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
+        (*endpoints, *(each.sql for each in instances), *named),
+        state.profile(name).capacity,
+    )

@@ -1,0 +1,135 @@
+"""The event log of clusters, instances and snapshots. Pure.
+
+Events are derived from each change of the state, and stored in the same transaction. So no event is missing,
+whoever made the change.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from control_plane.state.machine_model import Machine
+from control_plane.state.model import Event, Instance
+from control_plane.state.state import State, VolumeRecord
+from volume.ids import MAIN_VOLUME
+
+EVENTS_KEPT: Final = 1000
+_CHANGE: Final = "configuration change"
+
+_EventText = Iterator[tuple[str, str]]
+"""Categories and messages."""
+
+
+def with_events(old: State, new: State, now_s: float) -> State:
+    """Return the new state with the events that led to it. New volumes get their creation time."""
+    if born := new.records.keys() - old.records.keys():
+        dated = {id: _dated(new.records[id], now_s) for id in born}
+        new = replace(new, records={**new.records, **dated})
+    if not (found := list(_events(old, new, now_s))):
+        return new
+    last = max(new.events, default=0)
+    events = [*new.events.items(), *enumerate(found, last + 1)]
+    return replace(new, events=dict(events[-EVENTS_KEPT:]))
+
+
+def _dated(record: VolumeRecord, now_s: float) -> VolumeRecord:
+    return replace(record, profile=replace(record.profile, created_s=now_s))
+
+
+def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
+    before, after = old.named(), new.named()
+    for name in before | after:
+        if before.get(name) is not after.get(name):
+            kind = "cluster" if old.is_cluster(name) or new.is_cluster(name) else "snapshot"
+            if name not in before:
+                told = _of_creation(kind, new.source_of(name))
+            elif name not in after:
+                told = _of_deletion(kind, before[name], now_s)
+            else:
+                told = _of_cluster(before[name], after[name])
+            if new.has_group(name):  # the members of a multi-writer cluster join and leave without a failover
+                told = (each for each in told if each[0] != "failover")
+            yield from (Event(now_s, kind, name, *each) for each in told)
+    earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
+    for id in earlier | later:
+        yield from (
+            Event(now_s, "instance", id, *each) for each in _of_instance(earlier.get(id), later.get(id))
+        )
+    known = {each.name: each for each in old.machines}
+    for machine in new.machines:  # AWS's events have no machines, so these belong to `main`
+        if message := _of_machine(known.get(machine.name), machine):
+            yield Event(now_s, "cluster", MAIN_VOLUME, _CHANGE, f"The machine {machine.name} {message}")
+
+
+def _of_machine(old: Machine | None, new: Machine) -> str:
+    if not new.arrived:
+        return ""
+    if not (old and old.arrived):
+        return f"has joined {new.az}, at {new.host}"
+    if new.removed != old.removed:
+        return "was removed"
+    return "begins to leave" if new.leaving != old.leaving else ""
+
+
+def _of_creation(kind: str, source: str) -> _EventText:
+    yield "creation", f"The {kind} was created from {source}" if source else f"The {kind} was created"
+
+
+def _of_deletion(kind: str, record: VolumeRecord, now_s: float) -> _EventText:
+    why = ": its time to live was over" if 0 < record.profile.expires_s <= now_s else ""
+    yield "deletion", f"The {kind} was deleted{why}"
+
+
+def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
+    yield from _of_writer(old, new)
+    was, now = old.profile, new.profile
+    if was.stopped != now.stopped:
+        yield "availability", f"The cluster was {'stopped' if now.stopped else 'started'}"
+    elif was.paused != now.paused:
+        yield (
+            "availability",
+            "The cluster was paused" if now.paused else f"The cluster was woken by {now.woken_by}",
+        )
+    if was.scaled_s != now.scaled_s:
+        yield "notification", now.scaled_how
+    for what, before, after in (
+        ("scaling of readers was", was.scaling, now.scaling),
+        ("settings were", was.options.settings, now.options.settings),
+        ("admin's password was", was.options.admin, now.options.admin),
+        ("use of IAM tokens was", was.options.tokens, now.options.tokens),
+        ("time to live was", was.expires_s, now.expires_s),
+        ("capacity was", was.capacity, now.capacity),
+        ("port was", was.port, now.port),
+        ("window was", old.volume.window_s, new.volume.window_s),
+    ):
+        if before != after:
+            yield _CHANGE, f"The {what} changed"
+
+
+def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _EventText:
+    if not (old.appointments and new.appointments) or new.appointments[0].term == 1:
+        return
+    was, now = old.appointments[0], new.appointments[0]
+    if now.reason.startswith("backtrack"):
+        if was.term != now.term:
+            yield "backtrack", f"Started a {now.reason}"
+    elif was.term != now.term:
+        yield "failover", f"Started a failover to {now.writer}: {now.reason}"
+    elif was.served_at_s is None and now.served_at_s is not None:
+        yield "failover", f"Completed the failover to {now.writer} in {now.served_at_s - now.lost_at_s:.1f} s"
+
+
+def _of_instance(old: Instance | None, new: Instance | None) -> _EventText:
+    if old and new:
+        if old.is_new and not new.is_new:
+            yield "availability", "The instance answers clients"
+        if old.restarts != new.restarts:
+            yield "availability", "The instance restarts"
+        if old.machine != new.machine and old.machine not in ("", "own") and new.machine:
+            yield _CHANGE, f"The instance was moved from {old.machine} to {new.machine}"
+        if old.tier != new.tier:
+            yield _CHANGE, f"The tier was changed to {new.tier}"
+    elif new:
+        yield "creation", f"The instance was created in {new.cluster}"
+    elif old:
+        yield "deletion", f"The instance was deleted from {old.cluster}"

@@ -1,0 +1,199 @@
+"""Decides which region of a global database is the primary. Pure.
+
+Each rule returns the next region state, or raises InvalidRequest.
+
+A switchover has one commit point: the old primary, which has stopped writing, records the next primary term.
+Before that step no other region may write; after it the old primary may not. So an interruption never leaves
+two primaries. A promotion needs no other region's consent. The old primary becomes a secondary as soon as it
+learns of the higher term.
+"""
+
+from dataclasses import replace
+from itertools import count
+from typing import Any, Final
+
+from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
+from control_plane.state.state import State
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+PRIMARY_TERMS_KEPT: Final = 64
+MAX_LAG_S: Final = (1.0, 86_400.0)
+"""The range of the replica lag limit."""
+
+
+def with_region_state(state: State, region_state: RegionState) -> State:
+    """Store the region state.
+
+    A secondary that becomes writable continues the primary's database, although its volume started as a copy.
+    """
+    if region_state == state.standing:
+        return state
+    if state.standing.follows and not region_state.follows:
+        old = state.record(MAIN_VOLUME)
+        new = replace(old, owner=0, histories_used=0, history=max(old.history, old.histories_used))
+        state = replace(state, records={**state.records, old.volume.id: new})
+    return replace(state, standing=replace(region_state, serial=state.standing.serial + 1))
+
+
+def topology_of(region_state: RegionState) -> GlobalTopology:
+    if region_state.charter is None or not region_state.others:
+        raise InvalidRequest("this cluster has no other regions; create one with `sixfold follow`")
+    return region_state.charter
+
+
+def new_global_database(own: Region, user: str, id: str, now_s: float) -> RegionState:
+    """Return the state of a new global database with one region."""
+    return RegionState(
+        own.name, GlobalTopology(id, (own,), (PrimaryTerm(1, id, own.name, now_s, begun=True),), user)
+    )
+
+
+def revised(region_state: RegionState, **changes: Any) -> RegionState:
+    topology = region_state.charter
+    assert topology is not None
+    if region_state.follows:
+        raise InvalidRequest(
+            f"{region_state.own} is not the primary region: run this on {topology.primary.name}, at {topology.primary.sql}"
+        )
+    return replace(region_state, charter=replace(topology, revision=topology.revision + 1, **changes))
+
+
+def joined(region_state: RegionState, new: Region, primary: Region) -> RegionState:
+    """Append a region. It replaces a secondary with the same address."""
+    assert region_state.charter is not None
+    known = (
+        region_state.charter.regions if region_state.others else (replace(primary, name=region_state.own),)
+    )
+    kept = [each for each in known if each.sql != new.sql or each.name == region_state.own]
+    if any(each.sql == new.sql for each in kept):
+        raise InvalidRequest(
+            f"{new.sql} is the address of {region_state.own}: choose another --base-port or --own-url"
+        )
+    names = {each.name for each in kept}
+    if new.name in names:
+        raise InvalidRequest(f"a region named {new.name} already exists: choose another --name")
+    name = new.name or next(name for number in count(2) if (name := f"region{number}") not in names)
+    return revised(region_state, regions=(*kept, replace(new, name=name)))
+
+
+def follower(region_state: RegionState, name: str) -> Region:
+    """Return the secondary region with this name or, without a name, the only secondary."""
+    topology_of(region_state)
+    found = [each for each in region_state.others if name in ("", each.name)]
+    if len(found) != 1:
+        names = ", ".join(each.name for each in region_state.others)
+        raise InvalidRequest(
+            f"{region_state.own} is the primary: specify one of its secondary regions ({names})"
+        )
+    return found[0]
+
+
+def without(region_state: RegionState, name: str) -> RegionState:
+    topology, gone = topology_of(region_state), follower(region_state, name or region_state.own)
+    left = tuple(each for each in topology.regions if each != gone)
+    return revised(region_state, regions=left, max_lag_s=topology.max_lag_s if len(left) > 1 else 0.0)
+
+
+def limited(region_state: RegionState, max_lag_s: float) -> RegionState:
+    topology_of(region_state)
+    if max_lag_s and not MAX_LAG_S[0] <= max_lag_s <= MAX_LAG_S[1]:
+        raise InvalidRequest("the lag limit must be between 1 second and 1 day, or off")
+    return revised(region_state, max_lag_s=max_lag_s)
+
+
+def paused(region_state: RegionState) -> RegionState:
+    if region_state.follows or region_state.pause or not topology_of(region_state).primary_term.begun:
+        raise InvalidRequest("a change of primary is already in progress: see `sixfold regions`")
+    return replace(region_state, pause=region_state.serial + 1)
+
+
+def resumed(region_state: RegionState) -> RegionState:
+    return replace(region_state, pause=0)
+
+
+def commit_switchover(region_state: RegionState, pause: int, to: str, id: str, now_s: float) -> RegionState:
+    """Commit a switchover. `pause` identifies the write pause in which the secondary had the whole log."""
+    topology = topology_of(region_state)
+    if region_state.pause != pause:
+        raise InvalidRequest(f"{topology.primary_term.primary} became the primary in the meantime")
+    primary_term = PrimaryTerm(topology.primary_term.term + 1, id, follower(region_state, to).name, now_s)
+    return resumed(revised(region_state, reigns=(*topology.reigns, primary_term)[-PRIMARY_TERMS_KEPT:]))
+
+
+def promoted(region_state: RegionState, own: Progress, id: str, now_s: float) -> RegionState:
+    """Promote this region.
+
+    With two regions, the lag limit is removed: no secondary is left, so every commit would wait.
+    """
+    topology = topology_of(region_state)
+    if not region_state.follows:
+        raise InvalidRequest(f"{region_state.own} is already the primary")
+    if topology.region(region_state.own) is None:
+        raise InvalidRequest(
+            f"{region_state.own} was removed from the global database; run `sixfold leave` to let it accept writes"
+        )
+    if topology.primary_term.is_undecided:  # this region has no data of that term
+        before, cut_s = topology.reigns[:-1], topology.primary_term.cut_s
+    elif own.serves and own.complete_s:
+        before, cut_s = topology.reigns, own.complete_s
+    else:
+        raise InvalidRequest(f"{region_state.own} cannot become the primary now: {own.problem}")
+    primary_terms = (
+        *before,
+        PrimaryTerm(topology.primary_term.term + 1, id, region_state.own, now_s, cut_s),
+    )[-PRIMARY_TERMS_KEPT:]
+    max_lag_s = topology.max_lag_s if len(region_state.others) > 1 else 0.0
+    return replace(region_state, charter=replace(topology, reigns=primary_terms, max_lag_s=max_lag_s))
+
+
+def served(region_state: RegionState, mark: str, divergence: str, user: str) -> RegionState:
+    """Record that the primary's writer serves clients under this mark."""
+    topology = region_state.charter
+    if topology is None or topology.mark != mark or (topology.primary_term.begun and topology.user == user):
+        return region_state
+    primary_term = replace(
+        topology.primary_term, begun=True, parting=topology.primary_term.parting or divergence
+    )
+    return revised(region_state, reigns=(*topology.reigns[:-1], primary_term), user=user)
+
+
+def merge_topology(region_state: RegionState, told: GlobalTopology) -> RegionState:
+    """Adopt another region's topology if it is newer. Of two promotions in one term, the later one wins."""
+    own = region_state.charter
+    if own is None or own.id != told.id:
+        raise InvalidRequest("the two regions do not belong to the same global database")
+    if _rank(told) <= _rank(own):
+        return region_state
+    shared = {each.id for each in own.reigns} & {each.id for each in told.reigns}
+    cuts = [
+        each.cut_s or each.since_s
+        for each in (*own.reigns, *told.reigns)
+        if each.id not in shared and each.term >= told.reigns[0].term
+    ]
+    return replace(region_state, charter=told, pause=0, back_to_s=min(cuts, default=region_state.back_to_s))
+
+
+def _rank(topology: GlobalTopology) -> tuple[int, float, str, int]:
+    return (
+        topology.primary_term.term,
+        topology.primary_term.since_s,
+        topology.primary_term.id,
+        topology.revision,
+    )
+
+
+def failback_time_s(region_state: RegionState, tries: int) -> float:
+    """Return the time to which a diverged region rewinds its volume for failback.
+
+    Clocks may differ. A time that is too early is safe, and one that is too late is detected.
+    """
+    return region_state.back_to_s - 0.25 * 4.0**tries
+
+
+def refuse_backtrack(region_state: RegionState, cluster: str) -> None:
+    if cluster == MAIN_VOLUME and region_state.others:
+        raise InvalidRequest(
+            f"cannot backtrack {cluster}: its secondary regions cannot be rewound. Get the old data with"
+            " `sixfold clone NEW --at TIME`, or run `sixfold leave` in each secondary region first"
+        )

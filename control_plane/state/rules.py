@@ -1,0 +1,372 @@
+"""The basic transitions of the control plane's state. Pure.
+
+Each rule returns the next state, or raises InvalidRequest unless it says otherwise.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from cluster.endpoint import Endpoint
+from cluster.engine import EngineName
+from control_plane.state.model import (
+    WINDOW_S,
+    ClusterSpec,
+    Group,
+    Instance,
+    Node,
+    NodeId,
+    Origin,
+    PlacedVolume,
+    Reason,
+    SlotHolder,
+    WriterTerm,
+    segments_by_node,
+)
+from control_plane.state.retention import VdlSample, is_pending
+from control_plane.state.state import NAME, State, VolumeRecord
+from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
+from volume.quorum import COPIES
+
+APPOINTMENTS_KEPT: Final = 1000
+
+HISTORIES_UNREPORTED: Final = 4
+"""How many history numbers may be unreported, because the engine crashed soon after it had started them."""
+
+# Storage nodes, instances and endpoints
+
+
+def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]) -> State:
+    """Add or update nodes and instances. A node keeps its `draining` flag, and an instance keeps its cluster.
+
+    Members know each other by address, so a group with a member that has moved gets a new membership epoch.
+    """
+    known, moved = {each.id: each for each in state.nodes}, set()
+    for node in nodes:
+        old = known.get(node.id, node)
+        known[node.id] = replace(node, draining=old.draining)
+        if (old.az, old.address) != (node.az, node.address):
+            moved.add(node.id)
+    for volume in state.volumes():
+        for group in volume.groups:
+            if any(member.node in moved for member in group.members):
+                state = _with_group(state, volume.name, _next_membership(group, group.members))
+    state = replace(state, nodes=tuple(known[id] for id in sorted(known)))
+    by_id = {each.id: each for each in state.instances}
+    for each in instances:
+        by_id[each.id] = replace(each, cluster=by_id.get(each.id, each).cluster)
+    return replace(state, instances=tuple(by_id[id] for id in sorted(by_id)))
+
+
+def set_draining(state: State, node: NodeId, draining: bool) -> State:
+    if all(each.id != node for each in state.nodes):
+        raise InvalidRequest(f"cannot drain {node}: there is no storage node of that name")
+    nodes = (replace(each, draining=draining) if each.id == node else each for each in state.nodes)
+    return replace(state, nodes=tuple(nodes))
+
+
+def remove_node(state: State, node: NodeId) -> State:
+    if held := segments_by_node(state.volumes())[node]:
+        raise InvalidRequest(
+            f"cannot remove {node}: it still holds segments ({held}); run `sixfold drain {node}` first"
+        )
+    left = tuple(each for each in state.nodes if each.id != node)
+    if left == state.nodes:
+        raise InvalidRequest(f"cannot remove {node}: there is no storage node of that name")
+    if len(left) < COPIES:
+        raise InvalidRequest(f"cannot remove {node}: a volume needs {COPIES} storage nodes")
+    return replace(state, nodes=left)
+
+
+def remove_instance(state: State, id: str) -> State:
+    left = tuple(each for each in state.instances if each.id != id)
+    if left == state.instances:
+        raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
+    if state.has_volume(cluster := state.instance(id).cluster):
+        state = change_profile(state, cluster, is_cluster=True)
+    return replace(
+        state, instances=left, memos={it.key: it for it in state.memos.values() if it.instance != id}
+    )
+
+
+def put_endpoints(state: State, rows: Sequence[Endpoint]) -> State:
+    """Add endpoints, or replace those of the same cluster and name. In the result no two may share an address."""
+    at: dict[str, Endpoint] = {}
+    for row in {(each.cluster, each.name): each for each in (*state.endpoints, *rows)}.values():
+        if (other := at.setdefault(row.address, row)) is not row:
+            raise InvalidRequest(f"endpoints {other.name} and {row.name} cannot both listen on {row.address}")
+    return replace(state, endpoints=tuple(at[address] for address in sorted(at)))
+
+
+def remove_endpoint(state: State, name: str, cluster: str = MAIN_VOLUME) -> State:
+    left = tuple(each for each in state.endpoints if (each.cluster, each.name) != (cluster, name))
+    if left == state.endpoints:
+        raise InvalidRequest(f"cannot remove endpoint {name}: it does not exist")
+    return replace(state, endpoints=left)
+
+
+# Volumes
+
+
+def check_name(name: str, action: str) -> None:
+    """May a user give this name to a cluster or a snapshot?"""
+    if not NAME.fullmatch(name):
+        raise InvalidRequest(
+            f"{action}: {name!r} is not a valid name; use up to 63 letters, digits, `_`, `.` and `-`"
+        )
+
+
+def create_volume(
+    state: State, name: str, segment_size: int, engine: EngineName = EngineName.POSTGRES
+) -> State:
+    """Add a volume without groups, in epoch 0. An existing volume is left unchanged."""
+    if segment_size <= 0:
+        raise InvalidRequest(f"cannot create volume {name}: the segment size must be above 0")
+    volume = PlacedVolume(
+        _next_id(state), name, segment_size, Epoch(0), "", (), None, WINDOW_S, engine=engine
+    )
+    return state if state.has_volume(name) else _with(state, VolumeRecord(volume))
+
+
+def create_fork(
+    state: State,
+    name: str,
+    source: PlacedVolume,
+    origin: Origin,
+    groups: Sequence[Group],
+    moment_s: float = 0.0,
+) -> State:
+    """Add a volume that starts as a copy of the source. Its epoch is that of its first timeline."""
+    check_free(state, name, f"cannot copy {source.name}")
+    id, placed = _next_id(state), tuple(_checked(state, group) for group in groups)
+    fork = PlacedVolume(
+        id,
+        name,
+        source.segment_size,
+        origin.timeline.epoch,
+        "",
+        placed,
+        origin,
+        source.window_s,
+        engine=source.engine,
+    )
+    inherited = state.profile(cluster_of(state.live_record(source.id))).options
+    return _with(
+        state, VolumeRecord(fork, owner=id, profile=ClusterSpec(moment_s=moment_s, options=inherited))
+    )
+
+
+def cluster_of(record: VolumeRecord) -> str:
+    """Return the cluster whose parameters apply to the volume.
+
+    A volume left by a backtrack, or that of a multi-writer member, has none of its own.
+    """
+    return (record.left[0] if record.left else record.volume.name).partition("@")[0]
+
+
+def change_profile(state: State, name: str, **fields: Any) -> State:
+    record = state.record(name)
+    return _with(state, replace(record, profile=replace(record.profile, **fields)))
+
+
+def begin_cluster(
+    state: State, fork: str, name: str, instance: Instance | None, endpoints: Sequence[Endpoint]
+) -> State:
+    """Turn a fork into a cluster: give it its name, its first instance and its endpoints."""
+    origin = state.volume(fork).origin
+    check_free(state, name, f"cannot copy {state.records[origin.source].volume.name}" if origin else "create")
+    state = change_profile(rename(state, fork, name), name, is_cluster=True)
+    return put_endpoints(put_nodes(state, (), [instance] if instance else []), endpoints)
+
+
+def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: float) -> State:
+    """Replace a cluster's volume with the fork, and rename the old volume.
+
+    The fork takes over the name, the writer terms and the history numbers.
+    """
+    state = rename(rename(state, name, old_name), fork, name)
+    old, new = state.record(old_name), state.record(name)
+    new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
+    new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNREPORTED)
+    new = replace(new, profile=replace(old.profile, number=old.number, created_s=old.created_s))
+    left = replace(old, appointments=(), left=(name, until_s), profile=ClusterSpec(number=old.number))
+    return _with(state, new, left)
+
+
+def delete_volume(state: State, name: str) -> State:
+    """Delete a volume and free its name.
+
+    This also removes the cluster's endpoints and API records, and all members of the volume's groups.
+    """
+    old = state.record(name)
+    for other in state.volumes():
+        if is_pending(other, old.volume):
+            raise InvalidRequest(f"cannot delete volume {name}: {other.name} is still being created from it")
+    groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
+    gone = replace(old.volume, name=f"~{old.volume.id}", groups=groups)  # no user can choose such a name
+    later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
+    state = _with(
+        state, *later, VolumeRecord(gone, deleted=True, profile=ClusterSpec(number=old.profile.number))
+    )
+    state = replace(state, memos={it.key: it for it in state.memos.values() if it.cluster != name})
+    state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
+    return replace(state, endpoints=tuple(each for each in state.endpoints if each.cluster != name))
+
+
+def set_window(state: State, name: str, window_s: int) -> State:
+    for each in state.volume_names(name):
+        state = _with_volume(state, replace(state.volume(each), window_s=window_s))
+    return state
+
+
+def note_moment(state: State, name: str, moment: VdlSample, needed_since_s: float) -> State:
+    """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
+    record = state.record(name)
+    moments = sorted((*record.moments, moment), key=lambda each: each.lsn)
+    first = max((each.lsn for each in moments if each.time_s <= needed_since_s), default=0)
+    return _with(state, replace(record, moments=tuple(each for each in moments if each.lsn >= first)))
+
+
+def _next_id(state: State) -> VolumeId:
+    return VolumeId(state.highest_volume_id + 1)
+
+
+def check_free(state: State, name: str, action: str) -> None:
+    if state.has_volume(name):
+        raise InvalidRequest(f"{action}: {name!r} is already the name of a cluster or snapshot")
+
+
+def rename(state: State, old: str, new: str) -> State:
+    check_free(state, new, f"cannot rename {old}")
+    return _with_volume(state, replace(state.volume(old), name=new))
+
+
+def _with(state: State, *records: VolumeRecord) -> State:
+    return replace(state, records={**state.records, **{each.volume.id: each for each in records}})
+
+
+def _with_volume(state: State, volume: PlacedVolume) -> State:
+    return _with(state, replace(state.records[volume.id], volume=volume))
+
+
+# Writers
+
+
+def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
+    volume = state.volume(name)
+    volume = replace(volume, first_opened_us=volume.first_opened_us or now_us)
+    return _with_volume(state, replace(volume, epoch=Epoch(volume.epoch + 1), writer=writer))
+
+
+def promote(state: State, name: str, writer_term: WriterTerm) -> State:
+    """Promote an instance to writer. Raises StaleEpoch unless the term is the next one."""
+    record, term = state.record(name), writer_term.term
+    newest = record.appointments[0].term if record.appointments else 0
+    if term != newest + 1:
+        raise StaleEpoch(
+            f"cannot promote {writer_term.writer} to writer of {name} in term {term}: term {newest} has"
+            " already begun"
+        )
+    return add_writer_term(state, name, writer_term)
+
+
+def add_writer_term(state: State, name: str, writer_term: WriterTerm) -> State:
+    record = state.record(name)
+    return _with(state, replace(record, appointments=(writer_term, *record.appointments)[:APPOINTMENTS_KEPT]))
+
+
+def note_served(state: State, name: str, term: int, served_at_s: float) -> State:
+    """Record that the writer of this term serves clients.
+
+    If it is the newest, no writer of an earlier volume still does.
+    """
+    record = state.record(name)
+    noted = tuple(
+        replace(each, served_at_s=served_at_s) if each.term == term and each.served_at_s is None else each
+        for each in record.appointments
+    )
+    before = None if noted and noted[0].term == term else record.before
+    return _with(state, replace(record, appointments=noted, before=before))
+
+
+def note_history(state: State, volume: VolumeId, history: int) -> State:
+    if (record := state.records.get(volume)) is None:
+        raise InvalidRequest(f"note history {history}: there is no volume {volume}")
+    return _with(state, replace(record, history=max(record.history, history)))
+
+
+# Groups
+
+
+def add_group(state: State, name: str, group: GroupId, members: Sequence[SlotHolder]) -> State:
+    """Append a group, in membership epoch 1. An existing group is left unchanged."""
+    count = len(state.volume(name).groups)
+    if group > count:
+        raise InvalidRequest(f"add group {group} to {name}: it has {count} groups")
+    return state if group < count else _with_group(state, name, Group(group, Epoch(1), tuple(members)))
+
+
+def mark_created(state: State, name: str, group: GroupId, slot: int, node: NodeId) -> State:
+    """Record that the node holds the segment. Nothing changes if it is no longer a member."""
+    if group >= len(state.volume(name).groups):
+        return state
+    old = _group(state, name, group)
+    new = (replace(it, created=True) if (it.slot, it.node) == (slot, node) else it for it in old.members)
+    return _with_group(state, name, replace(old, members=tuple(new)))
+
+
+def begin_change(
+    state: State, name: str, group: GroupId, expected: Epoch, slot: int, target: NodeId, reason: Reason
+) -> State:
+    """Begin the next membership epoch, in which a replacement on `target` is filled beside the slot's member.
+
+    An earlier replacement is removed. So is a member on the same node, which has lost its segment.
+    """
+    old = _group(state, name, group, expected)
+    kept = (each for each in old.members if each.slot != slot or not (each.filling or each.node == target))
+    return _with_group(state, name, _next_membership(old, (*kept, SlotHolder(slot, target, reason=reason))))
+
+
+def end_change(
+    state: State, name: str, group: GroupId, expected: Epoch, slot: int, *, keep_new: bool
+) -> State:
+    """Begin the next membership epoch, in which the slot has either the replacement alone or the old member alone."""
+    old = _group(state, name, group, expected)
+    kept = (each for each in old.members if each.slot != slot or each.filling == keep_new)
+    members = (replace(each, reason=None) if each.slot == slot else each for each in kept)
+    return _with_group(state, name, _next_membership(old, members))
+
+
+def set_loss_accepted(state: State, name: str, group: GroupId, accepted: bool) -> State:
+    return _with_group(state, name, replace(_group(state, name, group), loss_accepted=accepted))
+
+
+def _group(state: State, name: str, group: GroupId, expected: Epoch | None = None) -> Group:
+    """Return the group. Raises StaleMembership unless its epoch is as expected."""
+    groups = state.volume(name).groups
+    if not 0 <= group < len(groups):
+        raise InvalidRequest(f"change pg{group} of {name}: it has {len(groups)} groups")
+    if expected not in (None, found := groups[group].membership_epoch):
+        raise StaleMembership(f"change pg{group} of {name} after membership {expected}: it is {found}")
+    return groups[group]
+
+
+def _next_membership(group: Group, members: Iterable[SlotHolder]) -> Group:
+    return replace(group, membership_epoch=Epoch(group.membership_epoch + 1), members=tuple(members))
+
+
+def _checked(state: State, group: Group) -> Group:
+    """Validate and sort the group's members. Each needs one of the six slots, and a known node of its own."""
+    free = {node.id for node in state.nodes}
+    for member in group.members:
+        if member.node not in free or not 0 <= member.slot < COPIES:
+            raise InvalidRequest(f"place pg{group.id}: {member.node} cannot hold slot {member.slot}")
+        free.remove(member.node)
+    return replace(group, members=tuple(sorted(group.members, key=lambda each: (each.slot, each.filling))))
+
+
+def _with_group(state: State, name: str, group: Group) -> State:
+    volume = state.volume(name)
+    groups = (*volume.groups[: group.id], _checked(state, group), *volume.groups[group.id + 1 :])
+    return _with_volume(state, replace(volume, groups=groups))

@@ -1,0 +1,225 @@
+"""The control plane's whole persistent state as one immutable value, with its queries. Pure."""
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from cluster.endpoint import Endpoint
+from cluster.engine import Database, EngineName
+from cluster.regions import NO_REGION_STATE, RegionState
+from control_plane.state.access_tokens import AccessToken
+from control_plane.state.audit_entries import AuditEntry
+from control_plane.state.etcd_model import EtcdCluster
+from control_plane.state.machine_model import (
+    CONTROL_PORT,
+    JoinToken,
+    Machine,
+    ProcessOverride,
+    SharedSettings,
+)
+from control_plane.state.model import (
+    NO_PROFILE,
+    ApiRecord,
+    Backup,
+    ClusterSpec,
+    EarlierVolume,
+    Event,
+    GroupMember,
+    Instance,
+    Node,
+    PlacedVolume,
+    WriterGroup,
+    WriterTerm,
+)
+from control_plane.state.pki_model import Pki, RegionToken
+from control_plane.state.retention import VdlSample
+from control_plane.state.usage_model import MeterState
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME, VolumeId
+
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+"""A valid name of a cluster or snapshot. The names of all other volumes do not match."""
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeRecord:
+    """Everything that the metadata stores about one volume."""
+
+    volume: PlacedVolume
+    deleted: bool = False
+    moments: tuple[VdlSample, ...] = ()
+    """The VDL samples, sorted by LSN."""
+    appointments: tuple[WriterTerm, ...] = ()
+    """The writer terms, newest first."""
+    owner: int = 0
+    histories_used: int = 0
+    """These two are explained in Database."""
+    history: int = 0
+    """The highest history number that the engine has reported here. Only the engine knows what it means."""
+    before: VolumeId | None = None
+    """The cluster's previous volume, as long as its writer may still serve clients."""
+    left: tuple[str, float] | None = None
+    """The cluster that has left the volume in a backtrack, and when."""
+    profile: ClusterSpec = NO_PROFILE
+
+    @property
+    def number(self) -> int:
+        """An id that distinguishes a cluster or snapshot from all others that have ever had its name."""
+        return self.profile.number or self.volume.id
+
+    @property
+    def created_s(self) -> float:
+        return self.profile.created_s or self.volume.first_opened_us / 1e6
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """The metadata of a deployment. Endpoints are ordered by address, everything else by id."""
+
+    nodes: tuple[Node, ...] = ()
+    instances: tuple[Instance, ...] = ()
+    endpoints: tuple[Endpoint, ...] = ()
+    records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
+    backups: tuple[Backup, ...] = ()
+    meter: MeterState = field(default_factory=MeterState)
+    standing: RegionState = NO_REGION_STATE
+    """The region state of `main` in a global database."""
+    writer_group: WriterGroup | None = None
+    """Set if `main` is a multi-writer cluster."""
+    memos: Mapping[str, ApiRecord] = field(default_factory=dict)
+    events: Mapping[int, Event] = field(default_factory=dict)
+    """By sequence number."""
+    tokens: tuple[AccessToken, ...] = ()
+    audit: Mapping[int, AuditEntry] = field(default_factory=dict)
+    trust: Pki | None = None
+    """The PKI; None as long as no process has a certificate."""
+    region_tokens: tuple[RegionToken, ...] = ()
+    machines: tuple[Machine, ...] = ()
+    """In the order in which they joined, with the removed ones. Empty on loopback."""
+    join_tokens: tuple[JoinToken, ...] = ()
+    holds: tuple[ProcessOverride, ...] = ()
+    council: EtcdCluster = field(default_factory=EtcdCluster)
+    shared: SharedSettings = field(default_factory=SharedSettings)
+
+    def machine(self, name: str) -> Machine:
+        for each in self.machines:
+            if each.name == name:
+                return each
+        raise InvalidRequest(f"no machine is named {name[:80]!r}; `sixfold status` lists them")
+
+    def present_machines(self) -> list[Machine]:
+        return [each for each in self.machines if not each.removed]
+
+    def control_planes(self) -> list[str]:
+        return [each.at(CONTROL_PORT) for each in self.present_machines() if each.runs_control]
+
+    def record(self, name: str) -> VolumeRecord:
+        for each in self.records.values():
+            if not each.deleted and each.volume.name == name:
+                return each
+        raise InvalidRequest(f"volume {name!r} does not exist")
+
+    def has_volume(self, name: str) -> bool:
+        return any(each.volume.name == name for each in self.records.values())
+
+    def volume(self, name: str) -> PlacedVolume:
+        return self.record(name).volume
+
+    def engine_of(self, cluster: str) -> EngineName:
+        """Return the cluster's engine. `main` has instances before it has a volume."""
+        if self.has_volume(cluster):
+            return self.volume(cluster).engine
+        return next((each.engine for each in self.instances if each.cluster == cluster), EngineName.POSTGRES)
+
+    def named(self) -> dict[str, VolumeRecord]:
+        """The clusters and snapshots."""
+        return {it.volume.name: it for it in self.records.values() if NAME.fullmatch(it.volume.name)}
+
+    def profile(self, name: str) -> ClusterSpec:
+        return next((it.profile for it in self.records.values() if it.volume.name == name), NO_PROFILE)
+
+    @property
+    def rests(self) -> bool:
+        """Is every cluster that has instances paused or stopped?"""
+        resting = {it.volume.name for it in self.records.values() if it.profile.paused or it.profile.stopped}
+        return bool(resting) and all(each.cluster in resting for each in self.instances)
+
+    def is_cluster(self, name: str) -> bool:
+        return name == MAIN_VOLUME or self.profile(name).is_cluster or bool(self.instances_of(name))
+
+    def source_of(self, name: str) -> str:
+        """The cluster or snapshot that this one is a copy of; empty if there is none, or if it is deleted."""
+        origin = self.records[VolumeId(self.record(name).number)].volume.origin
+        if origin is None:
+            return ""
+        source = self.records[origin.source]
+        found = source.left[0] if source.left else source.volume.name
+        if source.deleted:  # it may be a volume that the source has left in a backtrack
+            found = next((it for it, each in self.named().items() if each.number == source.number), "")
+        found = found.partition("@")[0]  # a member's volume represents its multi-writer cluster
+        return "" if found == name else found
+
+    def instances_of(self, cluster: str) -> tuple[Instance, ...]:
+        return tuple(each for each in self.instances if each.cluster == cluster)
+
+    def instance(self, id: str) -> Instance:
+        for each in self.instances:
+            if each.id == id:
+                return each
+        raise InvalidRequest(f"no instance is named {id!r}")
+
+    def has_group(self, cluster: str) -> bool:
+        return cluster == MAIN_VOLUME and self.writer_group is not None
+
+    def members_with_volume(self) -> tuple[GroupMember, ...]:
+        """Return the members of the multi-writer cluster that have a volume."""
+        members = self.writer_group.members if self.writer_group else ()
+        return tuple(each for each in members if self.has_volume(each.volume))
+
+    def volume_names(self, cluster: str) -> list[str]:
+        """The volumes that the cluster uses now."""
+        return [each.volume for each in self.members_with_volume()] if self.has_group(cluster) else [cluster]
+
+    def volumes(self) -> tuple[PlacedVolume, ...]:
+        return tuple(each.volume for each in self.records.values() if not each.deleted)
+
+    @property
+    def highest_volume_id(self) -> VolumeId:
+        """The highest id that was ever used. Its record stays when the volume is deleted (control_plane/volumes/deletion_rules.py)."""
+        return VolumeId(max(self.records, default=0))
+
+    def live_record(self, id: VolumeId) -> VolumeRecord:
+        """Return the record, for work that may outlast its volume.
+
+        Raises InvalidRequest once the volume is deleted.
+        """
+        if (found := self.records.get(id)) is None or found.deleted:
+            raise InvalidRequest(f"volume {id} was deleted")
+        return found
+
+    def moments(self, name: str) -> tuple[VdlSample, ...]:
+        return self.record(name).moments
+
+    def appointments(self, name: str) -> tuple[WriterTerm, ...]:
+        return self.record(name).appointments
+
+    def past(self) -> tuple[EarlierVolume, ...]:
+        """The volumes that clusters used before they were backtracked, by time."""
+        found = (EarlierVolume(each.volume.name, *each.left) for each in self.records.values() if each.left)
+        return tuple(sorted(found, key=lambda each: each.until_s))
+
+    def database(self, name: str) -> Database:
+        record = earlier = self.record(name)
+        before: list[str] = []
+        while earlier.before and (earlier := self.records[earlier.before]).volume.name not in before:
+            before.append(earlier.volume.name)
+        region_state = self.standing if name == MAIN_VOLUME else NO_REGION_STATE
+        return Database(record.volume.id, record.owner, record.histories_used, tuple(before), region_state)
+
+
+Rule = Callable[[State], State]
+
+
+def unchanged(state: State) -> State:
+    return state

@@ -1,0 +1,1 @@
+"""Builds the response to `sixfold status`, and the Prometheus gauges."""

@@ -1,0 +1,71 @@
+"""The control plane's Prometheus gauges.
+
+Each round only records the values, because most are never scraped.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.interface import Machines
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.node_poller import NodePoller
+from runtime.metrics import memory_metrics
+
+_GAUGES: Final = {
+    "volume_epoch": ("Newest epoch granted", "volume"),
+    "volume_groups": ("Protection groups", "volume"),
+    "volume_segments_uncreated": ("Segments that their node has not confirmed yet", "volume"),
+    "node_answering": ("1 while the storage node answers", "node"),
+    "machine_answering": ("1 while the machine reports", "machine"),
+    "address_conflict": (
+        "1 while another deployment has a machine's address, or its member claims ours",
+        "host",
+    ),
+    "process_crashes": ("Consecutive crashes of a local process", "process"),
+    "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
+}
+"""Each gauge's help text and label."""
+
+
+class Gauges:
+    """The collector of the gauges for volumes, nodes, machines and processes."""
+
+    def __init__(
+        self, registry: CollectorRegistry, metadata: Metadata, conflicts: AddressConflicts | None = None
+    ) -> None:
+        self._conflicts = conflicts
+        self._metadata = metadata
+        self._values: dict[str, Mapping[str, float]] = {}
+        registry.register(self)
+
+    def collect(self) -> Iterator[Metric]:
+        yield from memory_metrics()
+        for name, (meaning, label) in _GAUGES.items():
+            family = GaugeMetricFamily(f"sixfold_{name}", meaning, labels=[label])
+            for of, value in self._values.get(name, {}).items():
+                family.add_metric([of], float(value))
+            yield family
+
+    async def update(self, observer: NodePoller, machines: Machines) -> None:
+        volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
+        state = await self._metadata.state()
+        answering, heard, etcd_members = observer.answering(), machines.heard(), state.council.seats
+        running = {each.id for each in machines.facts() if each.pid} if etcd_members else set()
+        disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []
+        self._values = {
+            "address_conflict": dict.fromkeys(disputed, 1),
+            "volume_epoch": {each.name: each.epoch for each in volumes},
+            "volume_groups": {each.name: len(each.groups) for each in volumes},
+            "volume_segments_uncreated": {
+                each.name: sum(not member.created for group in each.groups for member in group.members)
+                for each in volumes
+            },
+            "node_answering": {each.id: each.id in answering for each in nodes},
+            "machine_answering": {each.name: each.name in heard for each in state.present_machines()},
+            "process_crashes": machines.crashes(),
+            "etcd_running": {each.machine: f"etcd@{each.machine}" in running for each in etcd_members},
+        }

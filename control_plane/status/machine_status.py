@@ -1,0 +1,119 @@
+"""The machines' part of `status`: the progress of moves, and the impact of losing each machine. Pure."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+from control_plane.machines.placement_rules import advertised_machine, port_of
+from control_plane.machines.rebalance_rules import instances_to_move
+from control_plane.probes.health import answers
+from control_plane.probes.reports import AgedReport
+from control_plane.state.machine_model import CONTROL_PORT, Machine
+from control_plane.state.model import NodeId, NodeReport, segments_by_node
+from control_plane.state.state import State
+from proto import status_pb2 as pb
+from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
+
+
+def add_machines(
+    status: pb.ClusterStatus,
+    state: State,
+    heard: Collection[str],
+    reports: Mapping[NodeId, AgedReport[NodeReport]],
+) -> None:
+    """Add the machines to the status. `heard` names those that are reporting."""
+    held, to_move = segments_by_node(state.volumes()), _segments_to_move(state)
+    copies = _copies_without(state, reports)
+    instances = Counter(each.machine for each in instances_to_move(state))
+    for machine in state.machines:
+        nodes = [each for each in state.nodes if each.machine == machine.name]
+        if machine.removed and not nodes:
+            continue
+        status.machines.add(
+            name=machine.name,
+            az=machine.az,
+            host=machine.host,
+            state=_state_of(machine, heard),
+            runs_control=machine.runs_control,
+            stands_in_for=sorted({each.az for each in nodes} - {machine.az}),
+            segments=sum(held[each.id] for each in nodes),
+            segments_to_move=to_move[machine.name],
+            instances_to_move=instances[machine.name],
+            copies_without=copies[machine.name],
+            loss_costs=_cost(copies[machine.name], _control_survives(state, machine, heard)),
+        )
+    where: dict[str, str] = {each.id: each.machine for each in state.nodes}
+    where |= {each.id: each.machine for each in state.instances}
+    for process in status.processes:
+        if name := where.get(process.id) or process.id.partition("@")[2]:
+            process.machine = name
+    if status.endpoint:
+        silent = {each.name for each in state.machines} - set(heard)
+        status.endpoint = advertised_machine(state, silent).at_port(port_of(status.endpoint))
+
+
+def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:
+    """Add the metadata store to the status. `leader` is the address of this control plane."""
+    machines, told = state.present_machines(), status.metadata
+    told.store = "etcd" if state.council.in_etcd else "sqlite"
+    told.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
+    told.members.extend(each.name for each in machines if each.runs_control)
+    told.joining.extend(each.machine for each in state.council.seats if not each.votes)
+
+
+def _state_of(machine: Machine, heard: Collection[str]) -> str:
+    if machine.removed:
+        return "lost"
+    if not machine.arrived:
+        return "joining"
+    if machine.name not in heard:
+        return "silent"
+    return "leaving" if machine.leaving else "running"
+
+
+def _segments_to_move(state: State) -> Counter[str]:
+    """Count by machine the segments of draining nodes, and second copies in a zone with another machine."""
+    nodes, found = {each.id: each for each in state.nodes}, Counter[str]()
+    in_zone = Counter(each.az for each in state.machines if each.stays)
+    for volume in state.volumes():
+        for group in volume.groups:
+            holders = [nodes[each.node] for each in group.voters]
+            found.update(each.machine for each in holders if each.draining)
+            staying = Counter((each.machine, each.az) for each in holders if not each.draining)
+            found.update(
+                machine for (machine, az), copies in staying.items() if copies > 1 and in_zone[az] > 1
+            )
+    return found
+
+
+def _copies_without(state: State, reports: Mapping[NodeId, AgedReport[NodeReport]]) -> dict[str, int]:
+    """Return, for each machine, the fewest healthy copies that any group has on the other machines."""
+    good = {
+        (node, segment.volume, segment.id.group)
+        for node, seen in reports.items()
+        if answers(seen.ago_s)
+        for segment in seen.report.segments
+        if segment.state.serves
+    }
+    machine_of = {each.id: each.machine for each in state.nodes}
+    spreads = {
+        tuple(machine_of[each.node] for each in group.voters if (each.node, volume.id, group.id) in good)
+        for volume in state.volumes()
+        for group in volume.groups
+        if group.created_count == COPIES or volume.epoch
+    }
+    return {
+        machine.name: min((len(each) - each.count(machine.name) for each in spreads), default=0)
+        for machine in state.machines
+    }
+
+
+def _control_survives(state: State, lost: Machine, heard: Collection[str]) -> bool:
+    """Would a majority of the control planes' machines remain?"""
+    members = [each for each in state.present_machines() if each.runs_control]
+    return lost not in members or 2 * sum(it != lost and it.name in heard for it in members) > len(members)
+
+
+def _cost(copies: int, control_survives: bool) -> str:
+    if copies < WRITE_QUORUM:
+        return "data" if copies < READ_QUORUM else "commits"
+    return "nothing" if control_survives else "control"

@@ -1,0 +1,1 @@
+"""Places, repairs and forks volumes, and maintains their retention windows."""

@@ -1,0 +1,252 @@
+"""Grants writer epochs, places protection groups, and creates their segments.
+
+Every change is stored in the metadata before a caller learns of it. Every method is safe to retry, and may be
+interrupted at any point: control_plane/storage_controller.py completes what was started.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from cluster.engine import EngineName
+from control_plane.metadata.batches import ChangeBatcher
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.model import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
+from control_plane.state.retention import is_incomplete_fork
+from control_plane.state.rules import mark_created
+from control_plane.state.state import State
+from control_plane.volumes.extended_leases import ExtendedLeases
+from control_plane.volumes.placement_rules import place
+from control_plane.volumes.retention_controller import RetentionController
+from control_plane.volumes.segment_rules import CreateSegment, plan_segments
+from runtime.clock import Clock
+from runtime.logs import get_logger
+from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeError
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
+from volume.quorum import COPIES, WRITE_QUORUM
+
+events = get_logger("control.volumes")
+
+SLOW_NODE_S: Final = 0.2
+"""How long a new group waits for its other nodes once a write quorum has responded."""
+
+FIRST_NODES_S: Final = 10.0
+"""How long after its start the control plane waits for six nodes before it creates the first group.
+
+With fewer nodes, some copies are missing at first, and are repaired later.
+"""
+
+UNMADE_S: Final = 120.0
+"""How long a fork may lack segments before it is deleted. The command that creates it gives up earlier."""
+
+CREATE_AT_ONCE_MAX: Final = 64
+"""How many segments one reconcile round creates. A node that was unreachable for long may lack hundreds."""
+
+_CREATE_PER_NODE: Final = 8
+"""The limit grows with the number of nodes."""
+
+
+class Volumes:
+    """The operations on volumes and their protection groups."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        rpc_clients: RpcClients,
+        observer: NodePoller,
+        clock: Clock,
+        first_engine: EngineName = EngineName.POSTGRES,
+    ) -> None:
+        self.windows: Final = RetentionController(metadata, rpc_clients, observer, clock)
+        self._metadata = metadata
+        self._batches = ChangeBatcher(metadata)
+        self._rpc_clients = rpc_clients
+        self._observer = observer
+        self.clock: Final = clock
+        self._first_engine = first_engine
+        self._unmade_since_s: dict[VolumeId, float] = {}
+        """For each fork that lacks segments, and so cannot be opened: when that was first seen."""
+        self.leases: Final = ExtendedLeases(metadata, clock)
+        self._started_s = clock.monotonic()
+        self._creating: dict[tuple[VolumeId, GroupId, SlotHolder], asyncio.Task[bool]] = {}
+
+    async def open(self, name: str, instance: str) -> PlacedVolume:
+        """Grant a new epoch. Nothing is granted while a group has too few segments to be written."""
+        if not instance:
+            raise InvalidRequest(f"open volume {name}: the request names no instance")
+        volume = await self._metadata.volume(name)
+        if not volume.groups:
+            raise QuorumLost(f"open volume {name}: its first group has not been placed yet")
+        for group in volume.groups:
+            await self.ensure_created(name, group.id)
+        # This is checked last: creating segments can take seconds, and another writer may be promoted in the
+        # meantime.
+        promoted = await self._metadata.appointments(name)
+        if promoted and promoted[0].writer != instance:
+            raise StaleEpoch(f"open volume {name}: {promoted[0].writer} writes it, not {instance}")
+        granted = await self._metadata.grant_epoch(name, instance, int(1e6 * self.clock.now()))
+        events.info("epoch.granted", volume=name, epoch=granted.epoch, writer=instance)
+        return granted
+
+    async def confirm(self, name: str, epoch: Epoch) -> PlacedVolume:
+        """Confirm that the writer's epoch is still the newest, which extends its lease."""
+        volume = await self._metadata.volume(name)
+        if epoch and epoch < volume.epoch:
+            raise StaleEpoch(f"confirm epoch {epoch} of {name}: {volume.epoch} is granted to {volume.writer}")
+        promoted = await self._metadata.appointments(name)
+        if epoch and promoted and promoted[0].writer != volume.writer:
+            raise StaleEpoch(f"confirm epoch {epoch} of {name}: {promoted[0].writer} is to write it now")
+        if epoch:
+            await self.leases.extend(volume.id)
+        return volume
+
+    def lease_left_s(self, volume: VolumeId) -> float:
+        """How long the lease of the last confirmed writer still lasts."""
+        return self.leases.left_s(volume)
+
+    async def add_group(self, name: str, group: GroupId, epoch: Epoch) -> PlacedVolume:
+        """Add the group if the volume lacks it, and return once a write quorum of its segments exists."""
+        volume = await self._metadata.volume(name)
+        if epoch < volume.epoch:
+            raise StaleEpoch(f"add group {group} to {name} in epoch {epoch}: now in {volume.epoch}")
+        if epoch > volume.epoch:
+            raise InvalidRequest(f"add group {group} to {name} in epoch {epoch}: only {volume.epoch} granted")
+        if group >= len(volume.groups):
+            await self._place(volume, group)
+        return await self.ensure_created(name, group)
+
+    async def create_main(self, segment_size: int) -> None:
+        """Create the volume of `main` once there are enough nodes for its first group."""
+        if any(volume.name == MAIN_VOLUME and volume.groups for volume in await self._metadata.volumes()):
+            return
+        volume = await self._metadata.create_volume(MAIN_VOLUME, segment_size, self._first_engine)
+        soon = self.clock.monotonic() - self._started_s < FIRST_NODES_S
+        if soon and len(self._observer.answering()) < COPIES:
+            return
+        if not volume.groups:
+            await self._place(volume, GroupId(0))
+            await self.create_missing()
+
+    async def create_missing(self) -> None:
+        """Ask reachable nodes to create every segment that they have not confirmed."""
+        volumes = await self._metadata.volumes()
+        answering = self._observer.answering()
+        at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
+        await self._create(plan_segments(volumes, answering)[:at_once], enough=0)
+        await self._give_up_forks(volumes)
+
+    async def are_settled(self) -> bool:
+        """Are all segments created, is none being replaced, and are all nodes reachable?"""
+        volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
+        groups = [group for volume in volumes for group in volume.groups]
+        settled = all(member.created and not member.filling for group in groups for member in group.members)
+        return bool(groups) and settled and len(self._observer.answering()) == len(nodes)
+
+    async def _give_up_forks(self, volumes: Sequence[PlacedVolume]) -> None:
+        """Delete forks that are not complete in time, so that their source need not keep its history for them."""
+        now = self.clock.monotonic()
+        unmade = {volume.id: volume for volume in volumes if is_incomplete_fork(volume)}
+        self._unmade_since_s = {id: self._unmade_since_s.get(id, now) for id in unmade}
+        for id, since_s in self._unmade_since_s.items():
+            if now - since_s > UNMADE_S:
+                events.warning("fork.given_up", volume=unmade[id].name, after_s=round(now - since_s))
+                await self._metadata.delete_volume(unmade[id].name)
+
+    def is_asking(self, volume: VolumeId, group: GroupId, node: NodeId) -> bool:
+        """Is a request to create this group's segment pending at the node?
+
+        If so, it may appear at any moment.
+        """
+        return any((volume, group, node) == (v, g, member.node) for v, g, member in self._creating)
+
+    async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
+        load = segments_by_node(await self._metadata.volumes())
+        members = place(await self._metadata.nodes(), load, self._observer.fit() - self._observer.refusing())
+        await self._metadata.add_group(volume.name, group, members)
+        events.info(
+            "group.placed", volume=volume.name, group=group, nodes=" ".join(member.node for member in members)
+        )
+
+    async def ensure_created(self, name: str, group: GroupId) -> PlacedVolume:
+        """Create the group's missing segments if it has no write quorum.
+
+        Raises QuorumLost if too few exist then.
+        """
+        volume = await self._metadata.volume(name)
+        if volume.is_being_prepared:
+            raise InvalidRequest(f"open volume {name}: it is not restored yet")
+        found = volume.groups[group]
+        if found.created_count < WRITE_QUORUM:
+            missing = [
+                CreateSegment(volume, found, member) for member in found.voters if found.may_be_made(member)
+            ]
+            await self._create(missing, enough=WRITE_QUORUM - found.created_count)
+            volume = await self._metadata.volume(name)
+        count = volume.groups[group].created_count
+        if count < WRITE_QUORUM:
+            raise QuorumLost(
+                f"create group {group} of {name}: {count} of {COPIES} segments made, {WRITE_QUORUM} needed"
+            )
+        return volume
+
+    async def _create(self, plan: list[CreateSegment], enough: int) -> None:
+        """Request all these segments.
+
+        Returns soon after `enough` exist; slow nodes finish in the background.
+        """
+        if not plan:
+            return
+        nodes = {node.id: node for node in await self._metadata.nodes()}
+        waiting = {self._begin(wanted, nodes) for wanted in plan}
+        made = 0
+        while waiting:
+            timeout_s = SLOW_NODE_S if made >= enough else None  # each request has a deadline of its own
+            done, waiting = await asyncio.wait(
+                waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
+            )
+            made += sum(task.result() for task in done)
+            if not done:
+                return
+
+    def _begin(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> asyncio.Task[bool]:
+        """Ask a node to create a segment, unless the same request is pending."""
+        key = wanted.volume.id, wanted.group.id, wanted.member
+        if key not in self._creating:
+            task = self._creating[key] = asyncio.create_task(self._create_one(wanted, nodes))
+            task.add_done_callback(lambda _: self._creating.pop(key))
+        return self._creating[key]
+
+    async def close(self) -> None:
+        tasks = list(self._creating.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _create_one(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> bool:
+        """Create one segment. Returns True if the node has confirmed it."""
+        volume, group, member = wanted.volume, wanted.group, wanted.member
+
+        def note(state: State) -> State:
+            """Record the segment by volume id, since a fork may have been renamed in the meantime."""
+            names = (each.name for each in state.volumes() if each.id == volume.id)
+            return mark_created(state, next(names, volume.name), group.id, member.slot, member.node)
+
+        try:
+            await self._rpc_clients.create_segment(volume, group, member, nodes)
+            await self._batches.change(note)
+        except VolumeError as error:
+            if isinstance(error, SegmentFailed):
+                self._observer.note_refusal(member.node)
+            events.warning(
+                "segment.not_created",
+                node=member.node,
+                group=group.id,
+                slot=member.slot,
+                reason=f"{type(error).__name__}: {error}",
+            )
+            return False
+        self._observer.forget_refusal(member.node)
+        events.info("segment.created", node=member.node, group=group.id, slot=member.slot)
+        return True

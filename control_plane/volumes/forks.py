@@ -1,0 +1,175 @@
+"""Creates volumes: forks of another volume at its current or an earlier state, and empty ones.
+
+First the source's segments pin the read point. Then the fork is recorded in the metadata. From then on its
+segments are created like those of any volume (controller.py), and each step is idempotent. The fork can be
+opened once four of six segments of every group exist.
+"""
+
+import asyncio
+import math
+import time
+from contextlib import suppress
+from typing import Final
+
+from cluster.engine import EngineName
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.fan_out import gather_responses
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.fork_points import (
+    ANY_TIME,
+    Bound,
+    LogEnd,
+    RestorePoint,
+    members_of_fork,
+    origin_of,
+    volume_at,
+)
+from control_plane.state.model import Group, PlacedVolume
+from control_plane.state.multi_writer import volume_in_use
+from control_plane.state.state import VolumeRecord
+from control_plane.volumes.controller import Volumes
+from control_plane.volumes.restore_points import RestorePointFinder
+from runtime.logs import get_logger
+from volume.commit_stamps import JUMP_S, period_of
+from volume.errors import InvalidRequest, LsnCollected, QuorumLost, VolumeBusy, VolumeError
+from volume.ids import Epoch, GroupId
+from volume.limits import SEGMENT_SIZE_BYTES
+from volume.quorum import WRITE_QUORUM
+
+events = get_logger("control.forks")
+
+_MAKING_S: Final = 20.0
+"""A fork is deleted if its segments are not created in this time."""
+
+_TRY_AGAIN_S: Final = 0.1
+_CATCH_UP_S: Final = 10.0
+
+
+class Forks:
+    """The operations that create forks and empty volumes."""
+
+    def __init__(self, metadata: Metadata, rpc_clients: RpcClients, volumes: Volumes) -> None:
+        self._metadata = metadata
+        self._rpc_clients = rpc_clients
+        self._volumes = volumes
+        self._points = RestorePointFinder(metadata, rpc_clients)
+
+    async def find(self, source: str, bound: Bound | None) -> RestorePoint:
+        """Return the restore point that a fork would use: the last commit within the bound, or the newest."""
+        _, restore_point, _ = await self._locate(source, bound)
+        return restore_point
+
+    async def fork(self, source: str, name: str, bound: Bound | None = None) -> RestorePoint:
+        """Fork the source at the bound or, without one, with everything that is acknowledged now.
+
+        Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
+        """
+        volume, restore_point, end = await self._locate(source, bound)
+        origin = origin_of(volume, restore_point.point, end)
+        await self._pin(volume, f"fork {name}", restore_point)
+        ends = restore_point.point.group_ends
+        groups = [
+            Group(each.id, Epoch(1), members_of_fork(each), inherited_end=ends[each.id])
+            for each in volume.groups
+        ]
+        forked = await self._metadata.create_fork(name, volume, origin, groups, restore_point.time_us / 1e6)
+        events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
+        await self._make(forked)
+        return restore_point
+
+    async def make_empty(self, name: str, engine: EngineName) -> None:
+        """Create an empty volume, with the segment size of the oldest volume. Raises QuorumLost."""
+        size = next((each.segment_size for each in await self._metadata.volumes()), SEGMENT_SIZE_BYTES)
+        volume = await self._metadata.create_volume(name, size, engine)
+        try:
+            await self._volumes.add_group(name, GroupId(0), volume.epoch)
+        except VolumeError:
+            await self._metadata.delete_volume(name)
+            raise
+
+    async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
+        """Return the volume that `source` used at the bound, the restore point, and the log's end."""
+        state = await self._metadata.state()
+        if bound is None or bound.time_us == ANY_TIME:
+            is_group = bound is None and state.has_group(source)
+            volume = await self.caught_up_volume() if is_group else state.volume(source)
+            return volume, *await self._points.find(volume, bound)
+        time_s = bound.time_us / 1e6
+        source = volume_in_use(state, time_s) if state.has_group(source) else source
+        used = state.record(volume_at(source, time_s, state.past()))
+        if used.left and time_s < used.left[1] - JUMP_S:
+            # The backtrack may have been dated by a clock that was ahead. Then a later volume has its own
+            # commits by that time.
+            names = [source, *(each.volume for each in reversed(state.past()) if each.cluster == source)]
+            for later in (state.record(name) for name in names[: names.index(used.volume.name)]):
+                with suppress(LsnCollected, InvalidRequest):
+                    volume, restore_point, end = await self._find_in(later, bound)
+                    if (
+                        period_of(restore_point.commit_us)
+                        and volume.origin
+                        and restore_point.point.lsn > volume.origin.lsn
+                    ):
+                        return volume, restore_point, end
+        return await self._find_in(used, bound)
+
+    async def _find_in(self, record: VolumeRecord, bound: Bound) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
+        until_s = min(self._volumes.clock.now(), record.left[1] if record.left else math.inf)
+        return record.volume, *await self._points.find(record.volume, bound, round(1e6 * until_s))
+
+    async def caught_up_volume(self) -> PlacedVolume:
+        """Return a multi-writer member's volume with everything that any member has acknowledged.
+
+        Raises VolumeBusy.
+        """
+        state = await self._metadata.state()
+        addresses = {each.id: each.address for each in state.instances}
+        best = volume_in_use(state, math.inf)
+        for member in sorted(state.members_with_volume(), key=lambda each: each.volume != best):
+            volume = state.volume(member.volume)
+            with suppress(VolumeError):
+                await self._rpc_clients.catch_up(addresses[member.id], volume.id, _CATCH_UP_S)
+                return await self._metadata.volume(member.volume)
+        raise VolumeBusy(
+            "no writer is known to have every commit now: see `sixfold status`, or use --at to copy an"
+            " earlier point in time"
+        )
+
+    async def _pin(self, volume: PlacedVolume, holder: str, restore_point: RestorePoint) -> None:
+        """Pin the restore point at four of six segments of each group, until the fork is recorded."""
+        addresses = {node.id: node.address for node in await self._metadata.nodes()}
+        nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
+        lsn = restore_point.point.lsn
+        answers = await gather_responses(
+            self._rpc_clients.pin(volume.id, holder, lsn, addresses[node]) for node in nodes
+        )
+        pinned = {
+            (node, group) for node, groups in zip(nodes, answers, strict=True) for group in groups or ()
+        }
+        for group in volume.groups:
+            if sum((voter.node, group.id) in pinned for voter in group.voters) < WRITE_QUORUM:
+                raise LsnCollected(
+                    f"cannot copy {volume.name} at lsn {lsn}: fewer than four segments of pg{group.id}"
+                    " can read it"
+                )
+
+    async def _make(self, forked: PlacedVolume) -> None:
+        """Create the fork's segments, and return once it can be opened. On a timeout, delete the fork."""
+        reason = QuorumLost(f"cannot create {forked.name}: creating its segments timed out")
+        try:
+            async with asyncio.timeout(_MAKING_S):
+                while True:
+                    try:
+                        await asyncio.gather(
+                            *(self._volumes.ensure_created(forked.name, group.id) for group in forked.groups)
+                        )
+                        return
+                    except QuorumLost as error:
+                        reason = error
+                    await asyncio.sleep(_TRY_AGAIN_S)
+        except TimeoutError:
+            await self._metadata.delete_volume(forked.name)
+            raise reason from None
+
+
+def landed_at(restore_point: RestorePoint) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(restore_point.time_us / 1e6))

@@ -1,0 +1,89 @@
+"""Places the six segments of a protection group: two in each of three AZs, each on a different node. Pure.
+
+Slots 0 and 1 are in the first AZ, 2 and 3 in the second, 4 and 5 in the third. Reachable nodes with a healthy
+disk are preferred, then a zone's second machine, then nodes with fewer segments, then lower names. The choice
+is deterministic, so a control plane that restarts halfway places a group in the same way again.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+from control_plane.state.model import Group, Node, NodeId, SlotHolder
+from volume.errors import QuorumLost
+from volume.quorum import COPIES, COPIES_PER_ZONE
+
+ZONES: Final = COPIES // COPIES_PER_ZONE
+
+assert ZONES * COPIES_PER_ZONE == COPIES
+
+
+def place(
+    nodes: Iterable[Node], segments_on: Mapping[NodeId, int], fit: Collection[NodeId]
+) -> tuple[SlotHolder, ...]:
+    """Choose the six nodes of a new group. Raises QuorumLost unless three AZs have two nodes each."""
+
+    def cost(node: Node) -> tuple[bool, int, str]:
+        return node.id not in fit, segments_on.get(node.id, 0), node.id
+
+    by_az: dict[str, list[Node]] = {}
+    for node in sorted((node for node in nodes if not node.draining), key=cost):
+        by_az.setdefault(node.az, []).append(node)
+    chosen = {az: _pair(found, fit) for az, found in by_az.items() if len(found) >= COPIES_PER_ZONE}
+    if len(chosen) < ZONES:
+        raise QuorumLost(
+            f"cannot place a protection group: {len(chosen)} zones have {COPIES_PER_ZONE} storage nodes,"
+            f" but {ZONES} are needed"
+        )
+
+    def cost_of_az(az: str) -> tuple[bool, int, str]:
+        pair = chosen[az]
+        unfit = any(node.id not in fit for node in pair)
+        return unfit, sum(segments_on.get(node.id, 0) for node in pair), az
+
+    cheapest = sorted(sorted(chosen, key=cost_of_az)[:ZONES])
+    six = [node for az in cheapest for node in chosen[az]]
+    assert len({node.id for node in six}) == COPIES
+    return tuple(SlotHolder(slot, node.id) for slot, node in enumerate(six))
+
+
+def _pair(nodes: Sequence[Node], fit: Collection[NodeId]) -> list[Node]:
+    """The best of a zone's nodes, and the best one on another machine."""
+    first, *others = nodes
+    return [first, min(others, key=lambda node: (node.id not in fit, node.machine == first.machine != ""))]
+
+
+def replacement_for(
+    group: Group, slot: int, nodes: Iterable[Node], load: Mapping[NodeId, int], usable: Collection[NodeId]
+) -> NodeId | None:
+    """Return the node that should take over the slot, or None.
+
+    A zone holds two members of a group. It gets a third only if no node is usable in any zone that lacks a
+    member. That member moves back when such a zone recovers (repair_rules.py).
+    """
+    nodes = list(nodes)
+    az_of = {node.id: node.az for node in nodes}
+    taken = {member.node for member in group.members}
+    # In a slot that is being replaced, the replacement counts.
+    others = {member.slot: member for member in (*group.voters, *group.replacements) if member.slot != slot}
+    held = [az_of.get(member.node) for member in others.values()]
+    free = [node for node in nodes if node.id in usable and node.id not in taken]
+    with_room = [node for node in free if held.count(node.az) < COPIES_PER_ZONE]
+    if not with_room:
+        wanting = {node.az for node in nodes if held.count(node.az) < COPIES_PER_ZONE}
+        if any(node.az in wanting and node.id in usable for node in nodes):
+            # A zone is up, but all its nodes already hold segments of the group: it needs another node.
+            return None
+        with_room = free
+    own = next((az_of.get(member.node) for member in group.members if member.slot == slot), None)
+
+    machine_of = {node.id: node.machine for node in nodes}
+    machines = [machine_of.get(member.node) or None for member in others.values()]
+
+    def cost(node: Node) -> tuple[int, bool, int, int, str]:
+        # Among zones without room, prefer the one with the fewest members: a group split three and three survives the loss
+        # of a zone, one split two and four does not.
+        crowd = max(held.count(node.az), COPIES_PER_ZONE - 1)
+        return crowd, node.az != own, machines.count(node.machine), load.get(node.id, 0), node.id
+
+    best = min(with_room, key=cost, default=None)
+    return best.id if best is not None else None

@@ -1,0 +1,262 @@
+"""Replaces segments: observes the nodes, plans steps (repair_rules.py), and executes them.
+
+Each decision is stored in the metadata before a node learns of it. Only the fences, and the times since which
+segments have been failing, are kept solely in memory. After a restart they are determined again.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Final
+
+from control_plane.metadata.batches import ChangeBatcher
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts, answers
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.reports import MembershipAck
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.model import Group, Node, NodeId, PlacedVolume, SegmentReport, SlotHolder
+from control_plane.state.rules import begin_change, end_change
+from control_plane.state.state import State
+from control_plane.volumes.deletion_rules import OrphanSegment, orphan_segments, prune_records
+from control_plane.volumes.repair_rules import (
+    Begin,
+    Drop,
+    EndLoss,
+    Fence,
+    Finish,
+    Key,
+    RepairInputs,
+    Revert,
+    Step,
+    Tell,
+    fence_of,
+    plan_membership,
+    will_be_made,
+)
+from runtime.clock import Clock
+from runtime.logs import get_logger
+from volume.errors import VolumeError
+from volume.ids import Epoch, GroupId, VolumeId
+
+events = get_logger("control.repairs")
+
+_STEPS_AT_ONCE: Final = 64
+_STEPS_PER_NODE: Final = 8
+"""More nodes can fill more segments at once."""
+
+_ASLEEP_S: Final = 20.0
+"""A longer gap between rounds means that the control plane itself was frozen.
+
+Missing responses of nodes then mean nothing. This is longer than all timeouts of one round together.
+"""
+
+
+class RepairController:
+    """The controller of the protection groups' membership. It also garbage-collects deleted volumes."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        rpc_clients: RpcClients,
+        observer: NodePoller,
+        clock: Clock,
+        patience: RepairTimeouts,
+        is_asking: Callable[[VolumeId, GroupId, NodeId], bool],
+    ) -> None:
+        """`is_asking` tells whether a request to create a segment of that group is pending at the node."""
+        self._metadata = metadata
+        self._batches = ChangeBatcher(metadata)
+        self._rpc_clients = rpc_clients
+        self._observer = observer
+        self._clock = clock
+        self._patience = patience
+        self._is_asking = is_asking
+        self._watching_since_s = self._acted_s = clock.monotonic()
+        self._bad_since_s: dict[Key, float] = {}
+        self._fences: dict[tuple[VolumeId, GroupId], Fence] = {}
+
+    async def act(self) -> None:
+        """Run one round. Whatever fails is planned again in the next round."""
+        volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
+        facts = self._facts(volumes, nodes)
+        if await self._note_created(volumes, facts):
+            volumes = await self._metadata.volumes()
+        steps = plan_membership(volumes, facts, self._patience)
+        by_id = {node.id: node for node in nodes}
+        at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
+        await asyncio.gather(*(self._carry_out(step, by_id) for step in steps[:at_once]))
+        await self._collect_garbage(at_once)
+
+    async def _collect_garbage(self, at_once: int) -> None:
+        """Remove what is left of deleted volumes: their segments, their records, and their fences."""
+        state = await self._metadata.state()
+        live = {each.id for each in state.volumes()}
+        self._fences = {key: fence for key, fence in self._fences.items() if key[0] in live}
+        reports = {node: seen.report for node, seen in self._observer.node_reports().items()}
+        orphans = orphan_segments(state, reports, self._observer.answering())
+        addresses = {node.id: node.address for node in state.nodes}
+        await asyncio.gather(*(self._drop_orphan(each, addresses[each.node]) for each in orphans[:at_once]))
+        if prune_records(state) is not state:
+            await self._metadata.change(prune_records)
+
+    async def _drop_orphan(self, orphan: OrphanSegment, address: str) -> None:
+        try:
+            await self._rpc_clients.drop_segment(
+                orphan.volume, Group(orphan.group, orphan.drop_epoch, ()), address
+            )
+        except VolumeError as error:
+            events.info("segment.not_dropped", node=orphan.node, volume=orphan.volume, reason=str(error))
+
+    def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairInputs:
+        now = self._clock.monotonic()
+        if now - self._acted_s > _ASLEEP_S:
+            self._watching_since_s = now
+        self._acted_s = now
+        seen = self._observer.node_reports()
+        silent_s = {
+            node.id: self._silent_s(seen[node.id].ago_s if node.id in seen else None, now) for node in nodes
+        }
+        reports: dict[Key, SegmentReport] = {
+            (report.volume, report.id.group, node): report
+            for node, one in seen.items()
+            for report in one.report.segments
+        }
+        self._note_bad(volumes, reports, now)
+        unfit = [node.id for node in nodes if node.id not in seen or seen[node.id].report.failed]
+        refusing = self._observer.refusing()
+        return RepairInputs(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
+
+    def _silent_s(self, ago_s: float | None, now: float) -> float:
+        """Return how long the node has been unreachable while the control plane was running.
+
+        If its last response is old, the result is above SUSPECT_AFTER_S.
+        """
+        listened_s = now - self._watching_since_s
+        if ago_s is None or answers(ago_s):
+            return listened_s if ago_s is None else ago_s
+        return min(ago_s, max(listened_s, math.nextafter(SUSPECT_AFTER_S, math.inf)))
+
+    def _note_bad(
+        self, volumes: Sequence[PlacedVolume], reports: dict[Key, SegmentReport], now: float
+    ) -> None:
+        """Record since when segments have been failed or missing on reachable nodes."""
+        refusing = self._observer.refusing()
+        ago_s = {id: seen.ago_s for id, seen in self._observer.node_reports().items() if answers(seen.ago_s)}
+        bad: dict[Key, float] = {}
+        for volume in volumes:
+            for group in volume.groups:
+                for member in group.members:
+                    key = (volume.id, group.id, member.node)
+                    if (report := reports.get(key)) is not None:
+                        is_bad = report.state.has_failed
+                    else:
+                        is_bad = not (self._is_asking(*key) or will_be_made(group, member, refusing))
+                    if is_bad and member.node in ago_s:
+                        bad[key] = self._bad_since_s.get(key, now - ago_s[member.node])
+        self._bad_since_s = bad
+
+    async def _note_created(self, volumes: Sequence[PlacedVolume], facts: RepairInputs) -> bool:
+        """Mark segments as created that nodes report without having confirmed them. True if there were any."""
+        found = [
+            (volume, group, voter)
+            for volume in volumes
+            for group in volume.groups
+            for voter in group.voters
+            if not voter.created
+            and (report := facts.reports.get((volume.id, group.id, voter.node))) is not None
+            and report.id.slot == voter.slot
+        ]
+        for volume, group, voter in found:
+            await self._metadata.mark_created(volume.name, group.id, voter.slot, voter.node)
+        return bool(found)
+
+    async def _carry_out(self, step: Step, nodes: dict[NodeId, Node]) -> None:
+        try:
+            match step:
+                case Begin():
+                    await self._begin(step)
+                case Tell():
+                    await self._tell(step.volume, step.group, nodes, step.awaited)
+                case Finish():
+                    await self._finish(step, nodes)
+                case Revert():
+                    await self._revert(step)
+                case Drop():
+                    await self._rpc_clients.drop_segment(step.volume.id, step.group, nodes[step.node].address)
+                case EndLoss():
+                    await self._metadata.set_loss_accepted(step.volume.name, step.group.id, False)
+                    events.info("group.read_quorum_again", volume=step.volume.name, group=step.group.id)
+        except VolumeError as error:
+            reason = f"{type(error).__name__}: {error}"
+            events.info(
+                "membership.step_failed", step=type(step).__name__, group=step.group.id, reason=reason
+            )
+
+    async def _begin(self, step: Begin) -> None:
+        volume, group = step.volume, step.group
+        await self._batches.change(
+            lambda state: begin_change(
+                state, volume.name, group.id, group.membership_epoch, step.slot, step.target, step.reason
+            )
+        )
+        self._bad_since_s.pop((volume.id, group.id, step.target), None)
+        events.info(
+            f"{step.reason}.begun",
+            volume=volume.name,
+            group=group.id,
+            slot=step.slot,
+            target=step.target,
+            membership=group.membership_epoch + 1,
+            why=step.why,
+        )
+
+    async def _tell(
+        self, volume: PlacedVolume, group: Group, nodes: dict[NodeId, Node], awaited: Collection[NodeId]
+    ) -> None:
+        """Send the epoch to all reachable members.
+
+        Replacements must reach what these members have by then.
+        """
+        told: dict[NodeId, MembershipAck] = {}
+
+        async def tell(member: SlotHolder) -> None:
+            # The node is unreachable or lacks the segment; the others may suffice.
+            with suppress(VolumeError):
+                told[member.node] = await self._rpc_clients.set_membership(
+                    volume, group, member, nodes, Epoch(0)
+                )
+
+        answering = self._observer.answering()
+        await asyncio.gather(*(tell(member) for member in group.members if member.node in answering))
+        key = (volume.id, group.id)
+        fence = fence_of(group, told, self._fences.get(key), self._clock.monotonic(), awaited)
+        if fence is not None:
+            self._fences[key] = fence
+
+    async def _finish(self, step: Finish, nodes: dict[NodeId, Node]) -> None:
+        volume, group, new = step.volume, step.group, step.replacement
+        # Before the new member gets a vote, it takes over the epoch promises and the lease that the group has
+        # granted.
+        told = await self._rpc_clients.set_membership(
+            volume, group, new, nodes, step.promised, step.lease_left_s
+        )
+        if step.lease_left_s and not told.keeps_lease:
+            return  # a later round finishes, when the lease has expired
+        after = (await self._end_change(step, keep_new=True)).volume(volume.name)
+        events.info(f"{new.reason}.done", volume=volume.name, group=group.id, slot=new.slot, node=new.node)
+        await self._tell(after, after.groups[group.id], nodes, step.awaited)
+
+    async def _revert(self, step: Revert) -> None:
+        volume, group, new = step.volume, step.group, step.replacement
+        await self._end_change(step, keep_new=False)
+        events.info(
+            f"{new.reason}.cancelled", volume=volume.name, group=group.id, slot=new.slot, why=step.why
+        )
+
+    async def _end_change(self, step: Finish | Revert, *, keep_new: bool) -> State:
+        name, group, slot = step.volume.name, step.group, step.replacement.slot
+        return await self._batches.change(
+            lambda state: end_change(state, name, group.id, group.membership_epoch, slot, keep_new=keep_new)
+        )

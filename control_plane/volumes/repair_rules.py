@@ -1,0 +1,469 @@
+"""Plans membership changes: which segments are replaced, on which nodes, and when that is complete. Pure.
+
+The input is the observed state, and the output is the next steps. Every step is idempotent and may be lost,
+since the next plan contains it again. Segment G replaces segment F in these steps:
+
+    begin    The metadata lists G beside F, in the next membership epoch.
+    create   G's node is asked to create the segment (planned by segment_rules.py).
+    tell     The members learn the epoch. Once a read quorum has learned it, a writer that does not know G
+             cannot reach a write quorum. What the members had by then is the fence, which G must reach.
+    finish   G has reached the fence, and has taken over the group's promised epochs and the rest of any
+             lease from before the fence. The metadata lists G alone, in the next epoch.
+    revert   Replaces finish if F recovers first or G is lost. The metadata lists F alone, in the next epoch.
+    drop     A node that is no longer a member deletes its segment.
+
+If an operator has accepted the loss of a read quorum, fewer segments suffice for all these steps until the
+group has a read quorum again.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.reports import MembershipAck
+from control_plane.state.model import (
+    Group,
+    Node,
+    NodeId,
+    PlacedVolume,
+    Reason,
+    SegmentReport,
+    SlotHolder,
+    segments_by_node,
+)
+from control_plane.volumes.placement_rules import replacement_for
+from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.limits import LEASE_S
+from volume.quorum import COPIES, READ_QUORUM
+from volume.segment_state import SegmentState
+
+MOVES_AT_ONCE: Final = 4
+"""How many healthy segments may be moved at the same time. Repairs have no limit."""
+
+Key = tuple[VolumeId, GroupId, NodeId]
+
+
+@dataclass(frozen=True, slots=True)
+class Fence:
+    """The highest SCL and epochs that a group's members had when they learned its membership epoch."""
+
+    epoch: Epoch
+    since_s: float
+    """When enough members had first learned the epoch."""
+    scl: Lsn
+    timeline_epoch: Epoch
+    promised: Epoch
+
+
+@dataclass(frozen=True, slots=True)
+class RepairInputs:
+    """The observed state from which membership changes are planned."""
+
+    now_s: float
+    nodes: Sequence[Node]
+    silent_s: Mapping[NodeId, float]
+    """By node: the time since its last response, or since it was first polled."""
+    reports: Mapping[Key, SegmentReport]
+    """The newest report of each segment. It is stale if the node is unreachable now."""
+    bad_since_s: Mapping[Key, float] = field(default_factory=dict)
+    """By segment: since when every response of its node has shown the segment as failed or missing."""
+    fences: Mapping[tuple[VolumeId, GroupId], Fence] = field(default_factory=dict)
+    unfit: Collection[NodeId] = ()
+    """Nodes whose log has failed, or that have never responded."""
+    refusing: Collection[NodeId] = ()
+    """Nodes that respond, but recently had no disk space to create or fill a segment."""
+
+
+@dataclass(frozen=True, slots=True)
+class _OfGroup:
+    """The base of all steps: the protection group that a step applies to."""
+
+    volume: PlacedVolume
+    group: Group
+
+
+@dataclass(frozen=True, slots=True)
+class Begin(_OfGroup):
+    """The step that starts to replace the segment in a slot."""
+
+    slot: int
+    target: NodeId
+    reason: Reason
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Tell(_OfGroup):
+    """The step that sends a group's membership to its members."""
+
+    awaited: Collection[NodeId] = ()
+    """After an accepted loss: the remaining nodes. All of them must respond before anything is decided."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finish(_OfGroup):
+    """The step that makes a filled replacement the voter of its slot."""
+
+    replacement: SlotHolder
+    promised: Epoch
+    awaited: Collection[NodeId] = ()
+    """See Tell.awaited; for the membership that follows."""
+    lease_left_s: float = 0.0
+    """How long a lease from before the fence may still last.
+
+    The replacement's node has not granted that lease, but it may be the only node to report it to a new
+    writer.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Revert(_OfGroup):
+    """The step that abandons a replacement, and keeps the old member."""
+
+    replacement: SlotHolder
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Drop(_OfGroup):
+    """The step that deletes the segment of a node that is no longer a member."""
+
+    node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class EndLoss(_OfGroup):
+    """The step that clears an accepted loss, because the group has a read quorum again."""
+
+
+Step = Begin | Tell | Finish | Revert | Drop | EndLoss
+
+_ANSWERING_S: Final = 3.0
+
+
+def plan_membership(
+    volumes: Iterable[PlacedVolume], facts: RepairInputs, patience: RepairTimeouts
+) -> list[Step]:
+    """The next steps for all groups, with at most one new membership epoch for each."""
+    volumes = list(volumes)
+    planner = _Planner(volumes, facts, patience)
+    volumes = [each for each in volumes if not each.is_being_prepared]
+    return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
+
+
+def will_be_made(group: Group, member: SlotHolder, refusing: Collection[NodeId]) -> bool:
+    """Will the member's node be asked to create the segment, and is it likely to succeed?"""
+    return group.may_be_made(member) and (member.filling or member.node not in refusing)
+
+
+def fence_of(
+    group: Group,
+    told: Mapping[NodeId, MembershipAck],
+    before: Fence | None,
+    now_s: float,
+    awaited: Collection[NodeId] = (),
+) -> Fence | None:
+    """Compute the fence from the members' responses, or return None if too few have learned the epoch.
+
+    After an accepted loss, all `awaited` nodes must have responded, so that no log is lost that only one of
+    them has.
+    """
+    if before is not None and before.epoch != group.membership_epoch:
+        before = None
+    joined = [told[voter.node] for voter in group.voters if voter.node in told]
+    left = sum(voter.node in told or voter.node in awaited for voter in group.voters)
+    needed = min(READ_QUORUM, left) if group.loss_accepted and joined else READ_QUORUM
+    if len(joined) < needed:
+        return before
+    return Fence(
+        group.membership_epoch,
+        before.since_s if before is not None else now_s,
+        max(each.scl for each in joined),
+        max(each.timeline_epoch for each in joined),
+        max(each.promised for each in joined),
+    )
+
+
+class _Planner:
+    """One planning pass. It tracks the nodes' load and the number of moves as it plans each group."""
+
+    def __init__(
+        self, volumes: Sequence[PlacedVolume], facts: RepairInputs, patience: RepairTimeouts
+    ) -> None:
+        self._facts = facts
+        self._patience = patience
+        self._nodes = {node.id: node for node in facts.nodes}
+        self._load = segments_by_node(volumes)
+        self._usable = self._find_usable()
+        self._present = {id for id in self._nodes if self._silent_s(id) < patience.unreachable_s}
+        by_load = sorted(self._usable, key=self._load.__getitem__, reverse=True)
+        self._least_load = {self._nodes[id].az: self._load[id] for id in by_load}
+        """By zone: the fewest segments on a usable node."""
+        self._holders: dict[tuple[VolumeId, GroupId], list[NodeId]] = {}
+        """By group: the nodes that report a segment of it."""
+        for of_volume, of_group, node_id in facts.reports:
+            self._holders.setdefault((of_volume, of_group), []).append(node_id)
+        self._moves = sum(
+            member.reason is Reason.MOVE for v in volumes for group in v.groups for member in group.members
+        )
+
+    def steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
+        if group.loss_accepted and self._count_well(volume, group) >= READ_QUORUM:
+            return [EndLoss(volume, group)]
+        if self._is_at_rest(volume, group):
+            return []
+        change = self._change(volume, group)
+        steps: list[Step] = [change] if change is not None else []
+        if change is None and self._must_tell(volume, group):
+            steps.append(Tell(volume, group, self._awaited(volume, group)))
+        return steps + self._drops(volume, group)
+
+    def _is_at_rest(self, volume: PlacedVolume, group: Group) -> bool:
+        """Does the group need no step? That is true of nearly all groups, so it is checked in one pass."""
+        for member in group.members:
+            key = volume.id, group.id, member.node
+            report = self._facts.reports.get(key)
+            if member.filling or member.node not in self._present or key in self._facts.bad_since_s:
+                return False
+            if report is None or report.membership_epoch < group.membership_epoch:
+                return False
+        return len(self._holders.get((volume.id, group.id), ())) == len(
+            group.members
+        ) and not self._unsettled(group)
+
+    def _change(self, volume: PlacedVolume, group: Group) -> Begin | Finish | Revert | None:
+        for replacement in group.replacements:
+            step = self._go_on(volume, group, replacement)
+            if step is not None:
+                return step
+        changing = {member.slot for member in group.replacements}
+        suspects = {
+            member.slot: why
+            for member in group.voters
+            if member.slot not in changing and (why := self._suspicion(volume, group, member))
+        }
+        for slot, why in suspects.items():
+            if (step := self._repair(volume, group, slot, why)) is not None:
+                return step
+        if not suspects and self._moves < MOVES_AT_ONCE:
+            return self._move(volume, group)
+        return None
+
+    # Changes in progress
+
+    def _go_on(
+        self, volume: PlacedVolume, group: Group, replacement: SlotHolder
+    ) -> Begin | Finish | Revert | None:
+        voter = group.voter_of(replacement.slot)
+        if voter is not None and replacement.reason is Reason.REPAIR and self._is_well(volume, group, voter):
+            return Revert(volume, group, replacement, f"{voter.node} is back")
+        fence = self._facts.fences.get((volume.id, group.id))
+        if fence is not None and self._is_filled(volume, group, replacement, fence):
+            # The newest writer may not know the replacement yet. Promising its epoch keeps older writers out.
+            promised = max(fence.promised, volume.epoch)
+            lease_left_s = max(0.0, fence.since_s + LEASE_S - self._facts.now_s)
+            return Finish(volume, group, replacement, promised, self._awaited(volume, group), lease_left_s)
+        why = self._suspicion(volume, group, replacement) or self._refusal(volume, group, replacement)
+        if not why:
+            return None
+        if voter is not None:
+            return Revert(volume, group, replacement, f"its replacement: {why}")
+        return self._repair(volume, group, replacement.slot, f"its replacement: {why}")
+
+    def _is_filled(self, volume: PlacedVolume, group: Group, replacement: SlotHolder, fence: Fence) -> bool:
+        report = self._report(volume, group, replacement.node)
+        return (
+            replacement.created  # or else its node would be asked to recreate it, empty, once it votes
+            and fence.epoch == group.membership_epoch
+            and self._answers(replacement.node)
+            and report is not None
+            and report.state is SegmentState.FILLING
+            and report.scl >= fence.scl
+            and report.timeline_epoch >= fence.timeline_epoch
+        )
+
+    # Repairs
+
+    def _suspicion(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> str:
+        """Why the segment should be replaced; empty if it should not, or not yet."""
+        silent_s = self._silent_s(member.node)
+        if silent_s >= self._patience.unreachable_s:
+            return f"{member.node} has not answered for {silent_s:.0f} s"
+        since_s = self._facts.bad_since_s.get((volume.id, group.id, member.node))
+        answered_s = self._facts.now_s - silent_s
+        if since_s is None or answered_s - since_s < self._patience.failed_s:
+            return ""
+        report = self._report(volume, group, member.node)
+        if report is not None:
+            return report.state_text
+        if will_be_made(group, member, self._facts.refusing):
+            return ""
+        return f"{member.node} does not have it"
+
+    def _refusal(self, volume: PlacedVolume, group: Group, replacement: SlotHolder) -> str:
+        """Return why a replacement should be abandoned because its node lacks disk space, or "" to keep it.
+
+        A replacement that has been created, or that repairs a segment, is kept unless another node could take
+        its place.
+        """
+        if replacement.node not in self._facts.refusing:
+            return ""
+        report = self._report(volume, group, replacement.node)
+        without_room = report is not None and report.state is SegmentState.LACKS_ROOM
+        if replacement.created and not without_room:
+            return ""
+        slot = replacement.slot
+        other = replacement_for(group, slot, self._facts.nodes, self._load, self._usable)
+        if other is None and (replacement.reason is Reason.REPAIR or replacement.created):
+            return ""
+        return f"{replacement.node} cannot {'hold' if without_room else 'make'} it"
+
+    def _is_well(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> bool:
+        report = self._report(volume, group, member.node)
+        return self._answers(member.node) and report is not None and report.state.serves
+
+    def _awaited(self, volume: PlacedVolume, group: Group) -> Collection[NodeId]:
+        """Return the voters that may respond soon, even if they are unreachable now. See `Tell.awaited`."""
+        if not group.loss_accepted:
+            return ()
+        return frozenset(
+            voter.node
+            for voter in group.voters
+            if not self._suspicion(volume, group, voter)
+            and not (group.may_be_made(voter) and self._report(volume, group, voter.node) is None)
+        )
+
+    def _count_well(self, volume: PlacedVolume, group: Group) -> int:
+        return sum(self._is_well(volume, group, member) for member in group.voters)
+
+    def _repair(self, volume: PlacedVolume, group: Group, slot: int, why: str) -> Begin | None:
+        """Replace the slot's segment.
+
+        Returns None if too few healthy segments can fill it, or no node can take it.
+        """
+        if self._count_well(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
+            return None
+        voter = group.voter_of(slot) or next(m for m in group.members if m.slot == slot)
+        report = self._report(volume, group, voter.node)
+        if voter.node in self._usable and report is None:
+            # The node is healthy but has lost its segment, so it may hold the new one.
+            return Begin(volume, group, slot, voter.node, Reason.REPAIR, why)
+        target = replacement_for(group, slot, self._facts.nodes, self._load, self._usable)
+        if target is None:
+            return None
+        self._load[target] += 1
+        return Begin(volume, group, slot, target, Reason.REPAIR, why)
+
+    # Moves
+
+    def _move(self, volume: PlacedVolume, group: Group) -> Begin | None:
+        """Move a healthy segment to a better node, but only while the whole group is healthy."""
+        if len(group.voters) < COPIES or not (unsettled := self._movable(group)):
+            return None
+        if not all(self._is_well(volume, group, member) for member in group.voters):
+            return None
+        # The most urgent member comes first, because its move may make the others unnecessary.
+        unsettled.sort(key=lambda each: (not self._nodes[each.node].draining, -self._load[each.node]))
+        for member in unsettled:
+            why, target = self._better_place(group, member)
+            if target is not None:
+                self._moves += 1
+                self._load[target] += 1
+                self._load[member.node] -= 1
+                return Begin(volume, group, member.slot, target, Reason.MOVE, why)
+        return None
+
+    def _movable(self, group: Group) -> list[SlotHolder]:
+        """Return the members that may move now.
+
+        One member of a group moves at a time, except that two draining members of one zone move together, as
+        when a machine joins.
+        """
+        if not group.replacements:
+            return self._unsettled(group)
+        first, *others = group.replacements
+        if others or first.reason is not Reason.MOVE or (leaving := group.voter_of(first.slot)) is None:
+            return []
+        drained = [each for each in group.voters if each != leaving and self._nodes[each.node].draining]
+        return [each for each in drained if self._nodes[each.node].az == self._nodes[leaving.node].az]
+
+    def _unsettled(self, group: Group) -> list[SlotHolder]:
+        """Return the members that may have a better node. Finding one scans all nodes, so it must be rare."""
+        holders = [self._nodes[member.node] for member in group.voters]
+        zones, machines = [each.az for each in holders], [each.machine for each in holders]
+        return [
+            member
+            for member, node in zip(group.voters, holders, strict=True)
+            if node.draining
+            or zones.count(node.az) > 2
+            or (node.machine and machines.count(node.machine) > 1)
+            or self._load[node.id] - self._least_load.get(node.az, 0) >= 2
+        ]
+
+    def _better_place(self, group: Group, member: SlotHolder) -> tuple[str, NodeId | None]:
+        target = replacement_for(group, member.slot, self._facts.nodes, self._load, self._usable)
+        if target is None:
+            return "", None
+        node = self._nodes[member.node]
+        if node.draining:
+            return f"{member.node} is drained", target
+        zones = [self._nodes[other.node].az for other in group.voters]
+        to = self._nodes[target].az
+        if zones.count(node.az) > 2 > zones.count(to):
+            return f"{zones.count(node.az)} of the group are in {node.az}", target
+        machines = [self._nodes[other.node].machine or None for other in group.voters if other != member]
+        relief = machines.count(node.machine) - machines.count(self._nodes[target].machine)
+        if to == node.az and relief > 0:
+            return f"{node.machine} has another copy of the group", target
+        if to == node.az and not relief and self._load[member.node] - self._load[target] >= 2:
+            return f"{target} has room", target
+        return "", None
+
+    # Propagating epochs and dropping segments
+
+    def _must_tell(self, volume: PlacedVolume, group: Group) -> bool:
+        """Is a replacement waiting for its fence, or does a reachable member not know the epoch?"""
+        return bool(group.replacements) or any(
+            self._answers(member.node)
+            and self._report(volume, group, member.node) is not None
+            and not self._knows_epoch(volume, group, member)
+            for member in group.members
+        )
+
+    def _knows_epoch(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> bool:
+        report = self._report(volume, group, member.node)
+        return report is not None and report.membership_epoch >= group.membership_epoch
+
+    def _drops(self, volume: PlacedVolume, group: Group) -> list[Step]:
+        if sum(self._knows_epoch(volume, group, voter) for voter in group.voters) < READ_QUORUM:
+            return []
+        members = {member.node for member in group.members}
+        return [
+            Drop(volume, group, node)
+            for node in self._holders.get((volume.id, group.id), ())
+            if node not in members and node in self._nodes and self._answers(node)
+        ]
+
+    def _report(self, volume: PlacedVolume, group: Group, node: NodeId) -> SegmentReport | None:
+        return self._facts.reports.get((volume.id, group.id, node))
+
+    def _silent_s(self, node: NodeId) -> float:
+        return self._facts.silent_s.get(node, 0.0)
+
+    def _answers(self, node: NodeId) -> bool:
+        return self._silent_s(node) <= _ANSWERING_S
+
+    def _find_usable(self) -> Collection[NodeId]:
+        """Nodes that segments may be placed on."""
+        reports = self._facts.reports.items()
+        failed = {node for (_, _, node), report in reports if report.state is SegmentState.DISK_FAILED}
+        return {
+            node.id
+            for node in self._facts.nodes
+            if not node.draining
+            and self._answers(node.id)
+            and node.id not in failed
+            and node.id not in self._facts.unfit
+            and node.id not in self._facts.refusing
+        }

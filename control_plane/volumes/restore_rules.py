@@ -1,0 +1,174 @@
+"""The states of a volume that is restored from a backup. Pure.
+
+preparing   The volume has a reserved name. Only control_plane/backup/restore_controller.py creates its segments, and it has no writer.
+fetching    It is a cluster's volume, and storage nodes still read from the backup.
+complete    No segment needs the backup.
+failed      The volume is deleted, and its record keeps the reason.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from backup.restore_plan import RestorePlan
+from control_plane.state.model import (
+    RESTORING,
+    ClusterSpec,
+    Group,
+    NodeId,
+    NodeReport,
+    PlacedVolume,
+    RestoreSpec,
+    RestoreState,
+    segments_by_node,
+)
+from control_plane.state.rules import HISTORIES_UNREPORTED, delete_volume
+from control_plane.state.state import State, VolumeRecord
+from control_plane.volumes.placement_rules import place
+from volume.commit_stamps import wall_us
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
+
+
+def begin_restore(
+    state: State,
+    spec: RestoreSpec,
+    holder: str,
+    restore_plan: RestorePlan,
+    fit: Collection[NodeId],
+    now_us: int,
+) -> State:
+    """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
+    if state.has_volume(spec.name):
+        raise InvalidRequest(f"cannot restore: {spec.name!r} is already the name of a cluster or snapshot")
+    name, facts = spec.name + RESTORING, restore_plan.facts
+    if any(each.cluster == spec.name and each.engine is not facts.engine for each in state.instances):
+        raise InvalidRequest(
+            f"cannot restore: the backup is of {facts.engine.label}, but the instances of {spec.name}"
+            f" run {state.engine_of(spec.name).label}; restore it under another name, or into an empty --dir"
+        )
+    if state.has_volume(name):
+        state = delete_volume(state, name)
+    load, groups = segments_by_node(state.volumes()), []
+    for group in restore_plan.groups:
+        groups.append(Group(group, Epoch(1), place(state.nodes, load, fit)))
+        load.update(member.node for member in groups[-1].members)
+    id = VolumeId(state.highest_volume_id + 1)
+    restored = RestoreState(spec, holder, restore_plan.mark.lsn, wall_us(restore_plan.mark.time_us))
+    volume = PlacedVolume(
+        id,
+        name,
+        facts.segment_size,
+        restore_plan.timeline.epoch,
+        "",
+        tuple(groups),
+        window_s=facts.window_s,
+        restored=restored,
+        engine=facts.engine,
+    )
+    # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
+    # the old password again.
+    is_region = spec.name == MAIN_VOLUME and state.standing.follows
+    profile = ClusterSpec() if is_region else ClusterSpec(options=facts.options)
+    # The volume's id cannot serve as its owner, because the source may have had the same id.
+    record = VolumeRecord(
+        volume, owner=now_us, histories_used=facts.history + HISTORIES_UNREPORTED, profile=profile
+    )
+    return replace(state, records={**state.records, id: record})
+
+
+def is_begun(state: State, spec: RestoreSpec) -> bool:
+    """Is this restore already in progress? Raises InvalidRequest if another one is preparing that cluster."""
+    for volume in state.volumes():
+        if (
+            volume.name in (spec.name, spec.name + RESTORING)
+            and volume.restored
+            and not volume.restored.complete
+        ):
+            if volume.restored.wish == spec:
+                return True
+            if volume.is_being_prepared:
+                raise InvalidRequest(
+                    f"another restore is creating {spec.name}; cancel it with `sixfold delete {spec.name}`"
+                )
+    return False
+
+
+def note_made(state: State, id: VolumeId, made: Collection[tuple[GroupId, NodeId]]) -> State:
+    if id not in state.records:
+        return state
+    groups = (
+        replace(
+            group, members=tuple(replace(it, created=(group.id, it.node) in made) for it in group.members)
+        )
+        for group in state.records[id].volume.groups
+    )
+    return _changed(state, id, groups=tuple(groups))
+
+
+def note_restore(state: State, id: VolumeId, **fields: Any) -> State:
+    """Change fields of the volume's Restored. Nothing changes if the volume was deleted and its record is gone."""
+    if id not in state.records:
+        return state
+    restored = state.records[id].volume.restored
+    assert restored is not None
+    return _changed(state, id, restored=replace(restored, **fields))
+
+
+def fail_restore(state: State, name: str, why: str) -> State:
+    if not state.has_volume(name + RESTORING):
+        return state
+    volume = state.volume(name + RESTORING)
+    return delete_volume(note_restore(state, volume.id, problem=why, failed=True), volume.name)
+
+
+def give_name(state: State, name: str) -> State:
+    """Finish the preparation of a cluster whose instances already exist, by giving the volume its name."""
+    if state.has_volume(name):
+        raise InvalidRequest(f"cannot restore: {name!r} is already the name of a cluster or snapshot")
+    return _changed(state, state.volume(name + RESTORING).id, name=name)
+
+
+def _changed(state: State, id: VolumeId, **fields: Any) -> State:
+    record = state.records[id]
+    return replace(
+        state, records={**state.records, id: replace(record, volume=replace(record.volume, **fields))}
+    )
+
+
+def unfinished(state: State) -> dict[VolumeId, RestoreState]:
+    """Return the incomplete restores, also of deleted volumes, whose forks may still need the backup."""
+    found = {id: record.volume.restored for id, record in state.records.items()}
+    return {id: each for id, each in found.items() if each is not None and not each.complete}
+
+
+def restore_of(state: State, volume: PlacedVolume) -> RestoreState | None:
+    """The restore that the volume comes from, directly or through forks."""
+    return first_ancestor(state, volume).restored
+
+
+def first_ancestor(state: State, volume: PlacedVolume) -> PlacedVolume:
+    """Return the root of the volume's chain of forks, as far as records are kept.
+
+    The record of a restored root is always kept.
+    """
+    while volume.origin is not None:
+        volume = state.records[volume.origin.source].volume
+    return volume
+
+
+def is_complete(state: State, restored: RestoreState, reports: Mapping[NodeId, NodeReport]) -> bool:
+    """Has every member of the volume and of its forks reported that it has all layers?"""
+    whole = {
+        (each.volume, each.id.group, node)
+        for node, report in reports.items()
+        for each in report.segments
+        if not each.remote_bytes
+    }
+    return all(
+        not volume.is_being_prepared and (volume.id, group.id, member.node) in whole
+        for volume in state.volumes()
+        if restore_of(state, volume) is restored
+        for group in volume.groups
+        for member in group.voters
+    )

@@ -1,0 +1,103 @@
+"""Maintains each volume's retention window: samples its VDL, and tells nodes which history to keep."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from control_plane.metadata.metadata import Metadata
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.backups import needed_by_backups
+from control_plane.state.model import NodeId, PlacedVolume, SegmentReport
+from control_plane.state.retention import (
+    VdlSample,
+    forkable_from,
+    is_cut_short,
+    is_due,
+    is_incomplete_fork,
+    time_of,
+    window_from,
+)
+from runtime.clock import Clock
+from runtime.logs import get_logger
+from volume.errors import VolumeError
+from volume.ids import LSN_ZERO, Lsn, VolumeId
+
+events = get_logger("control.windows")
+
+
+class RetentionController:
+    """The controller of the retention windows."""
+
+    def __init__(
+        self, metadata: Metadata, rpc_clients: RpcClients, observer: NodePoller, clock: Clock
+    ) -> None:
+        self._metadata = metadata
+        self._rpc_clients = rpc_clients
+        self._observer = observer
+        self._clock = clock
+        self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
+        """For a volume that a backup needs: the LSN from which history is kept, whatever the window."""
+        self.short_since_s: dict[VolumeId, float] = {}
+        """For volumes whose history is shorter than their window: its start, as Unix time.
+
+        Their disks are nearly full, or the window was extended recently.
+        """
+
+    async def act(self) -> None:
+        """Run one round.
+
+        An unreachable node keeps more history than necessary until a later round tells it.
+        """
+        volumes = await self._metadata.volumes()
+        addresses = {node.id: node.address for node in await self._metadata.nodes()}
+        held, backed_up = self._segments(), needed_by_backups(await self._metadata.state())
+        live = {each.id for each in volumes}
+        self.short_since_s = {id: since_s for id, since_s in self.short_since_s.items() if id in live}
+        unmade = [each for each in volumes if is_incomplete_fork(each)]
+        for volume in volumes:
+            own = held.get(volume.id, [])
+            history = self._observer.deployment_clock.history()
+            trusted_s = history.now_s - history.skipped_s(volume.window_s)
+            present = VdlSample(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
+            moments = await self._noted(volume, present, trusted_s - volume.window_s)
+            begins = window_from(volume, moments, trusted_s, unmade)
+            self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
+            if volume.id in backed_up:
+                begins = min(begins, self.archived_up_to(volume.id))
+            wrong = {node for node, each in own if each.window_from != begins and node in addresses}
+            await self._tell(volume, begins, [addresses[node] for node in sorted(wrong)])
+
+    def _compare(
+        self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, moments: Sequence[VdlSample]
+    ) -> None:
+        if not is_cut_short(volume, begins, readable_from):
+            self.short_since_s.pop(volume.id, None)
+            return
+        since_s = time_of(readable_from, moments) or self._clock.now()
+        if volume.id not in self.short_since_s:
+            events.warning("window.short", volume=volume.name, since_s=since_s, window_s=volume.window_s)
+        self.short_since_s[volume.id] = since_s
+
+    def _segments(self) -> dict[VolumeId, list[tuple[NodeId, SegmentReport]]]:
+        """Return the reachable nodes' segment reports, by volume."""
+        held: dict[VolumeId, list[tuple[NodeId, SegmentReport]]] = {}
+        answering = self._observer.answering()
+        for node, seen in self._observer.node_reports().items():
+            for each in seen.report.segments if node in answering else ():
+                held.setdefault(each.volume, []).append((node, each))
+        return held
+
+    async def _noted(
+        self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
+    ) -> tuple[VdlSample, ...]:
+        """Return the volume's VDL samples, after storing the current one if it is due."""
+        moments = await self._metadata.moments(volume.name)
+        if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):
+            return moments
+        return await self._metadata.note_moment(volume.name, present, needed_since_s)
+
+    async def _tell(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
+        told = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)
+        for outcome in await asyncio.gather(*told, return_exceptions=True):
+            if isinstance(outcome, BaseException) and not isinstance(outcome, VolumeError):
+                raise outcome

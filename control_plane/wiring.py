@@ -1,0 +1,267 @@
+"""Wires together the components of the leading control plane. service.py runs them.
+
+Each feature has one `_add_` method here, which registers its handlers, its loops and its metrics.
+"""
+
+import random
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from prometheus_client import CollectorRegistry
+
+from backup.contents import ClusterProperties
+from clients.capacity import CAPACITIES
+from clients.clusters import CLUSTERS
+from clients.etcd_membership import COUNCIL
+from clients.machines import MACHINES
+from clients.meter import METER
+from clients.pki import TRUST
+from clients.restores import RESTORES
+from control_plane.backup.controller import BackupController
+from control_plane.backup.restore_controller import RestoreController
+from control_plane.backup.restore_rpc import RestoreHandlers
+from control_plane.backup.rpc import BackupHandlers
+from control_plane.bootstrap import BootstrapInfo
+from control_plane.capacity.pause_controller import AutoPauseController
+from control_plane.capacity.rpc import CapacityHandlers
+from control_plane.capacity.scaling_controller import Autoscaler
+from control_plane.clusters.controller import ClusterController
+from control_plane.clusters.endpoint_rpc import EndpointHandlers
+from control_plane.clusters.lifecycle import Clusters
+from control_plane.clusters.rebalance_controller import RebalanceController
+from control_plane.clusters.rpc import ClusterHandlers
+from control_plane.config import Config
+from control_plane.election.controller import EtcdMembershipController
+from control_plane.election.leadership import Leadership
+from control_plane.machines.address_conflicts import AddressConflicts
+from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
+from control_plane.machines.rpc import MachineHandlers
+from control_plane.metadata.metadata import Metadata
+from control_plane.metering.controller import UsageMeter
+from control_plane.metering.rpc import MeterHandlers
+from control_plane.pki.certificate_authority import RegionTransport
+from control_plane.pki.rpc import PkiHandlers
+from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.regions.controller import RegionController
+from control_plane.regions.report import RegionMetrics
+from control_plane.regions.rpc import RegionHandlers
+from control_plane.rpc import ControlServer, own_facts
+from control_plane.state.machine_model import CONTROL_PORT
+from control_plane.state.state import State
+from control_plane.status.gauges import Gauges
+from control_plane.storage_controller import StorageController
+from control_plane.volumes.controller import Volumes
+from control_plane.volumes.forks import Forks
+from control_plane.volumes.repair_controller import RepairController
+from launcher.conflict_files import ConflictFiles
+from launcher.local_cluster import DataDirectory, LocalClusterError
+from runtime.clock import Clock
+from runtime.deployment import ID_LENGTH
+from runtime.objects.keyring import Keyring
+from runtime.rpc.socket_transport import SocketTransport
+from runtime.rpc.transport import Handlers
+from runtime.tls.directory import ca_hash
+from volume.errors import VolumeError
+
+
+class Components:
+    """The leader's components, with their RPC handlers, control loops and metrics."""
+
+    def __init__(
+        self, config: Config, first: BootstrapInfo, metadata: Metadata, machines: Machines, clock: Clock
+    ) -> None:
+        """Create the components that several features share. `assemble` adds the features."""
+        self.handlers = Handlers()
+        self.loops: Final[list[Callable[[], Awaitable[None]]]] = []
+        """Each one runs until it is cancelled."""
+        self.registry: Final = CollectorRegistry()
+        self.transport: Final = SocketTransport(config.tls, deployment=config.deployment)
+        self._config = config
+        self._first = first
+        self._metadata = metadata
+        self._machines = machines
+        self._rng = random.Random()
+        self._region_transport = RegionTransport(metadata)
+        self._conflicts: AddressConflicts | None = None
+        if config.machine and config.tls:
+            files = ConflictFiles(DataDirectory(config.machine))
+            self._conflicts = AddressConflicts(metadata, machines.heard, files, config.tls, clock)
+        self._rpc_clients = rpc_clients = RpcClients(self.transport)
+        self._observer = observer = NodePoller(rpc_clients, metadata, clock, config.replace_after_s)
+        self._clock = clock = observer.deployment_clock
+        self._volumes = Volumes(metadata, rpc_clients, observer, clock, first.engine)
+        forks = Forks(metadata, rpc_clients, self._volumes)
+        self._clusters = Clusters(rpc_clients, metadata, observer, forks, machines, clock)
+        self._controller = ClusterController(metadata, self._clusters, machines, clock)
+        self.regions: Final = RegionController(
+            metadata, self._clusters, self.transport, clock, self._region_transport
+        )
+
+    async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
+        """Add all features. `end` stops the control plane."""
+        state = await self._metadata.state()
+        self._volumes.leases.inherit(state)
+        regions = await self._add_regions()
+        self._add_clock()
+        self._add_supervisor()
+        self._add_clusters()
+        capacity = self._add_capacity()
+        self._add_restores()
+        backup = self._add_backups()
+        self._add_meter()
+        self._add_machines(leadership)
+        self._add_trust()
+        self.handlers |= ControlServer(
+            own_facts(_own_name(self._config, state), self._config.listen),
+            self._first.name,
+            self._metadata,
+            self._volumes,
+            self._observer,
+            self._rpc_clients,
+            self._clusters,
+            self._machines,
+            end,
+            backup=backup,
+            regions=regions,
+            capacity=capacity,
+            deployment=_deployment_id(self._config),
+            conflicts=self._conflicts,
+        ).handlers()
+
+    async def _add_regions(self) -> RegionHandlers:
+        edge = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)
+        await edge.start(self._config.dir)
+        self.registry.register(RegionMetrics(self.regions, self._clock))
+        self.loops.append(self.regions.run)
+        return edge
+
+    def _add_clock(self) -> None:
+        self.registry.register(self._clock)
+        self.loops.append(self._clock.run)
+
+    def _add_supervisor(self) -> None:
+        observer, volumes, clock = self._observer, self._volumes, self._clock
+        patience = RepairTimeouts(unreachable_s=self._config.replace_after_s)
+        repairs = RepairController(
+            self._metadata, self._rpc_clients, observer, clock, patience, volumes.is_asking
+        )
+        gauges = Gauges(self.registry, self._metadata, self._conflicts)
+        size = None if self._config.awaits_restore else self._first.segment_size
+        supervisor = StorageController(
+            observer, volumes, repairs, self._machines, gauges, size, clock, self._rng
+        )
+        self.loops.append(supervisor.run)
+
+    def _add_clusters(self) -> None:
+        clusters, controller = self._clusters, self._controller
+        edge = ClusterHandlers(
+            self._metadata, self._observer, clusters, controller, self._machines, self._clock
+        )
+        self.handlers |= CLUSTERS.handlers_of(edge, EndpointHandlers(controller))
+        self.loops.extend((clusters.run, controller.run))
+
+    def _add_capacity(self) -> CapacityHandlers:
+        metadata, clusters, controller, clock = self._metadata, self._clusters, self._controller, self._clock
+        scaler = Autoscaler(metadata, self._observer, clusters, controller, self._machines, clock)
+        pauses = AutoPauseController(
+            metadata, self._rpc_clients, self._observer, clusters, controller, self._machines, clock
+        )
+        clusters.awake = pauses.awake
+        edge = CapacityHandlers(metadata, controller, pauses, clusters.directory.gateways, clock)
+        self.handlers |= CAPACITIES.handlers_of(edge)
+        self.registry.register(edge)
+        self.loops.extend((scaler.run, pauses.run))
+        return edge
+
+    def _add_restores(self) -> None:
+        # Read-only access keys must not replace those of a backup to the same location.
+        keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
+        adopt = self._clusters.adopt_restored
+        restores = RestoreController(
+            self._metadata, self._rpc_clients, self._observer, keys, self._clock, self._rng, adopt
+        )
+        self.handlers |= RESTORES.handlers_of(RestoreHandlers(restores))
+        self.loops.append(restores.run)
+
+    def _add_backups(self) -> BackupHandlers:
+        metadata = self._metadata
+        keys = Keyring(self._config.dir / "backup", key=metadata.key)
+        backups = BackupController(
+            metadata, self._rpc_clients, self.transport, keys, self._clock, self._rng, configured=self._facts
+        )
+        self._volumes.windows.archived_up_to = backups.floor
+        edge = BackupHandlers(backups, self._clusters.pending_term_of)
+        self.registry.register(edge)
+        self.loops.append(backups.run)
+        return edge
+
+    def _facts(self) -> ClusterProperties:
+        """Return the options of `sixfold up` that a backup keeps.
+
+        Containers pass them on the command line instead.
+        """
+        state, folder = self._metadata.known, self._config.local_cluster
+        if state.machines:
+            shared = state.shared
+            return ClusterProperties(
+                0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
+            )
+        try:
+            spec = DataDirectory(folder).load() if folder else None
+        except (OSError, LocalClusterError) as error:
+            raise VolumeError(str(error)) from error
+        return (
+            ClusterProperties(0, engine=spec.engine, settings=spec.settings, locale=spec.locale)
+            if spec
+            else ClusterProperties(0)
+        )
+
+    def _add_meter(self) -> None:
+        meter = UsageMeter(self._metadata, self._observer, self._clock)
+        edge = MeterHandlers(meter)
+        self.handlers |= METER.handlers_of(edge)
+        self.registry.register(edge)
+        self.loops.append(meter.run)
+
+    def _add_machines(self, leadership: Leadership) -> None:
+        metadata, clock = self._metadata, self._clock
+        machine_registry = self._machines if isinstance(self._machines, MachineRegistry) else None
+        self.handlers |= MACHINES.handlers_of(
+            MachineHandlers(metadata, machine_registry, self._config.machine, clock, self._conflicts)
+        )
+        if self._conflicts:
+            self.loops.append(self._conflicts.run)
+        if machine_registry:
+            etcd_cluster = EtcdMembershipController(
+                metadata, leadership, machine_registry.heard, machine_registry.wake, clock
+            )
+            self.handlers |= COUNCIL.handlers_of(etcd_cluster)
+            self.loops.extend(
+                (RebalanceController(metadata, machine_registry, self._clusters, clock).run, etcd_cluster.run)
+            )
+
+    def _add_trust(self) -> None:
+        is_local = self._config.local_cluster is not None
+        edge = PkiHandlers(self._metadata, self.transport, self._clock, is_local=is_local)
+        self.handlers |= TRUST.handlers_of(edge)
+
+    async def stop_asking(self) -> None:
+        """Cancel the pending requests to storage nodes. Call this after the loops have stopped."""
+        await self._volumes.close()
+        await self._observer.close()
+
+    async def close(self) -> None:
+        await self.transport.close()
+        await self._region_transport.close()
+
+
+def _deployment_id(config: Config) -> str:
+    return ca_hash(config.tls.authority)[:ID_LENGTH] if config.tls else config.deployment
+
+
+def _own_name(config: Config, state: State) -> str:
+    own = (each.name for each in state.present_machines() if each.at(CONTROL_PORT) == config.listen)
+    return next((f"{config.id}@{name}" for name in own), config.id)
