@@ -33,7 +33,7 @@ from bench.script import data_folder, parser_of, positive, report, say
 from bench.side import PROGRAMS, value_of
 from bench.sixfold_side import REPOSITORY, SixfoldSide
 from bench.tables import TextTable
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 
 BUFFERS: Final = "512MB"
 CLIENTS: Final = 8

@@ -19,7 +19,7 @@ from bench.load import SETUP, TABLE, copy_rows
 from bench.script import parser_of, positive, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 
 BUFFERS: Final = "512MB"
 QUIET_S: Final = 50.0

@@ -28,7 +28,7 @@ from control_plane.state.model import WriterTerm
 from launcher import pids
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 from volume.errors import VolumeError
 
 CLIENTS: Final = 8

@@ -31,7 +31,7 @@ from cluster.engine import Login
 from control_plane.state.model import WINDOW_S
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 from volume.ids import MAIN_VOLUME
 
 CLIENTS: Final = 50

@@ -34,8 +34,8 @@ from launcher import pids
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
+from sixfold.local.settings import is_taken
 from sixfold.options import control_address
-from sixfold.settings import is_taken
 
 CLIENTS: Final = 4
 WAIT_S_MAX: Final = 60.0

@@ -20,7 +20,7 @@ from bench.rounds import spread
 from bench.script import parser_of, report, say
 from bench.tables import TextTable
 from cluster.engine import EngineName
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 from tests.chaos.stage import is_complete
 from tests.machines.chaos import Loss, killed, without_power
 from tests.machines.hosts import DEADLINE_S, Host, connect, until

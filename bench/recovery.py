@@ -19,7 +19,7 @@ from bench.script import parser_of, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from launcher import pids
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 
 KILLS: Final = 3
 LIFETIME_S: Final = 11.0

@@ -37,7 +37,7 @@ from bench.side import value_of
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
 from bench.turns import order, take_turns
 from db_instance.load_skipping import UNUSED_S
-from sixfold.layout import parse_size
+from sixfold.local.layout import parse_size
 
 POSTGRES_PORT_STEP: Final = 100
 """A Sixfold cluster uses about fifty ports from its base port on."""

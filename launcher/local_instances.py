@@ -1,6 +1,6 @@
 """Chooses the name, zone and addresses of the next instance of a loopback deployment. Pure.
 
-Every instance has its own loopback address, so all instances use the same ports (sixfold/layout.py).
+Every instance has its own loopback address, so all instances use the same ports (sixfold/local/layout.py).
 """
 
 from collections.abc import Collection, Iterable

@@ -9,8 +9,8 @@ from launcher import pids
 from launcher.local_cluster import DataDirectory, DeploymentSpec
 from runtime.addresses import PORT_MAX, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION
-from sixfold.hints import command
-from sixfold.layout import HOST
+from sixfold.display.command_hints import command
+from sixfold.local.layout import HOST
 
 
 def parse_api(text: str) -> str:

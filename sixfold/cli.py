@@ -18,7 +18,7 @@ COMMANDS: Final = {
     "Commands": {
         "demo": ["demo"],
         "up": ["up"],
-        "stop": ["down"],
+        "down": ["down"],
         "status": ["status"],
         "top": ["top"],
         "console": ["console"],
@@ -34,7 +34,7 @@ COMMANDS: Final = {
     "Clusters, clones and restore": {
         "clusters": ["create", "clone", "backtrack", "snapshot", "delete", "window"],
         "cluster_list": ["clusters"],
-        "stopping": ["stop-cluster", "start-cluster"],
+        "stop_cluster": ["stop-cluster", "start-cluster"],
         "restore": ["restore"],
     },
     "Machines": {"join": ["invite", "join"], "leave": ["leave"], "take_over": ["take-over"]},
@@ -45,12 +45,12 @@ COMMANDS: Final = {
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],
         "scrub": ["scrub"],
-        "loss": ["accept-loss"],
+        "accept_loss": ["accept-loss"],
     },
     "Access control": {"tokens": ["token"], "audit": ["audit"]},
     "Fault injection": {"faults": ["kill", "pause", "resume", "start"]},
 }
-"""The commands, by heading of `sixfold --help` and by module. Each command's function is named after it."""
+"""The commands, by heading of `sixfold --help` and by module of commands/. Each command's function is named after it."""
 
 
 def _show_version(wanted: bool) -> None:
@@ -87,7 +87,7 @@ def _app(typed: str) -> typer.Typer:
         for name in names
     ]
     for heading, file, name in [each for each in found if each[2] == typed] or found:
-        function = getattr(import_module(f"sixfold.{file}"), name.replace("-", "_"))
+        function = getattr(import_module(f"sixfold.commands.{file}"), name.replace("-", "_"))
         app.command(name, rich_help_panel=heading)(function)
     return app
 

@@ -13,8 +13,8 @@ from launcher.local_cluster import CONTROL_PORTS, DataDirectory, DeploymentSpec,
 from runtime.addresses import address_at
 from sixfold.control_client import ControlTarget
 from sixfold.errors import CommandFailed
-from sixfold.hosts import parse_address
-from sixfold.layout import BASE_PORT
+from sixfold.local.layout import BASE_PORT
+from sixfold.parsing.hosts import parse_address
 from volume.ids import MAIN_VOLUME
 
 DEFAULT_DIR: Final = Path(".sixfold")

@@ -22,8 +22,8 @@ from runtime.encryption import encrypted_disk, master_key
 from runtime.objects import keyring
 from runtime.rpc import socket_transport, stream_format
 from runtime.tls import directory as tls_directory
-from sixfold import layout
-from sixfold.endpoints import ADDED_PORTS
+from sixfold.commands.endpoints import ADDED_PORTS
+from sixfold.local import layout
 from storage_node import compactor, hot_log, manifest, scrub
 from storage_node.layers import layer_file
 from tests.docs_commands import command_reference

@@ -1,6 +1,6 @@
 """Assigns machines and ports to processes and endpoints. Pure.
 
-Up to offset 40 from the base port, a machine uses the ports of a loopback deployment (sixfold/layout.py).
+Up to offset 40 from the base port, a machine uses the ports of a loopback deployment (sixfold/local/layout.py).
 Other ports are the lowest free ones above. Every machine listens on the ports of all endpoints; the metadata
 advertises one machine's host for them.
 """

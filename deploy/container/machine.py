@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 from container import invitations
 from launcher.local_cluster import CONTROL_PORTS, DataDirectory
 from runtime.objects.opening import write_privately
-from sixfold.layout import BASE_PORT
+from sixfold.local.layout import BASE_PORT
 
 _PASSWORD_FILE: Final = Path("/run/secrets/password")
 _WAIT_S_MAX: Final = 600.0

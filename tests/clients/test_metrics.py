@@ -3,7 +3,7 @@
 from contextlib import closing
 from http.client import HTTPConnection
 
-from sixfold.layout import cluster_spec
+from sixfold.local.layout import cluster_spec
 from tests.clients.database import Database
 from tests.docs_tables import metric_rows
 

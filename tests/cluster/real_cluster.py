@@ -16,8 +16,8 @@ from cluster.engine import EngineName
 from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_ended
 from runtime.addresses import host_and_port
-from sixfold.layout import cluster_spec
-from sixfold.status import status_object, status_of
+from sixfold.commands.status import status_object, status_of
+from sixfold.local.layout import cluster_spec
 from tests.cluster.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
 from tests.harness.ports import free_ports
 from volume.ids import MAIN_VOLUME
@@ -30,7 +30,7 @@ _ROOT: Final = Path(__file__).parents[2]
 _SEGMENT_BYTES: Final = 10_240 * MIB
 _CONNECT_S: Final = 5
 _PORTS: Final = 42
-"""All that `sixfold up` takes lie in so many ports (sixfold/layout.py)."""
+"""All that `sixfold up` takes lie in so many ports (sixfold/local/layout.py)."""
 
 
 class Cluster:

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from control_plane.config import instance_of
-from sixfold.clusters import moment_us
+from sixfold.commands.clusters import moment_us
 from sixfold.control_client import ControlClient
 from sixfold.testing.commands import SIXFOLD
 from tests.cluster.real_cluster import Cluster

@@ -25,7 +25,7 @@ def test_the_wheel_runs_a_cluster_beside_proto_plus(tmp_path: Path) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
     wheel = build_wheel(tmp_path)
     run(sys.executable, "-m", "pip", "--python", python, "install", "--no-compile", "proto-plus", wheel)
-    run(python, "-c", "import sixfold.up, proto; proto.Message")
+    run(python, "-c", "import sixfold.commands.up, proto; proto.Message")
     try:
         said = run(sixfold, "up", "--detach", "--set", "work_mem=7MB", "--base-port", str(free_ports(100)))
         assert "data/sixfold/postgresql-17/bin/psql" in said

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sixfold.status import status_of
+from sixfold.commands.status import status_of
 from tests.cluster.real_cluster import Cluster
 from tests.cluster.restore_loop import TimedLedger, lose_everything, remove, restore
 from tests.harness.s3 import BUCKET, SECRET, s3_server

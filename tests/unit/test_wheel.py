@@ -24,7 +24,7 @@ for module in pkgutil.walk_packages(sixfold.__path__, "sixfold."):
 from sixfold._parts.launcher.command_lines import command_line
 from sixfold._parts.launcher.local_cluster import DataDirectory
 from sixfold._parts.runtime.installation import IMPORT_ROOT
-spec = sixfold.layout.cluster_spec(5440, 65536)
+spec = sixfold.local.layout.cluster_spec(5440, 65536)
 for process in spec.processes:
     assert command_line(DataDirectory(IMPORT_ROOT), spec, process)[3] in sys.modules
 assert IMPORT_ROOT.samefile(".")

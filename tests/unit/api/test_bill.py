@@ -4,12 +4,12 @@ from decimal import Decimal
 
 import pytest
 
-from api.bill.charges import Quantities, charges, totals
-from api.bill.metered import quantities
-from api.bill.prices import OWN_PRICES, BadPrices, read_prices
 from cluster.usage import SCALED
 from control_plane.state.usage_model import VolumeDay, backup_bytes
 from proto.meter_pb2 import InstanceTime, Usage
+from sixfold.billing.charges import Quantities, charges, totals
+from sixfold.billing.metered import quantities
+from sixfold.billing.prices import OWN_PRICES, BadPrices, read_prices
 from volume.limits import GIB
 
 PRICES = read_prices()
@@ -100,6 +100,6 @@ def test_half_a_month_projects_to_the_whole_one():
     ],
 )
 def test_bad_prices_are_refused(tmp_path, old, new, words):
-    (file := tmp_path / "prices.toml").write_text(OWN_PRICES.read_text().replace(old, new))
+    (file := tmp_path / "sixfold/billing/prices.toml").write_text(OWN_PRICES.read_text().replace(old, new))
     with pytest.raises(BadPrices, match=words):
         read_prices(file)

@@ -27,7 +27,7 @@ from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
 from launcher.local_instances import next_instance
 from proto.status_pb2 import ClusterStatus
-from sixfold.layout import cluster_spec, with_readers
+from sixfold.local.layout import cluster_spec, with_readers
 from volume.errors import InvalidRequest
 from volume.ids import SegmentId
 from volume.segment_state import SegmentState

@@ -10,9 +10,9 @@ from cluster.regions import Progress, Region, RegionState
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import regions as rules
 from control_plane.state.state import State
+from sixfold.commands.regions import parse_limit
 from sixfold.errors import CommandFailed
-from sixfold.region_urls import parse_region
-from sixfold.regions import parse_limit
+from sixfold.parsing.region_urls import parse_region
 from volume.errors import InvalidRequest
 
 

@@ -12,7 +12,7 @@ from control_plane.state.clock_history import PROBATION_S, ClockHistory, stored_
 from control_plane.state.fork_points import ANY_LSN, Bound
 from control_plane.state.model import ClusterSpec
 from control_plane.state.state import State
-from sixfold.clock_status import clock_warnings
+from sixfold.display.clock_status import clock_warnings
 from tests.simulation.sim_clock import SimClock
 from tests.unit.archive.backed_up import PLACE, BackedUp, backed_up
 from tests.unit.volume_client.volume_world import World, in_world

@@ -10,7 +10,7 @@ from cluster.processes import DesiredState
 from launcher.command_lines import command_line
 from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError
 from launcher.local_instances import next_instance
-from sixfold.layout import cluster_spec
+from sixfold.local.layout import cluster_spec
 
 SPEC = cluster_spec(7000, 1 << 20)
 

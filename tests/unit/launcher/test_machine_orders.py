@@ -8,7 +8,7 @@ from launcher.command_lines import command_line
 from launcher.local_cluster import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from launcher.machine_orders import must_end, with_assignment
 from proto import machines_pb2 as pb
-from sixfold.layout import cluster_spec
+from sixfold.local.layout import cluster_spec
 
 FOUNDING = replace(cluster_spec(), machine=MachineSpec("m1", "az1", "10.0.0.1", Stage.FOUNDING, True))
 

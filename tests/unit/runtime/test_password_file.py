@@ -8,7 +8,7 @@ from cluster.parameters import new_admin
 from cluster.passwords import SALT_BYTES, is_scram_of
 from runtime.password_file import password_in_environment, read_password, write_password
 from sixfold.errors import CommandFailed
-from sixfold.region_urls import parse_region
+from sixfold.parsing.region_urls import parse_region
 from volume.errors import InvalidRequest
 
 _PASSWORDS = [

@@ -9,8 +9,8 @@ import typer
 from launcher.local_cluster import DataDirectory
 from sixfold.api_access import parse_api, url_of
 from sixfold.errors import CommandFailed
-from sixfold.layout import cluster_spec
-from sixfold.settings import Settings, check_api, check_ports, prepare
+from sixfold.local.layout import cluster_spec
+from sixfold.local.settings import Settings, check_api, check_ports, prepare
 from tests.harness.ports import free_ports
 
 

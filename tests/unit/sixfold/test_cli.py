@@ -10,7 +10,7 @@ import pytest
 from cluster.processes import DesiredState
 from launcher.local_cluster import DataDirectory
 from sixfold.cli import main
-from sixfold.layout import cluster_spec
+from sixfold.local.layout import cluster_spec
 from tests.harness.ports import free_ports
 
 

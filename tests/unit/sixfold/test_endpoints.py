@@ -6,9 +6,9 @@ import pytest
 
 from cluster.endpoint import Endpoint
 from launcher.local_cluster import DataDirectory
-from sixfold import endpoints
+from sixfold.commands import endpoints
 from sixfold.errors import CommandFailed
-from sixfold.layout import HOST, cluster_spec
+from sixfold.local.layout import HOST, cluster_spec
 from tests.unit.sixfold.fake_control import FakeControl
 
 

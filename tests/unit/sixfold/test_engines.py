@@ -9,14 +9,14 @@ from cluster.engine import EngineName, Login
 from deploy.container.settings import CannotStart, up_command
 from launcher.local_cluster import DataDirectory
 from proto.status_pb2 import ClusterStatus
+from sixfold.commands.status import draw
+from sixfold.commands.up import what_next
+from sixfold.display.output import console
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
-from sixfold.output import console
-from sixfold.region_urls import parse_region
-from sixfold.settings import Settings, check_engines, prepare
-from sixfold.starting import start
-from sixfold.status import draw
-from sixfold.up import what_next
+from sixfold.local.settings import Settings, check_engines, prepare
+from sixfold.local.starting import start
+from sixfold.parsing.region_urls import parse_region
 
 _MYSQL = Settings(engine=EngineName.MYSQL)
 

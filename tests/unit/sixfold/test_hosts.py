@@ -7,10 +7,10 @@ import typer
 
 from launcher.local_cluster import MachineSpec, Stage
 from sixfold.errors import CommandFailed
-from sixfold.hosts import own_address, parse_address, parse_zone
-from sixfold.layout import cluster_spec
-from sixfold.machine_up import check_machine
-from sixfold.settings import Settings
+from sixfold.local.layout import cluster_spec
+from sixfold.local.machine_up import check_machine
+from sixfold.local.settings import Settings
+from sixfold.parsing.hosts import own_address, parse_address, parse_zone
 
 MEMBER = replace(cluster_spec(), machine=MachineSpec("m2", "az2", "203.0.113.77"))
 

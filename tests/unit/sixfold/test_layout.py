@@ -4,7 +4,7 @@ import pytest
 
 from launcher.local_cluster import LocalClusterError, ProcessSpec
 from sixfold.errors import CommandFailed
-from sixfold.layout import (
+from sixfold.local.layout import (
     BASE_PORT,
     BASE_PORT_MAX,
     cluster_spec,

@@ -3,7 +3,7 @@
 import pytest
 
 from sixfold.errors import CommandFailed
-from sixfold.locales import parse_locale
+from sixfold.parsing.locales import parse_locale
 
 
 def test_locales_are_taken_as_users_write_them() -> None:

@@ -14,9 +14,9 @@ from launcher.local_cluster import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, cluster_key
 from runtime.objects.opening import DirectoryObjectStore
-from sixfold.change_key import _change_folder, change_key
+from sixfold.commands.change_key import _change_folder, change_key
 from sixfold.errors import CommandFailed
-from sixfold.layout import cluster_spec
+from sixfold.local.layout import cluster_spec
 from sixfold.master_key import backup_access, use_master_key
 from volume.errors import InvalidRequest
 

@@ -12,11 +12,12 @@ from control_plane.state.model import Node, NodeId
 from launcher.local_cluster import DataDirectory
 from launcher.local_instances import emptiest_zone
 from proto.status_pb2 import ClusterStatus
-from sixfold import loss, nodes, ready
+from sixfold.commands import accept_loss, nodes
+from sixfold.commands.accept_loss import group_of
+from sixfold.commands.nodes import progress, waiting_for
 from sixfold.errors import CommandFailed
-from sixfold.layout import cluster_spec
-from sixfold.loss import group_of
-from sixfold.nodes import progress, waiting_for
+from sixfold.local import readiness
+from sixfold.local.layout import cluster_spec
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 
@@ -24,7 +25,7 @@ from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "LOOK_EVERY_S", 0.001)
-    monkeypatch.setattr(ready, "LOOK_EVERY_S", 0.001)
+    monkeypatch.setattr(readiness, "LOOK_EVERY_S", 0.001)
     monkeypatch.setattr(nodes, "STUCK_S", 0.01)
 
 
@@ -32,7 +33,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 def control(monkeypatch: pytest.MonkeyPatch) -> FakeControl:
     fake = FakeControl()
     monkeypatch.setattr(nodes, "ControlClient", fake)
-    monkeypatch.setattr(loss, "ControlClient", fake)
+    monkeypatch.setattr(accept_loss, "ControlClient", fake)
     return fake
 
 
@@ -157,7 +158,7 @@ def test_a_drain_forgives_a_control_plane_that_is_unreachable_for_a_moment(
 ) -> None:
     control.statuses = [found(1), PeerUnavailable("away"), PeerUnavailable("away"), found(0)]
     nodes.drain("s3", control="h:1")
-    monkeypatch.setattr(ready, "SILENCE_S_MAX", 0.02)
+    monkeypatch.setattr(readiness, "SILENCE_S_MAX", 0.02)
     control.statuses = [PeerUnavailable("away")]
     with pytest.raises(CommandFailed, match="stopped responding"):
         nodes.drain("s3", control="h:1")
@@ -211,10 +212,10 @@ def test_the_groups_name_has_to_be_typed(
     control.statuses = [{"without_read_quorum": [LOST]}]
     monkeypatch.setattr("sys.stdin", io.StringIO("yes\npg3\n"))
     with pytest.raises(CommandFailed, match="nothing was changed"):
-        loss.accept_loss("pg3", control="h:1")
+        accept_loss.accept_loss("pg3", control="h:1")
     assert control.told == []
     capsys.readouterr()
-    loss.accept_loss("pg3", control="h:1")
+    accept_loss.accept_loss("pg3", control="h:1")
     assert control.told == [("accept_loss", "main", 3)]
     told = capsys.readouterr().out.splitlines()
     assert "pg3 has no read quorum: 2 of its 6 copies are available, 3 are needed." in told[0]
@@ -224,7 +225,7 @@ def test_the_groups_name_has_to_be_typed(
 
 def test_it_is_not_asked_for_with_yes(control: FakeControl) -> None:
     control.statuses = [{"without_read_quorum": [LOST]}]
-    loss.accept_loss("pg3", yes=True, control="h:1")
+    accept_loss.accept_loss("pg3", yes=True, control="h:1")
     assert control.told == [("accept_loss", "main", 3)]
 
 
@@ -236,5 +237,5 @@ def test_it_is_not_asked_for_with_yes(control: FakeControl) -> None:
 def test_a_loss_is_accepted_only_where_there_is_one(control: FakeControl, lost: list[Any], why: str) -> None:
     control.statuses = [{"without_read_quorum": lost}]
     with pytest.raises(CommandFailed, match=why):
-        loss.accept_loss("pg3", yes=True, control="h:1")
+        accept_loss.accept_loss("pg3", yes=True, control="h:1")
     assert control.told == []

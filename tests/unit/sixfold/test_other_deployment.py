@@ -16,13 +16,13 @@ from runtime.rpc.calls import answering
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.transport import Handlers
-from sixfold.console import console
+from sixfold.commands.console import console
+from sixfold.commands.sql import sql
+from sixfold.commands.up import up
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.layout import cluster_spec
+from sixfold.local.layout import cluster_spec
 from sixfold.options import control_address
-from sixfold.sql import sql
-from sixfold.up import up
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
 from volume.errors import WrongDeployment

@@ -9,10 +9,10 @@ from cluster.engine import EngineName
 from launcher.local_cluster import DataDirectory, MachineSpec
 from proto import status_pb2 as pb
 from sixfold.errors import CommandFailed
-from sixfold.ready import StartDeadline
-from sixfold.rollback import OptionRollback
-from sixfold.settings import Settings, newer_mysql, prepare
-from sixfold.starting import start
+from sixfold.local.readiness import StartDeadline
+from sixfold.local.rollback import OptionRollback
+from sixfold.local.settings import Settings, newer_mysql, prepare
+from sixfold.local.starting import start
 from tests.harness.ports import free_ports
 
 _SAVED = Settings(base_port=7000, engine=EngineName.MYSQL, engine_settings=("a=1", "b=2"), mysql="/old")

@@ -5,9 +5,9 @@ import typer
 from rich.console import Console
 
 from proto.control_pb2 import NodeScrub
-from sixfold import scrub as module
+from sixfold.commands import scrub as module
+from sixfold.commands.scrub import is_intact, lines, scrub, summary
 from sixfold.errors import CommandFailed
-from sixfold.scrub import is_intact, lines, scrub, summary
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable
 

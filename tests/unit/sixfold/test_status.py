@@ -10,11 +10,12 @@ from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
-from sixfold import control_client, status
+from sixfold import control_client
+from sixfold.commands import status
+from sixfold.commands.status import draw
+from sixfold.display.output import console, size_text
+from sixfold.display.status_warnings import without_read_quorum
 from sixfold.errors import OlderCluster
-from sixfold.output import console, size_text
-from sixfold.status import draw
-from sixfold.status_warnings import without_read_quorum
 from tests.unit.sixfold.fake_control import FakeControl
 
 

@@ -13,12 +13,12 @@ from launcher import pids
 from launcher.command_lines import machine_command_line
 from launcher.local_cluster import MACHINE, DataDirectory, Stage
 from proto.status_pb2 import ClusterStatus, Process
-from sixfold import machine_up
+from sixfold.commands.up import run, what_next
 from sixfold.errors import CommandFailed
-from sixfold.layout import cluster_spec, next_storage
-from sixfold.ready import last_lines, readiness_problem
-from sixfold.settings import Settings, check_engines, prepare
-from sixfold.up import run, what_next
+from sixfold.local import machine_up
+from sixfold.local.layout import cluster_spec, next_storage
+from sixfold.local.readiness import last_lines, readiness_problem
+from sixfold.local.settings import Settings, check_engines, prepare
 from tests.harness.idle_process import idle_process
 from tests.harness.ports import free_ports
 

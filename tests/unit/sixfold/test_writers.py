@@ -6,8 +6,8 @@ import pytest
 
 from cluster.engine import EngineName
 from sixfold.errors import CommandFailed
-from sixfold.layout import cluster_spec, listeners, with_readers
-from sixfold.writers import check_writers
+from sixfold.local.layout import cluster_spec, listeners, with_readers
+from sixfold.multi_writer import check_writers
 
 _ONE = cluster_spec(engine=EngineName.MYSQL)
 _THREE = replace(with_readers(_ONE, 2), is_group=True)

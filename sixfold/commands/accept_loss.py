@@ -1,0 +1,67 @@
+"""`sixfold accept-loss`: rebuilds a protection group without the data that only its lost copies had."""
+
+import re
+from typing import Annotated
+
+import typer
+
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.display.status_warnings import offer_of_restore, without_read_quorum
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from volume.ids import MAIN_VOLUME
+from volume.quorum import COPIES
+
+
+def accept_loss(
+    group: Annotated[str, typer.Argument(metavar="GROUP", help="A protection group such as pg3.")],
+    dir: Dir = DEFAULT_DIR,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    control: Control = None,
+    cluster: Cluster = MAIN_VOLUME,
+) -> None:
+    """Rebuild a protection group from fewer copies than a read quorum, with data loss.
+
+    Use this only if at least four of the group's six copies are permanently
+    lost. If one of them can be recovered, recover it instead. With a backup,
+    `sixfold restore --from URL` is safer.
+
+    All data that is on none of the remaining copies is lost. Acknowledged
+    commits may be missing, and tables that span other groups may be
+    inconsistent. Lost copies are rejected if they return. This cannot be undone.
+    """
+    number = group_of(group)
+    name = f"pg{number}"
+    with ControlClient(control_address(dir, control)) as client:
+        found = client.status(cluster)
+        lost = next((each for each in found.without_read_quorum if each.group == number), None)
+        if lost is None:
+            raise CommandFailed(
+                f"{name} has a read quorum, or is not a protection group of this volume: there is no"
+                " loss to accept"
+            )
+        for line in offer_of_restore(found):
+            console.out(line)
+        if not lost.copies:
+            raise CommandFailed(f"cannot rebuild {name}: none of its copies is available")
+        lost.loss_accepted = False  # so that a repeated command shows the same prompt
+        console.out(without_read_quorum(lost))
+        console.out(
+            f"{name} will be rebuilt from {lost.copies} of {COPIES} copies. Data that only the other"
+            " copies had will be lost. Acknowledged transactions may be missing or incomplete."
+        )
+        if not yes:
+            typed = typer.prompt(f"Type {name} to confirm", default="", show_default=False)
+            if typed.strip() != name:
+                raise CommandFailed("cancelled; nothing was changed")
+        client.accept_loss(cluster, number)
+    console.out(f"Rebuilding {name} from the remaining copies. `sixfold status` shows the progress.")
+
+
+def group_of(text: str) -> int:
+    """The number in "pg3" or "3"."""
+    match = re.fullmatch(r"(?:pg)?(\d+)", text)
+    if match is None:
+        raise CommandFailed(f"{text!r} is not a protection group such as pg3")
+    return int(match[1])

@@ -1,0 +1,51 @@
+"""`sixfold audit`: prints the audit log of changes and denied requests."""
+
+import json
+from datetime import datetime
+from typing import Annotated
+
+import typer
+
+from clients.access import RIGHTS
+from clients.as_json import json_object
+from proto import rights_pb2 as pb
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.parsing.times import parse_duration, parse_time, to_second
+
+
+def audit(
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Show entries since this time, such as '10:05', 'yesterday 14:00' or '2 hours'.",
+        ),
+    ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Show the audit log: the time, caller, source and result of each change and each denied request."""
+    request = pb.GetAuditRequest(since_s=_since_s(since) if since else 0)
+    with ControlClient(control_address(dir, control)) as client:
+        lines = client.ask(RIGHTS, request, pb.GetAuditReply).line
+    if as_json:
+        print(json.dumps([json_object(each) for each in lines], indent=2))
+    else:
+        print("\n".join(map(_in_words, lines)) or "The audit log has no matching entries.")
+
+
+def _since_s(text: str) -> float:
+    now = datetime.now().astimezone()
+    try:
+        return now.timestamp() - parse_duration(text).total_seconds()
+    except CommandFailed:
+        return parse_time(text, now).timestamp()
+
+
+def _in_words(line: pb.Line) -> str:
+    what = f"{line.via}: {line.what}" if line.via else line.what
+    result = line.result + f" {line.count} times" * (line.count > 1) + f": {line.reason}" * bool(line.reason)
+    return f"{to_second(line.time_s)}  {line.who or 'a stranger'}  {line.address or '-'}  {what}  {result}"

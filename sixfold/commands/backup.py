@@ -1,0 +1,254 @@
+"""`sixfold backup`: turns a cluster's continuous backup on or off, or shows it."""
+
+import asyncio
+import json
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from backup.encryption import stored_key
+from backup.store import BackupStore
+from clients.as_json import json_object
+from launcher.local_cluster import DataDirectory
+from proto import archive_pb2 as pb
+from runtime.encryption.master_key import KeySource
+from runtime.objects.access import ARCHIVE_KEY, access_from_environment
+from runtime.objects.opening import open_objects
+from sixfold.catch_up import catch_up
+from sixfold.commands.backup_snapshots import delete_snapshot, list_snapshots
+from sixfold.commands.backup_verify import RestoreTest, verify
+from sixfold.commands.status import backup_line
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from sixfold.local.layout import parse_size
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, source_of
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.parsing.times import format_duration, parse_duration
+from volume.errors import no_such_cluster
+from volume.ids import MAIN_VOLUME
+from volume.limits import MIB
+
+_ACTIONS: Final = ("verify", "snapshots", "delete-snapshot")
+_USAGE: Final = "expected `verify [URL] [--no-restore]`, `snapshots [URL]` or `delete-snapshot [URL] NAME`"
+_LOOK_S: Final = 0.25
+_TELL_S: Final = 5.0
+_HELD_S_MAX: Final = 60.0
+
+
+def _rate(text: str) -> int:
+    try:
+        rate = parse_size(text.strip().removesuffix("/s"))
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
+    if not MIB <= rate < 2**63:
+        raise typer.BadParameter(f"invalid rate {text}: use a size of at least 1MiB, such as 20MiB")
+    return rate
+
+
+def _period(text: str) -> int:
+    if not (seconds := int(parse_duration(text).total_seconds())):
+        raise typer.BadParameter(
+            f"invalid retention period {text}: use a duration of at least one second, such as '7 days'"
+        )
+    return seconds
+
+
+def backup(
+    where: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[URL|off|verify|snapshots|delete-snapshot]",
+            help="Backup location: a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.",
+        ),
+    ] = None,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[URL] [NAME]",
+            help="The backup to inspect, if not the cluster's own, and the snapshot to delete.",
+        ),
+    ] = None,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            parser=_period,
+            metavar="LENGTH",
+            help="Retention period for point-in-time restore. Default: '7 days'.",
+        ),
+    ] = None,
+    no_restore: Annotated[
+        bool, typer.Option("--no-restore", help="With `verify`: skip the test restore.")
+    ] = False,
+    postgres: Annotated[
+        str | None,
+        typer.Option(
+            metavar="BINDIR",
+            help="With `verify`: directory of the PostgreSQL binaries, if not the deployment's.",
+        ),
+    ] = None,
+    mysql: Annotated[
+        str | None,
+        typer.Option(
+            metavar="BINDIR", help="With `verify`: directory of the MySQL binaries, if not the deployment's."
+        ),
+    ] = None,
+    rate: Annotated[
+        int | None,
+        typer.Option(
+            parser=_rate,
+            metavar="SIZE",
+            help="Upload limit per second for base backups; the log is not limited. Default: 64MiB.",
+        ),
+    ] = None,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait until the backup contains all commits made so far.")
+    ] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print one JSON object, or null if no backup is configured.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
+) -> None:
+    """Configure a cluster's continuous backup, or show its status.
+
+    Credentials come from the environment, such as AWS_ACCESS_KEY_ID and
+    AWS_SECRET_ACCESS_KEY. `off` stops the backup and deletes nothing.
+
+    `verify` reads the whole backup, and test-restores it into a temporary
+    directory. `snapshots` lists the snapshots in the backup, and
+    `delete-snapshot` deletes one. With a URL, these three need no running
+    deployment; an encrypted backup needs its master key.
+    """
+    if (rate or keep) and where in (None, "off", *_ACTIONS):
+        raise typer.BadParameter(
+            "the backup's URL is required too", param_hint="--rate" if rate else "--keep"
+        )
+    if (words and where not in _ACTIONS) or (no_restore and where != "verify"):
+        raise typer.BadParameter(_USAGE)
+    if (postgres, mysql) != (None, None) and (where != "verify" or no_restore):
+        raise typer.BadParameter("--postgres and --mysql apply only to the test restore of `verify`")
+    key = key_source(master_key_file, master_key_command)
+    if where in _ACTIONS:
+        key = key or source_of(DataDirectory(dir))
+        trial = None if no_restore else RestoreTest(DataDirectory(dir), postgres, mysql)
+        _act(where, words or [], lambda: _backup_of(cluster, dir, control), key, trial, as_json)
+        return
+    if key is not None:
+        raise typer.BadParameter(
+            "omit the master key: a backup is encrypted if and only if its deployment is"
+        )
+    with ControlClient(control_address(dir, control)) as client:
+        if wait and where != "off":
+            catch_up(client, cluster)
+        before = client.status(cluster)
+        if not before.HasField("volume"):
+            raise CommandFailed(no_such_cluster(cluster))
+        if where == "off":
+            client.set_backup(pb.SetBackupRequest(cluster=cluster, off=True))
+        elif where is not None:
+            client.set_backup(
+                pb.SetBackupRequest(
+                    cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0, keep_s=keep or 0
+                )
+            )
+        if wait and where != "off":
+            _wait(client, cluster, before.vdl, quietly=as_json)
+        found = client.status(cluster).backup
+    if as_json:
+        typer.echo(json.dumps(json_object(found) if found.url else None))
+    else:
+        _tell(cluster, before.backup.url, found, has_just_begun=where not in (None, "off") and not wait)
+
+
+def _tell(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun: bool) -> None:
+    if old_url not in ("", found.url):
+        console.out(f"Stopped the backup to {old_url}. Its data was not deleted.")
+    if has_just_begun:
+        console.out(
+            f"Started the continuous backup of {cluster} to {found.url}. `sixfold status` shows its progress."
+        )
+        console.out(f"The backup's retention period is {format_duration(found.keep_s)}.")
+    else:
+        console.print(backup_line(found), soft_wrap=True)
+
+
+def _act(
+    action: str,
+    words: list[str],
+    own_backup: Callable[[], pb.BackupStatus],
+    key: KeySource | None,
+    trial: RestoreTest | None,
+    as_json: bool,
+) -> None:
+    urls = len(words) - (action == "delete-snapshot")
+    if urls not in (0, 1):
+        raise typer.BadParameter(_USAGE)
+    reported = pb.BackupStatus(url=words[0]) if urls else own_backup()
+    access = backup_access(reported.url, key)
+    archive = BackupStore(open_objects(access))
+    if action == "verify":
+        verify(archive, reported, key if ARCHIVE_KEY in access.keys else None, trial, as_json=as_json)
+    elif action == "snapshots":
+        asyncio.run(list_snapshots(archive, as_json=as_json))
+    else:
+        asyncio.run(delete_snapshot(archive, words[-1], as_json=as_json))
+
+
+def _backup_of(cluster: str, dir: Path, control: str | None) -> pb.BackupStatus:
+    with ControlClient(control_address(dir, control)) as client:
+        status = client.status(cluster)
+    if not status.backup.url:
+        raise CommandFailed(f"{cluster} has no backup configured: specify the URL of a backup")
+    if status.encrypted:
+        check_encrypted(status.backup.url)
+    return status.backup
+
+
+def check_encrypted(url: str) -> None:
+    """Raise CommandFailed unless the backup has a key. A plaintext backup must not pass for an encrypted
+    deployment's.
+    """
+    if asyncio.run(stored_key(open_objects(access_from_environment(url)))) is None:
+        raise CommandFailed(
+            f"the deployment is encrypted, but its backup at {url} has no key: the backup was damaged or replaced."
+            " Put its object `key` back, or back up to an empty location"
+        )
+
+
+def _access(typed: str, dir: Path) -> pb.ObjectAccess:
+    if typed.isalpha() and not Path(typed).is_dir():  # such as `on` or `status`
+        raise CommandFailed(
+            f"expected a URL, `off`, or no argument to show the backup; for a new directory, use ./{typed}"
+        )
+    access = access_from_environment(typed)
+    if access.is_folder and Path(access.url).resolve().is_relative_to(dir.resolve()):
+        raise CommandFailed(
+            f"{access.url} is inside the data directory, and would be lost with it: choose a backup"
+            " location outside it"
+        )
+    return pb.ObjectAccess(url=access.url, keys=access.keys)
+
+
+def _wait(client: ControlClient, cluster: str, vdl: int, *, quietly: bool) -> None:
+    began_s = told_s = moved_s = time.monotonic()
+    while (found := client.status(cluster).backup).url:
+        now_s = time.monotonic()
+        has_commits = found.lsn == vdl or (found.lsn > vdl and found.behind_s < now_s - began_s)
+        if found.lsn and has_commits and not found.lacks_options:
+            return
+        if not found.held_by:
+            moved_s = now_s
+        if now_s - moved_s > _HELD_S_MAX:
+            raise CommandFailed(f"the backup is stalled, and keeps retrying: {found.held_by}")
+        if now_s - told_s >= _TELL_S and not quietly:
+            console.print(backup_line(found), soft_wrap=True)
+            told_s = now_s
+        time.sleep(_LOOK_S)
+    raise CommandFailed(f"{cluster} has no backup configured: start one with `sixfold backup URL`")

@@ -1,0 +1,158 @@
+"""`sixfold backup verify`: reads a whole backup, and test-restores its latest state into a temporary
+directory.
+"""
+
+import asyncio
+import json
+import secrets
+import shutil
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Final, NamedTuple
+
+import typer
+
+from backup.locks import RENEW_S, hold, release
+from backup.restore_plan import RestorePlan, plan_restore
+from backup.store import BackupStore
+from backup.verification import BackupVerifier, VerificationResult
+from cluster.engine import EngineName
+from launcher.local_cluster import DataDirectory
+from proto.archive_pb2 import BackupStatus
+from proto.status_pb2 import ClusterStatus
+from runtime.encryption.master_key import KeySource
+from sixfold.commands.clusters import to_millisecond
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console, counted, size_text
+from sixfold.engines import CLIENTS, bindir_of
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import status_with_retry
+from sixfold.master_key import use_master_key
+from sixfold.options import control_address
+from sixfold.testing.temporary import reserved_ports, temporary_folder
+from volume.commit_stamps import wall_us
+from volume.quorum import COPIES
+
+_LOOK_S: Final = 0.5
+_STUCK_S: Final = 180.0
+_RELEASE_S: Final = 10.0
+
+
+class RestoreTest(NamedTuple):
+    """The options of the test restore. It uses the deployment's binaries unless the user has named others."""
+
+    deployment: DataDirectory
+    postgres: str | None
+    mysql: str | None
+
+    def bindir(self, engine: EngineName) -> str:
+        named = self.mysql if engine is EngineName.MYSQL else self.postgres
+        return bindir_of(self.deployment, engine) if named is None else named
+
+
+def verify(
+    archive: BackupStore,
+    reported: BackupStatus,
+    key: KeySource | None,
+    trial: RestoreTest | None,
+    *,
+    as_json: bool,
+) -> None:
+    """Raise CommandFailed if the backup is corrupt. With a `key`, the test restore is encrypted too.
+
+    `reported` is the backup's progress according to its cluster, if the cluster was queried.
+    """
+    tell: Callable[[str], None] = (lambda _: None) if as_json else console.out
+    found = asyncio.run(_read_back(archive))
+    restore_plan = (
+        None if found.problems else asyncio.run(plan_restore(archive, asyncio.run(archive.index())))
+    )
+    reported_us = round(1e6 * reported.last_commit_s)
+    if (
+        restore_plan is not None
+        and restore_plan.mark.lsn < reported.lsn
+        and wall_us(restore_plan.mark.time_us) < reported_us
+    ):
+        found.problems.append(
+            f"the backup ends at {to_millisecond(wall_us(restore_plan.mark.time_us))}, but the cluster has uploaded commits"
+            f" up to {to_millisecond(reported_us)}: the newest objects in log/ are missing"
+        )
+    kinds = f"{counted(found.bases, 'base backup')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'log chunk')}"
+    tell("\n".join([*found.problems, f"Verified {size_text(found.size_bytes)}: {kinds} are intact."]))
+    restored_s = None
+    if restore_plan is not None and trial is not None and not found.problems:
+        time_us = _restore_once(archive, key, restore_plan, trial.bindir(restore_plan.facts.engine))
+        restored_s = time_us / 1e6
+        tell(f"A test restore to {to_millisecond(time_us)} answered a query, and was removed.")
+    if as_json:
+        typer.echo(json.dumps({"url": archive.url, **asdict(found), "restored_s": restored_s}))
+    if found.problems:
+        raise CommandFailed(
+            f"the backup has {counted(len(found.problems), 'problem')}. Put these objects back, or start"
+            " a new backup in an empty location"
+        )
+
+
+async def _read_back(archive: BackupStore) -> VerificationResult:
+    holder, check = f"verify {secrets.token_hex(8)}", BackupVerifier(archive)
+    reading = asyncio.create_task(check.run(await hold(archive, holder, time.time())))
+    renew_at_s = time.monotonic() + RENEW_S
+    try:
+        with console.status("reading") as spinner:
+            while not reading.done():
+                await asyncio.wait([reading], timeout=_LOOK_S)
+                spinner.update(f"{size_text(check.found.size_bytes)} read")
+                if time.monotonic() > renew_at_s:
+                    await hold(archive, holder, time.time())
+                    renew_at_s += RENEW_S
+        return reading.result()
+    finally:
+        reading.cancel()
+        await release(archive, holder)
+
+
+def _restore_once(archive: BackupStore, key: KeySource | None, restore_plan: RestorePlan, bindir: str) -> int:
+    """Run the test restore, and return the time of the last restored commit.
+
+    The engine does not serve unless it has replayed its whole log.
+    """
+    engine = restore_plan.facts.engine
+    size_bytes = sum(each.size_bytes for group in restore_plan.base.layers for each in group)
+    size_bytes += sum(each.size_bytes for each in restore_plan.pieces)
+    others = _holders(archive)
+    with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
+        if shutil.disk_usage(commands.folder).free < COPIES * size_bytes:
+            raise CommandFailed(
+                f"a test restore needs {size_text(COPIES * size_bytes)} in {commands.folder.parent}: set"
+                " TMPDIR to a directory with more space, or add --no-restore"
+            )
+        if key is not None:
+            use_master_key(DataDirectory(commands.folder), key)
+        commands.run(
+            "restore", "--from", archive.url, "--base-port", str(port), f"--{engine}={bindir}", "main"
+        )
+        commands.run("sql", stdin=f"{CLIENTS[engine].CATALOG_QUERY};")
+        with ControlClient(control_address(commands.folder, None)) as client:
+            time_us = _until_fetched(client).restore.time_us
+        give_up_at = time.monotonic() + _RELEASE_S
+        while _holders(archive) - others and time.monotonic() < give_up_at:
+            time.sleep(_LOOK_S)  # a leftover retention lock would block pruning for a day
+        return time_us
+
+
+def _holders(archive: BackupStore) -> set[str]:
+    return {holder for holder, _ in asyncio.run(archive.index()).holds}
+
+
+def _until_fetched(client: ControlClient) -> ClusterStatus:
+    last, moved_s = None, time.monotonic()
+    while (found := status_with_retry(client)).restore.state != "complete":
+        if found.restore != last and not found.restore.problem:
+            last, moved_s = found.restore, time.monotonic()
+        if time.monotonic() - moved_s > _STUCK_S:
+            raise CommandFailed(
+                f"the test restore is stalled: {found.restore.problem or 'no data is being fetched'}"
+            )
+        time.sleep(_LOOK_S)
+    return found

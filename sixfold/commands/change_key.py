@@ -1,0 +1,129 @@
+"""`sixfold change-key`: rewraps the data key with a new master key. No data is rewritten, and nothing
+restarts.
+
+The data directory and each backup change atomically. After an interruption, each opens with either the old or
+the new key, and rerunning the command finishes the rotation.
+"""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from backup.encryption import store_key, stored_key
+from launcher.local_cluster import DataDirectory
+from runtime.encryption.master_key import Encryption, KeySource
+from runtime.objects.access import access_from_environment
+from runtime.objects.opening import open_objects
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from sixfold.master_key import check_outside, key_source, make_if_missing, not_encrypted
+from sixfold.options import DEFAULT_DIR, Dir, control_address
+from volume.errors import VolumeError
+from volume.ids import MAIN_VOLUME
+
+_BACKUPS_S: Final = 15.0
+_LOOK_S: Final = 0.25
+
+
+def change_key(
+    master_key_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="File with the new master key. It is created if missing."),
+    ] = None,
+    master_key_command: Annotated[
+        str | None, typer.Option(metavar="COMMAND", help="A shell command that prints the new master key.")
+    ] = None,
+    old_key_file: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="File with the old master key, if it has moved since the last start."
+        ),
+    ] = None,
+    old_key_command: Annotated[
+        str | None, typer.Option(metavar="COMMAND", help="A shell command that prints the old master key.")
+    ] = None,
+    backup: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL", help="Change the key of this backup only. No running cluster may be writing to it."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+) -> None:
+    """Rotate the master key of an encrypted deployment and its backups, online.
+
+    With several machines, run this on each of them with the same new key.
+    """
+    new, old = key_source(master_key_file, master_key_command), key_source(old_key_file, old_key_command)
+    if new is None:
+        raise typer.BadParameter("specify the new key with --master-key-file or --master-key-command")
+    if backup is not None:
+        asyncio.run(_change_backup(backup, old, new))
+        return
+    master_id = _change_folder(DataDirectory(dir), old, new)
+    console.out(f"Changed the master key of {dir} to {master_id}.")
+    _tell_what_is_left(dir, master_id)
+
+
+def _change_folder(folder: DataDirectory, old: KeySource | None, new: KeySource) -> str:
+    if not folder.is_encrypted:
+        folder.load()  # raises if there is no deployment
+        raise not_encrypted(folder)
+    check_outside(folder, new)
+    with folder.lock("encryption.lock"):
+        found, what = Encryption.load(folder.encryption_file), f"the deployment in {folder.path}"
+        if new.file and not Path(new.file).exists():
+            found.key.unwrap(old or found.source, what)  # so that a rejected change creates no file
+            make_if_missing(new)
+        key = found.key.rewrapped(old or found.source, new, what)
+        Encryption(new, key).save(folder.encryption_file)
+    return key.master_id
+
+
+async def _change_backup(url: str, old: KeySource | None, new: KeySource) -> None:
+    if old is None:
+        raise typer.BadParameter("specify the backup's current key with --old-key-file or --old-key-command")
+    objects = open_objects(access_from_environment(url))
+    if (found := await stored_key(objects)) is None:
+        raise CommandFailed(f"there is no encrypted backup at {objects.url}")
+    make_if_missing(new)
+    key = found.rewrapped(old, new, f"the backup at {objects.url}")
+    await store_key(objects, key)
+    console.out(f"Changed the master key of the backup at {objects.url} to {key.master_id}.")
+
+
+def _tell_what_is_left(dir: Path, master_id: str) -> None:
+    """Wait for the leading control plane to rotate the active backups, and report which key each needs."""
+    give_up_at = time.monotonic() + _BACKUPS_S
+    try:
+        with ControlClient(control_address(dir, None)) as client:
+            leader_has_it = client.status().master_key == master_id
+            while (backups := _backups(client)) and leader_has_it and time.monotonic() < give_up_at:
+                if set(backups.values()) == {master_id}:
+                    break
+                time.sleep(_LOOK_S)
+    except VolumeError:
+        console.out("The deployment is not responding. Its backups need the old key until it runs again.")
+        return
+    for url, id in backups.items():
+        has = (
+            "the new key"
+            if id == master_id
+            else "the OLD key for now; `sixfold backup` shows when that has changed"
+        )
+        console.out(f"The backup at {url} needs {has}.")
+    console.out(
+        "Keep the old key for other machines, stopped backups and copies of the data directory that"
+        " still use it."
+    )
+
+
+def _backups(client: ControlClient) -> dict[str, str]:
+    """Return the ID of each backup's master key, by URL."""
+    names = {MAIN_VOLUME, *(each.volume.name for each in client.clusters() if each.is_cluster)}
+    found = (client.status(name).backup for name in sorted(names))
+    return {each.url: each.master_key for each in found if each.url}

@@ -1,0 +1,105 @@
+"""`sixfold clusters`: lists clusters, snapshots and the volumes that are kept for them."""
+
+import json
+from typing import Annotated, Any
+
+import typer
+from rich import box
+from rich.table import Table
+
+from cluster.engine import engine_called
+from proto.control_pb2 import ClusterFacts, VolumeFacts
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console, size_text
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.parsing.times import to_second
+
+
+def clusters(
+    dir: Dir = DEFAULT_DIR,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON array.")] = False,
+    control: Control = None,
+) -> None:
+    """List clusters and snapshots, with their source, expiry time and unshared size."""
+    with ControlClient(control_address(dir, control)) as client:
+        found = client.clusters()
+    if as_json:
+        typer.echo(json.dumps([_object(each) for each in found]))
+        return
+    ends = ["expires"] if any(each.expires_s for each in found) else []
+    headings = (
+        "name",
+        "engine",
+        "address",
+        "instances",
+        "source",
+        "own",
+        "shared",
+        "live",
+        "history",
+        "since",
+        *ends,
+    )
+    table = Table(*headings, box=box.SIMPLE_HEAD)
+    for each in found:
+        table.add_row(*_row(each)[: len(headings)])
+    console.print(table)
+
+
+def _row(facts: ClusterFacts) -> list[str]:
+    volume, kind = facts.volume, _kind(facts)
+    words = {
+        "member": f"volume of {facts.member}",
+        "past": f"{facts.past_of} until {to_second(facts.past_until_s)}",
+        "cluster": "stopped" if facts.stopped else facts.endpoint + " (paused)" * facts.paused,
+    }
+    return [
+        volume.name,
+        engine_called(volume.engine),
+        words.get(kind, kind),
+        ", ".join(facts.instance) or ("none" if kind == "cluster" else ""),
+        volume.source,
+        size_text(volume.own_bytes),
+        size_text(volume.shared_bytes),
+        *("" if size is None else size_text(size) for size in _live_and_history(volume).values()),
+        *(to_second(each) if each else "" for each in (volume.readable_since_s, facts.expires_s)),
+    ]
+
+
+def _object(facts: ClusterFacts) -> dict[str, Any]:
+    volume = facts.volume
+    return {
+        "name": volume.name,
+        "kind": _kind(facts),
+        "engine": engine_called(volume.engine),
+        "endpoint": facts.endpoint or None,
+        "instances": list(facts.instance),
+        "stopped": facts.stopped,
+        "paused": facts.paused,
+        "source": volume.source or None,
+        "own_bytes": volume.own_bytes,
+        "shared_bytes": volume.shared_bytes,
+        **_live_and_history(volume),
+        "window_s": volume.window_s,
+        "readable_since_s": volume.readable_since_s or None,
+        "expires_s": facts.expires_s or None,
+    }
+
+
+def _live_and_history(volume: VolumeFacts) -> dict[str, int | None]:
+    """Return the live and history sizes. A control plane of an older release reports neither."""
+    is_known = volume.HasField("history_bytes")
+    return {
+        "live_bytes": volume.live_bytes if is_known else None,
+        "history_bytes": volume.history_bytes if is_known else None,
+    }
+
+
+def _kind(facts: ClusterFacts) -> str:
+    if facts.is_cluster or facts.instance:
+        return "cluster"
+    if facts.member:
+        return "member"
+    if facts.past_of:
+        return "past"
+    return "snapshot" if facts.volume.ready else "not ready"

@@ -1,0 +1,290 @@
+"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window` and `delete`.
+
+A clone or a snapshot is a fork: a new volume that starts as another one was at a point in time. The control
+plane creates it.
+"""
+
+import math
+import secrets
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from cluster.engine import EngineName, engine_called
+from launcher.local_cluster import DataDirectory
+from proto.status_pb2 import ClusterStatus
+from sixfold.catch_up import catch_up
+from sixfold.commands.capacity import (
+    Gateway,
+    MaxAcu,
+    MinAcu,
+    PauseAfter,
+    QuietClients,
+    capacity_request,
+    check_new_capacity,
+)
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
+from sixfold.display.output import console
+from sixfold.engines import fetch_for, how_to_reach, parse_engine
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import status_with_retry, until_writer_serves, wait_until_ready
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.parsing.times import format_duration, parse_duration, parse_time, to_second
+from sixfold.temporary_clone import TTL_S, deleted_at_exit
+from volume.errors import LsnCollected, no_such_cluster
+from volume.ids import MAIN_VOLUME
+
+At = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TIME", help="Use the state at this point in time, such as '10:05' or '5 minutes ago'."
+    ),
+]
+NewName = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
+
+
+def create(
+    new: NewName,
+    engine: Annotated[
+        EngineName | None,
+        typer.Option(
+            metavar="NAME", parser=parse_engine, help="postgres or mysql. Default: the engine of `main`."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+) -> None:
+    """Create an empty cluster on the same storage nodes, with either engine."""
+    began_s = time.monotonic()
+    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    with ControlClient(control_address(dir, control)) as client:
+        chosen = engine or engine_called(client.status().engine)
+        if control is None:
+            fetch_for(DataDirectory(dir), chosen)
+        made = client.create_empty_cluster(new, chosen, spec)
+        found = _until_ready(client, made.instance, new, dir, control)
+    console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
+    for line in how_to_reach(found, DataDirectory(dir)):
+        console.out(line)
+
+
+def _until_ready(
+    client: ControlClient, instance: str, new: str, dir: Path, control: str | None
+) -> ClusterStatus:
+    try:
+        return wait_until_ready(DataDirectory(dir), instance, client, new)
+    except CommandFailed as error:
+        raise CommandFailed(
+            f"{error}; remove {new} with `{command('delete', new, dir=dir, control=control)}`"
+        ) from error
+
+
+def clone(
+    new: NewName,
+    at: At = None,
+    ttl: Annotated[
+        str | None,
+        typer.Option(
+            metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+    as_json: AsJson = False,
+) -> None:
+    """Create a copy-on-write clone of a cluster. No data is copied.
+
+    The clone and its source are independent, and either can be deleted first.
+    Anything in the clone that would reach other servers is disabled, such as
+    subscriptions, foreign servers, WAL archiving and scheduled jobs. The
+    command lists these, and how to enable them.
+    """
+    began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
+    if ttl is not None and not ttl_s:
+        raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
+    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
+        catch_up(client, cluster, at)
+        with _explaining_early_times(client, cluster):
+            made = client.create_cluster(cluster, new, moment_us(at), ttl_s, spec)
+        ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
+        found = _until_ready(client, made.instance, new, dir, control)
+        landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
+        console.out(f"Created {new}, a clone of {cluster} as of {landed}, in {took_s:.1f} s.")
+        for end_s in ends:
+            console.out(f"It will be deleted at {to_second(end_s)}.")
+        print_disabled(found)
+        for line in how_to_reach(found, DataDirectory(dir)):
+            console.out(line)
+    if as_json:
+        print_json(new, made.landed.time_us, found)
+
+
+@contextmanager
+def past(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
+    """Create a temporary clone of the cluster as of `at`, yield its name, and delete it afterwards."""
+    name = f"{source}-at-{secrets.token_hex(6)}"
+    with ControlClient(control_address(dir, control)) as client, deleted_at_exit(client, name, dir, control):
+        catch_up(client, source, at)
+        with _explaining_early_times(client, source):
+            made = client.create_cluster(source, name, moment_us(at), TTL_S)
+        with redirect_stdout(sys.stderr):
+            wait_until_ready(DataDirectory(dir), made.instance, client, name)
+            if console.is_terminal:
+                console.out(f"Reading {source} as of {to_millisecond(made.landed.time_us)}.")
+        yield name
+
+
+def snapshot(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The snapshot's name.")],
+    at: At = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+) -> None:
+    """Create a snapshot of a cluster's current or past state. It is kept until you delete it."""
+    with ControlClient(control_address(dir, control)) as client, _explaining_early_times(client, cluster):
+        catch_up(client, cluster, at)
+        landed = client.fork(cluster, name, moment_us(at))
+    console.out(f"Created snapshot {name} of {cluster} as of {to_millisecond(landed)}.")
+
+
+def delete(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A snapshot, or a cluster other than `main`.")],
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Permanently delete a cluster or a snapshot, and free its unshared space.
+
+    `main` and clusters with deletion protection cannot be deleted.
+    """
+    with ControlClient(control_address(dir, control)) as client:
+        client.delete_cluster(name)
+    console.out(f"Deleted {name}.")
+
+
+def backtrack(
+    to: Annotated[
+        str,
+        typer.Argument(
+            metavar="TIME", help="The point in time, such as 'yesterday 14:00' or '5 minutes ago'."
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the restore point, and change nothing.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Rewind a cluster in place to an earlier point in time. Clients must reconnect.
+
+    Later changes are kept for the retention window, so another backtrack can
+    undo this one. External replicas have already applied those changes, and
+    must be rebuilt. Subscriptions are disabled, because they would skip the
+    undone rows.
+    """
+    time_us, began_s = moment_us(to), time.monotonic()
+    if dry_run and as_json:
+        raise typer.BadParameter("--json cannot be combined with --dry-run")
+    with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
+        console.out(f"Requested time: {_with_offset(time_us / 1000000.0)}.")
+        with _explaining_early_times(client, cluster):
+            if dry_run:
+                landed = client.find_point(cluster, time_us)
+                console.out(f"Would backtrack {cluster} to {to_millisecond(landed)}.")
+                return
+            done = client.backtrack(cluster, time_us)
+        until_writer_serves(client, done.term, cluster)
+        found, took_s = status_with_retry(client, cluster), time.monotonic() - began_s
+        back = command("backtrack", _with_offset(int(done.left_s)), dir=dir, control=control, cluster=cluster)
+        console.out(f"Backtracked {cluster} to {to_millisecond(done.landed.time_us)} in {took_s:.1f} s.")
+        print_disabled(found)
+        console.out(f"To undo the backtrack: {back}")
+    if as_json:
+        print_json(cluster, done.landed.time_us, found)
+
+
+def window(
+    length: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="LENGTH",
+            help="The retention window, such as '3 days' or '12 hours'; '0 s' keeps no history.",
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+) -> None:
+    """Show or change a cluster's retention window, which is one day by default.
+
+    A longer window fills as time passes. Nearly full disks shorten it.
+    """
+    with ControlClient(control_address(dir, control)) as client:
+        if length is not None:
+            client.set_window(cluster, int(parse_duration(length).total_seconds()))
+        found = next((each.volume for each in client.clusters() if each.volume.name == cluster), None)
+    if found is None:
+        raise CommandFailed(no_such_cluster(cluster))
+    kept = f"{format_duration(found.window_s)} of history" if found.window_s else "no history"
+    console.out(f"{cluster} retains {kept}.")
+    if found.readable_since_s:
+        console.out(f"The earliest restorable time is {to_second(found.readable_since_s)}.")
+
+
+def moment_us(text: str | None) -> int:
+    """Parse a point in time into microseconds since 1970.
+
+    Without a time, return 0, which means the latest.
+    """
+    return 0 if text is None else round(1e6 * parse_time(text, datetime.now().astimezone()).timestamp())
+
+
+@contextmanager
+def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None]:
+    """Turn the error for a time that is too early into one that names the earliest restorable time."""
+    try:
+        yield
+    except LsnCollected as error:
+        begins = [
+            each.volume.readable_since_s
+            for each in client.clusters()
+            if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
+        ]
+        if not begins:
+            raise
+        raise CommandFailed(
+            f"the earliest restorable time of {source} is {to_second(min(begins))}"
+        ) from error
+
+
+def _with_offset(time_s: float) -> str:
+    """Format a local time with its UTC offset, so that it is unambiguous across zones and daylight saving
+    time.
+    """
+    return str(datetime.fromtimestamp(time_s, UTC).astimezone())
+
+
+def to_millisecond(time_us: int) -> str:
+    return f"{datetime.fromtimestamp(time_us / 1e6):%Y-%m-%d %H:%M:%S.%f}"[:-3]

@@ -1,0 +1,127 @@
+"""`sixfold demo`: shows a backtrack, the loss of a zone and a clone, with real commands on a temporary
+deployment.
+"""
+
+import signal
+import time
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import typer
+
+from cluster.engine import EngineName
+from sixfold.commands.demo_client import Client
+from sixfold.display.output import console
+from sixfold.engines import EngineOption, fetch
+from sixfold.errors import CommandFailed
+from sixfold.testing import Cluster, temporary_cluster
+from sixfold.testing.cluster import wait_until
+from sixfold.testing.drivers import DRIVERS
+
+_ROWS: Final = 100_000
+_MAKE_ORDERS: Final = {
+    EngineName.POSTGRES: f"CREATE TABLE orders AS SELECT generate_series(1, {_ROWS}) AS id",
+    EngineName.MYSQL: "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1), (2), (3)",
+}
+_ROWS_AROUND_KILL: Final = 300
+_PAUSE_S: Final = 3
+
+
+def demo(
+    pause: Annotated[
+        int | None,
+        typer.Option(
+            min=0,
+            max=600,
+            metavar="SECONDS",
+            help=f"Seconds to pause after each step. Default: {_PAUSE_S} in a terminal, otherwise 0.",
+        ),
+    ] = None,
+    engine: EngineOption = None,
+) -> None:
+    """Run a demo: undo a DROP TABLE, kill a zone under load, and clone a database.
+
+    The demo creates a deployment in a temporary directory, and removes it
+    afterwards.
+    """
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
+    if pause is None:
+        pause = _PAUSE_S if console.is_terminal else 0
+    engine = engine or EngineName.POSTGRES
+    fetch(engine)
+    _say("Starting six storage nodes in three zones, a writer and a reader.")
+    try:
+        with (
+            console.status("starting") as spinner,
+            temporary_cluster("--engine", engine, "--readers", "1") as cluster,
+        ):
+            spinner.stop()
+            terminal = _Terminal(cluster, pause)
+            for scene in (_undo_a_drop, _lose_a_zone, _clone):
+                console.out()
+                scene(cluster, terminal)
+    except DRIVERS[engine].error as error:
+        raise CommandFailed(f"the demo's client failed: {error}") from error
+    console.out()
+    _say("Removed the demo's deployment. Start your own with `sixfold up`.")
+
+
+@dataclass(frozen=True, slots=True)
+class _Terminal:
+    """Runs the demo's commands, and prints them as a shell session."""
+
+    cluster: Cluster
+    pause_s: int
+
+    def run(self, *words: str, lines: int | None = None) -> None:
+        """Show a command, run it, and show its output, or only the first `lines` of it."""
+        console.out("$ sixfold", *(f'"{word}"' if " " in word else word for word in words), style="bold")
+        for line in self.cluster.run(*words).rstrip().splitlines()[:lines]:
+            console.out(line.rstrip())
+        time.sleep(self.pause_s)
+
+
+def _say(text: str) -> None:
+    console.out(f"# {text}", style="cyan")
+
+
+def _wait_for_reader(cluster: Cluster) -> None:
+    wait_until(lambda: all(each["state"] == "ok" for each in cluster.status()["instances"]), "the reader")
+
+
+def _undo_a_drop(cluster: Cluster, terminal: _Terminal) -> None:
+    _say("1. Drop a table, and recover it with a backtrack.")
+    terminal.run("sql", _MAKE_ORDERS[cluster.engine])
+    before = cluster.now()
+    terminal.run("sql", "DROP TABLE orders")
+    terminal.run("backtrack", before.isoformat(" ", "milliseconds"), lines=2)
+    terminal.run("sql", "SELECT count(*) FROM orders", lines=3)
+
+
+def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
+    _say("2. Kill the writer's whole zone while a client inserts rows.")
+    _wait_for_reader(cluster)
+    zone = cluster.writer()["az"]
+    with Client(cluster, first_id=_ROWS + 1) as client:
+        client.wait_for_rows(_ROWS_AROUND_KILL)
+        terminal.run("kill", zone)
+        client.wait_for_rows(_ROWS_AROUND_KILL)
+    cluster.wait_for_writer()
+    writer, missing = cluster.writer(), client.missing()
+    _say(f"Failed over to {writer['id']} in {writer['az']}. The client checks its rows:")
+    console.out(
+        f"acknowledged {len(client.acknowledged)}   missing {missing}   longest gap {client.longest_gap_s():.1f} s",
+        style="bold red" if missing else "bold green",
+    )
+    if missing:
+        raise CommandFailed("acknowledged rows are missing. This is a bug in Sixfold: please report it")
+    time.sleep(terminal.pause_s)
+    terminal.run("start", zone)
+    _wait_for_reader(cluster)
+
+
+def _clone(_: Cluster, terminal: _Terminal) -> None:
+    _say("3. Clone the database without copying data, and change only the clone.")
+    terminal.run("clone", "dev", lines=1)
+    terminal.run("sql", "--cluster", "dev", "DELETE FROM orders")
+    terminal.run("sql", "--cluster", "main", "SELECT count(*) FROM orders", lines=3)

@@ -1,0 +1,127 @@
+"""`sixfold endpoints`: lists endpoints, and adds or removes custom ones."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Annotated, Final
+
+import typer
+from rich import box
+from rich.table import Table
+
+from cluster.endpoint import (
+    GATEWAY_ENDPOINT,
+    READER_ENDPOINT,
+    SAME_PORT_READER_ENDPOINT,
+    WRITER_ENDPOINT,
+    BalancingPolicy,
+    Endpoint,
+)
+from endpoints.choice import rank_targets, readers_or_writer
+from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
+from runtime.addresses import host_and_port
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.display.region_status import follows
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from volume.errors import no_such_cluster
+from volume.ids import MAIN_VOLUME
+
+ADDED_PORTS: Final = range(2, 10)
+"""The port offsets of custom endpoints, relative to the cluster endpoint."""
+
+
+def endpoints(
+    dir: Dir = DEFAULT_DIR,
+    add: Annotated[str | None, typer.Option(metavar="NAME", help="Add or change a custom endpoint.")] = None,
+    remove: Annotated[str | None, typer.Option(metavar="NAME", help="Remove a custom endpoint.")] = None,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(metavar="ID", help="With --add: route only to this instance. Repeatable."),
+    ] = None,
+    besides: Annotated[
+        list[str] | None,
+        typer.Option("--except", metavar="ID", help="With --add: never route to this instance. Repeatable."),
+    ] = None,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+) -> None:
+    """List, add or remove endpoints.
+
+    The cluster endpoint routes to the writer, or to all writers of a
+    multi-writer cluster. The reader endpoint balances connections across the
+    readers, if there are any. --add creates a custom endpoint for the instances
+    in --only, or for all except those in --except.
+    """
+    if remove == READER_ENDPOINT:
+        raise CommandFailed("the reader endpoint cannot be removed")
+    with ControlClient(control_address(dir, control)) as client:
+        if add is not None:
+            spec = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
+            console.out(f"Endpoint {add} is listening on {_put(client, spec)}.")
+        elif remove is not None:
+            if cluster == MAIN_VOLUME:
+                client.remove_endpoint(remove)
+            else:
+                client.change_cluster(DropEndpointRequest(cluster=cluster, name=remove))
+            console.out(f"Removed endpoint {remove}. Its existing connections stay open.")
+        else:
+            console.print(_table(cluster, client))
+
+
+def _put(client: ControlClient, spec: Endpoint) -> str:
+    """Add or change a custom endpoint, and return its address. A new one gets its own port in `main`, and its
+    own host elsewhere.
+    """
+    known = _endpoints_of(client, spec.cluster)
+    spec = replace(known.get(spec.name, spec), only=spec.only, besides=spec.besides)
+    if spec.cluster == MAIN_VOLUME:
+        address = spec.address or _free_address({name: each.address for name, each in known.items()})
+        client.set_endpoint(replace(spec, address=address))
+        return address
+    told = CustomEndpoint(name=spec.name, only=spec.only, besides=spec.besides, spread=spec.spread)
+    client.change_cluster(PutEndpointRequest(cluster=spec.cluster, endpoint=told))
+    return _endpoints_of(client, spec.cluster)[spec.name].address
+
+
+def _endpoints_of(client: ControlClient, cluster: str) -> dict[str, Endpoint]:
+    return {each.name: each for each in client.endpoints().endpoints if each.cluster == cluster}
+
+
+def _free_address(known: Mapping[str, str]) -> str:
+    """Return a free address next to the reader endpoint's. `known` has the addresses by endpoint name."""
+    if READER_ENDPOINT not in known:
+        raise CommandFailed("this cluster has no endpoints: start its control plane with --reader-endpoint")
+    host, port = host_and_port(known[READER_ENDPOINT])
+    for offset in ADDED_PORTS:
+        if (address := f"{host}:{port - 1 + offset}") not in known.values():
+            return address
+    raise CommandFailed(f"a cluster can have at most {len(ADDED_PORTS)} custom endpoints")
+
+
+def _table(cluster: str, client: ControlClient) -> Table:
+    routes = client.endpoints()
+    endpoints, targets = routes.endpoints, routes.targets
+    table = Table("endpoint", "address", "routes to", box=box.SIMPLE_HEAD)
+    here = [each for each in targets if each.cluster == cluster]
+    if not here and cluster != MAIN_VOLUME:
+        raise CommandFailed(no_such_cluster(cluster))
+    writer = next((each.id for each in here if each.writes), "no writer")
+    found = client.status(cluster)
+    if found.HasField("writer_group"):
+        writer = ", ".join(found.writer_group.writing) or "nobody"
+    table.add_row(
+        "cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer
+    )
+    for endpoint in endpoints:
+        if endpoint.cluster == cluster and endpoint.name not in (
+            WRITER_ENDPOINT,
+            SAME_PORT_READER_ENDPOINT,
+            GATEWAY_ENDPOINT,
+        ):
+            members = [each for each in rank_targets(endpoint, here, {}) if each.serves]
+            readers = members if endpoint.spread is BalancingPolicy.ALL else readers_or_writer(members)
+            table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
+    for target in here:
+        table.add_row(target.id, target.sql, target.id if target.serves else "not responding")
+    return table

@@ -1,0 +1,179 @@
+"""`sixfold follow`: creates a secondary region, which starts from the primary's backup and then replicates
+it.
+"""
+
+import asyncio
+import os
+import time
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from backup.restore_plan import RestorePlan, plan_restore
+from backup.store import BackupStore
+from clients.regions import FIRST_REGION_STATE
+from cluster.regions import Region, RegionState
+from launcher.local_cluster import DataDirectory, DeploymentSpec
+from proto import regions_pb2 as pb
+from runtime.objects.access import ObjectStoreAccess
+from runtime.objects.opening import open_objects
+from runtime.password_file import password_in_environment, write_password
+from sixfold.commands.regions import until_regions
+from sixfold.commands.restore import restore_from
+from sixfold.commands.up import BasePort, MySql, Postgres, Set, engine_options
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from sixfold.local.settings import check_engines, check_ports, new_spec
+from sixfold.local.source_binaries import with_source_binaries
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
+from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.parsing.region_urls import parse_region
+from volume.commit_stamps import wall_us
+from volume.errors import NotTrusted, PeerUnavailable, VolumeError
+from volume.ids import MAIN_VOLUME
+
+_BACKUP_S: Final = 20.0
+_LOOK_S: Final = 0.5
+_TO_MACHINES: Final = (
+    "A primary on several machines requires SIXFOLD_TOKEN (an administrator's access token) and"
+    " SIXFOLD_PASSWORD"
+)
+
+
+def follow(
+    cluster_url: Annotated[
+        str, typer.Argument(metavar="CLUSTER_URL", help="The primary region: HOST:PORT, or its URL.")
+    ],
+    backup: Annotated[
+        str, typer.Option("--from", metavar="URL", help="The primary region's backup location.")
+    ],
+    name: Annotated[
+        str, typer.Option(metavar="REGION", help="This region's name. Default: region2, region3, ...")
+    ] = "",
+    primary_name: Annotated[
+        str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")
+    ] = "",
+    own_url: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL",
+            help="The address at which other regions reach this one. Default: its cluster endpoint.",
+        ),
+    ] = None,
+    readers: Annotated[int, typer.Option(min=0, max=15, help="Start this many readers.")] = 0,
+    dir: Dir = DEFAULT_DIR,
+    base_port: BasePort = None,
+    set: Set = None,
+    postgres: Postgres = None,
+    mysql: MySql = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
+) -> None:
+    """Create a secondary region in an empty data directory.
+
+    Its reader endpoint serves reads, and its cluster endpoint routes to the
+    primary region.
+    """
+    began_s, folder = time.monotonic(), DataDirectory(dir)
+    primary = parse_region(primary_name, cluster_url)
+    settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
+    if folder.exists():
+        raise CommandFailed(
+            f"{folder.path} already contains a deployment: choose an empty --dir for the new region"
+        )
+    key, password = key_source(master_key_file, master_key_command), password_in_environment()
+    access = backup_access(backup, key)
+    # Refuse a wrong backup before anything changes.
+    with console.status("waiting for the first base backup"):
+        engine = asyncio.run(_until_backed_up(access, 0.0)).facts.engine
+    settings = with_source_binaries(settings, engine, access.url)
+    spec = new_spec(engine, settings)
+    own = parse_region(name, own_url or spec.endpoint)
+    check_ports(spec, ())
+    check_engines(folder, replace(settings, engine=engine))
+    use_master_key(folder, key)
+    region_state = _join(primary, own, access)
+    file = folder.data_dir(spec.control.id) / FIRST_REGION_STATE
+    try:
+        _save(region_state, file)
+        if password:
+            write_password(folder.password_file, password)
+        restore_from(backup, MAIN_VOLUME, dir, settings)
+        with ControlClient(control_address(dir)) as client:
+            until_regions(
+                client,
+                _streams,
+                f"nothing is being replicated: check that the backup is a recent one of {primary.sql}",
+            )
+    except (CommandFailed, VolumeError, OSError) as error:
+        if not folder.exists():
+            file.unlink(missing_ok=True)
+        undo = command("leave", region_state.own, dir=dir, control=primary.control)
+        raise CommandFailed(
+            f"{error}. The primary retains log for {region_state.own} until you run `{undo}`"
+        ) from error
+    console.out(
+        f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - began_s:.1f} s."
+    )
+    _say_what_next(spec, region_state, dir)
+
+
+def _say_what_next(spec: DeploymentSpec, region_state: RegionState, dir: Path) -> None:
+    console.out(f"  {spec.process('endpoints').address} serves reads")
+    console.out(f"  {spec.endpoint} routes to the primary")
+    console.out(f"  {command('regions', dir=dir)}")
+    if os.environ.get("SIXFOLD_TOKEN") and region_state.charter:
+        giving = command("region-token", region_state.charter.primary.name, dir=dir)
+        console.out(f"Next, give it an access token of the primary: {giving}")
+
+
+def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionState:
+    """Register with the primary. It retains its log only from now on, so wait until the backup reaches this
+    time.
+    """
+    joined_s = time.time()
+    try:
+        with ControlClient(control_address(DEFAULT_DIR, primary.control)) as client:
+            request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
+            region_state = client.ask_region(request)
+    except NotTrusted as error:
+        raise CommandFailed(f"{error}. {_TO_MACHINES}") from error
+    except PeerUnavailable as error:
+        raise CommandFailed(
+            f"no control plane is responding at {primary.control}: start the primary, or add"
+            " ?control=HOST:PORT to its URL"
+        ) from error
+    with console.status("waiting for the backup's next upload"):
+        asyncio.run(_until_backed_up(backup, joined_s))
+    return region_state
+
+
+async def _until_backed_up(access: ObjectStoreAccess, time_s: float) -> RestorePlan:
+    """Wait until the backup reaches `time_s`. After a timeout an older one is accepted, because the primary
+    may have been idle.
+    """
+    give_up_at = time.monotonic() + _BACKUP_S
+    archive = BackupStore(open_objects(access))
+    while True:
+        index, is_late = await archive.index(), time.monotonic() > give_up_at
+        if is_late or any(span.bases for span in index.spans):
+            restore_plan = await plan_restore(archive, index)
+            if is_late or wall_us(restore_plan.mark.time_us) >= 1e6 * time_s:
+                return restore_plan
+        await asyncio.sleep(_LOOK_S)
+
+
+def _save(region_state: RegionState, path: Path) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        file.write(pb.Standing(**asdict(region_state)).SerializeToString())
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def _streams(found: pb.GlobalStatus) -> bool:
+    return any(each.name == found.own and each.state == "ok" for each in found.members)

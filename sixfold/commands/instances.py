@@ -1,0 +1,100 @@
+"""`sixfold add-reader`, `remove-reader`, `failover` and `events`: commands about db instances."""
+
+import time
+from typing import Annotated
+
+import typer
+
+from launcher.local_cluster import DataDirectory
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.display.region_status import changes_of_primary
+from sixfold.local.readiness import until_writer_serves, wait_until_ready
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from volume.ids import MAIN_VOLUME
+from volume.limits import TIER_LAST, TIER_USUAL
+
+
+def add_reader(
+    dir: Dir = DEFAULT_DIR,
+    az: Annotated[
+        str | None,
+        typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest instances."),
+    ] = None,
+    tier: Annotated[
+        int,
+        typer.Option(
+            min=0, max=TIER_LAST, help="Promotion tier. A failover promotes a reader of the lowest tier."
+        ),
+    ] = TIER_USUAL,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+) -> None:
+    """Add a reader (read replica) to a cluster.
+
+    A reader shares the writer's volume, so it starts in about a second at any
+    database size. If the writer is lost, a reader is promoted. In a cluster
+    without instances, the new instance becomes the writer.
+    """
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        added = client.start_instance(cluster, az, tier)
+        found = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
+    role = "writer" if found.writer == added.instance else "reader"
+    console.out(
+        f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - began_s:.1f} s."
+    )
+
+
+def remove_reader(
+    reader: Annotated[str, typer.Argument(metavar="ID", help="An instance such as db2.")],
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Stop a reader, and remove it from its cluster."""
+    with ControlClient(control_address(dir, control)) as client:
+        client.remove_instance(reader)
+    console.out(f"Removed {reader}.")
+
+
+def failover(
+    to: Annotated[
+        str | None, typer.Option(metavar="ID", help="The instance to promote. Default: the best reader.")
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    cluster: Cluster = MAIN_VOLUME,
+) -> None:
+    """Switch over: promote another instance to writer. The old writer becomes a reader."""
+    with ControlClient(control_address(dir, control)) as client:
+        began_s = time.monotonic()
+        _, term = client.fail_over(to or "", cluster)
+        writer = until_writer_serves(client, term, cluster)
+    console.out(f"Promoted {writer} to writer in {time.monotonic() - began_s:.1f} s.")
+
+
+def events(
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    cluster: Cluster = MAIN_VOLUME,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Show the events of all clusters, instances and snapshots.")
+    ] = False,
+) -> None:
+    """List each change of writer or primary region, with its time, reason and downtime."""
+    with ControlClient(control_address(dir, control)) as client:
+        if everything:
+            lines = [(each.time_s, f"{each.subject}: {each.message}") for each in client.events()]
+        else:
+            lines = _changes_of_writer(client, cluster)
+    for time_s, line in sorted(lines, key=lambda each: each[0]):
+        console.out(f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time_s))}  {line}")
+
+
+def _changes_of_writer(client: ControlClient, cluster: str) -> list[tuple[float, str]]:
+    writers = client.writers(cluster)
+    lines = changes_of_primary(client.status(cluster).regions)
+    for each in reversed(writers):
+        took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
+        lines.append((each.lost_at_s, f"{each.writer:6} writer  {took:>8}  {each.reason}"))
+    return lines

@@ -1,0 +1,138 @@
+"""`sixfold leave`: removes a machine from its deployment, or a region from its global database."""
+
+import time
+from typing import Annotated, Final
+
+import typer
+
+from launcher.local_cluster import DataDirectory, MachineSpec, Stage
+from proto import machines_pb2 as pb
+from proto.status_pb2 import ClusterStatus
+from sixfold.commands.regions import leave_region
+from sixfold.control_client import ControlClient
+from sixfold.display.machine_status import how_to_replace
+from sixfold.display.output import console, counted
+from sixfold.display.region_status import follows
+from sixfold.errors import CommandFailed
+from sixfold.local.stop import stop
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from volume.errors import MachineRemoved, PeerUnavailable
+
+LOOK_EVERY_S: Final = 0.5
+SILENCE_S_MAX: Final = 20.0
+"""How long the control plane may be unreachable. The machine that leaves may host its leader."""
+
+_NEW_SECRETS: Final = (
+    "The removed machine still has the SQL password and the API's access key. If you do not trust it,"
+    " rotate both; this needs downtime.\n"
+    "On a remaining machine, in the parent of its data directory:\n"
+    "  sixfold down --all\n"
+    "  openssl rand -hex 16 > .sixfold/password\n"
+    "  rm .sixfold/api/credentials\n"
+    "  sixfold up --detach\n"
+    "Then copy both files to every other machine, and run `sixfold up --detach` there. See"
+    " docs/operate/security.md."
+)
+
+
+def leave(
+    name: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[MACHINE_OR_REGION]", help="Another machine, or a region that is permanently lost."
+        ),
+    ] = None,
+    lost: Annotated[
+        bool,
+        typer.Option(
+            "--lost",
+            help="The machine is permanently lost: remove it without draining, even if it is the last"
+            " of its zone.",
+        ),
+    ] = False,
+    stand_ins: Annotated[
+        bool,
+        typer.Option(
+            "--stand-ins",
+            help="Allow removing the last machine of a zone. Other machines then run temporary storage"
+            " nodes for that zone.",
+        ),
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Remove a machine from its deployment, or detach a secondary region.
+
+    A machine's segments and instances first move to other machines, without
+    downtime. A detached region keeps its data, and starts to accept writes.
+    """
+    folder = DataDirectory(dir)
+    own = None if control else folder.load().machine
+    with ControlClient(control_address(dir, control)) as client:
+        machine = _machine_meant(name, own, found := client.status())
+        if machine is None:
+            if lost or stand_ins:
+                raise CommandFailed(
+                    "--lost and --stand-ins apply only to machines: `sixfold status` lists them"
+                )
+            return leave_region(client, name)
+        is_own = own is not None and own.name == machine
+        try:
+            _drain(
+                client,
+                pb.LeaveRequest(machine=machine, stand_ins=stand_ins or lost, lost=lost),
+                is_own=is_own,
+            )
+        except KeyboardInterrupt:
+            console.out(
+                f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
+            )
+            raise typer.Exit(INTERRUPTED) from None
+    if is_own:
+        stop(folder, folder.change(lambda spec: spec.with_machine(stage=Stage.LEFT)))
+    console.out(
+        f"Removed {machine} from the deployment. {folder.path if is_own else 'Its data directory'} can"
+        " be deleted."
+    )
+    console.out(_NEW_SECRETS)
+    if lost:
+        gone = next(each for each in found.machines if each.name == machine)
+        console.out("\n".join(how_to_replace(gone, found)))
+
+
+def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
+    """Return the machine that the user means, or None if the name means a region."""
+    if name is None:
+        if found.machines and follows(found) and own:
+            raise CommandFailed(
+                f"specify what to remove: this machine (`sixfold leave {own.name}`), or this whole"
+                f" region (`sixfold leave {found.regions.own}`)"
+            )
+        return own.name if own else None
+    if any(each.name == name for each in found.regions.members) or not found.machines:
+        return None
+    # A lost machine may have the same address as its replacement.
+    for each in sorted(found.machines, key=lambda it: it.state == "lost"):
+        if name in (each.name, each.host):
+            return each.name
+    names = [each.name for each in found.machines] + [each.name for each in found.regions.members]
+    raise CommandFailed(f"no machine or region is named {name!r}; choose one of {', '.join(names)}")
+
+
+def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
+    """Wait until the machine is removed, and print a line whenever the remaining work changes."""
+    with console.status(f"checking whether {request.machine} is reachable"):
+        reply, shown, heard_s = client.leave(request), "", time.monotonic()
+    with console.status(f"removing {request.machine}"):
+        while not reply.removed:
+            left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
+            if shown != (shown := left):
+                console.out(f"  {left} left on {request.machine}")
+            time.sleep(LOOK_EVERY_S)
+            try:
+                reply, heard_s = client.leave(request), time.monotonic()
+            except PeerUnavailable as error:
+                if is_own and isinstance(error, MachineRemoved):
+                    return
+                if time.monotonic() - heard_s > SILENCE_S_MAX:
+                    raise CommandFailed(f"{error}; the removal of {request.machine} continues") from error

@@ -1,0 +1,190 @@
+"""`sixfold add-node`, `drain` and `remove-node`: add and remove storage nodes online."""
+
+import time
+from typing import Annotated, Final
+
+import typer
+from rich.status import Status
+
+from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.local_instances import check_zone, emptiest_zone
+from proto import status_pb2 as pb
+from sixfold.control_client import ControlClient, ControlTarget
+from sixfold.display.output import console, counted
+from sixfold.display.status_tables import copied, segment_name
+from sixfold.errors import CommandFailed
+from sixfold.local.layout import HOST, next_storage
+from sixfold.local.readiness import status_with_retry, wait_until_ready
+from sixfold.local.settings import is_taken
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+
+LOOK_EVERY_S: Final = 0.25
+STUCK_S: Final = 3.0
+"""The command stops waiting if no segment could move for this long.
+
+The control plane plans twice a second.
+"""
+
+
+def add_node(
+    dir: Dir = DEFAULT_DIR,
+    az: Annotated[
+        str | None,
+        typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest storage nodes."),
+    ] = None,
+    id: Annotated[
+        str | None, typer.Option(metavar="ID", help="For a node on another machine: its name.")
+    ] = None,
+    address: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="For a node on another machine: its listen address."),
+    ] = None,
+    control: Control = None,
+) -> None:
+    """Add a storage node.
+
+    The command starts a node with the next name, on free ports. The node
+    receives segments when the volume grows, when another node fails or is
+    drained, and when a node in its zone holds at least two more than it does.
+
+    If you manage the processes yourself, start the node first. Then register it
+    with --id, --az, --address and --control.
+    """
+    folder = DataDirectory(dir)
+    if (id, address, control) == (None, None, None) and not folder.load().machine:
+        added = _start_node(folder, az)
+        console.out(f"Added storage node {added.id} in {added.az} at {added.address}.")
+    elif (id, address) == (None, None) and _has_machines(control_address(dir, control)):
+        with ControlClient(control_address(dir, control)) as client:
+            placed = client.add_node("", az or "", "")
+            wait_until_ready(folder, placed.node, client)
+        console.out(f"Added storage node {placed.node} in {placed.az} at {placed.address}.")
+    elif id and az and address and control:
+        with ControlClient(control_address(dir, control)) as client:
+            client.add_node(id, az, address)
+        console.out(f"Added storage node {id} in {az}.")
+    else:
+        raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
+
+
+def _has_machines(where: ControlTarget) -> bool:
+    with ControlClient(where) as client:
+        return bool(client.status().machines)
+
+
+def _start_node(folder: DataDirectory, az: str | None) -> ProcessSpec:
+    """Start another storage node in a local deployment, and return once it responds."""
+
+    def add(spec: DeploymentSpec) -> DeploymentSpec:
+        zone = az or emptiest_zone(spec, "storage")
+        return spec.with_process(next_storage(spec, zone, lambda port: not is_taken(f"{HOST}:{port}")))
+
+    spec = folder.load()
+    check_zone(spec, az)
+    with ControlClient(control_address(folder.path)) as control:
+        control.status()  # raises if no control plane would start the process
+        added = folder.change(add).of_role("storage")[-1]
+        control.add_node(added.id, added.az, added.address)
+        wait_until_ready(folder, added.id, control)
+    return added
+
+
+def drain(
+    node: Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s3.")],
+    dir: Dir = DEFAULT_DIR,
+    undo: Annotated[
+        bool, typer.Option("--undo", help="Cancel the drain, so that the node accepts segments again.")
+    ] = False,
+    control: Control = None,
+) -> None:
+    """Move all segments of a storage node to other nodes, without downtime.
+
+    The command returns when the node is empty, and ready for `sixfold
+    remove-node`. The drain continues after Ctrl-C. Exit status 1 means that no
+    other node has room.
+    """
+    with ControlClient(control_address(dir, control)) as client:
+        left = client.drain(node, undo=undo)
+        if undo:
+            console.out(f"{node} accepts segments again.")
+            return
+        if left:
+            moves = f"Moving {counted(left, 'segment')} of {node} to other nodes."
+            console.out(f"{moves} The drain continues after Ctrl-C.")
+            try:
+                with console.status(f"draining {node}") as spinner:
+                    _watch_drain(node, client, spinner)
+            except KeyboardInterrupt:
+                console.out(f"The drain continues. Cancel it with `sixfold drain {node} --undo`.")
+                raise typer.Exit(INTERRUPTED) from None
+    console.out(f"Drained {node}: it holds no segments.")
+
+
+def remove_node(
+    node: Annotated[str, typer.Argument(metavar="NODE", help="A storage node such as s7.")],
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Remove a storage node that holds no segments.
+
+    Run `sixfold drain` first. A lost node holds none once its segments have been
+    replaced. If Sixfold started the node, this stops its process and deletes its
+    directory; otherwise, stop it yourself.
+    """
+    with ControlClient(control_address(dir, control)) as client:
+        client.remove_node(node)
+    console.out(f"Removed {node}.")
+
+
+def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
+    """Return when the node holds no segment. Raises CommandFailed if none of its segments can move."""
+    told: dict[str, str] = {}
+    stuck_since = time.monotonic()
+    while True:
+        found = status_with_retry(control)
+        for each in found.changes:
+            if each.from_ == node and told.get(name := segment_name(each)) != each.to:
+                told[name] = each.to
+                console.out(f"  {name}  {node} -> {each.to}")
+        own = next((each for each in found.nodes if each.id == node), None)
+        if own is None or not own.segments:
+            return
+        if not own.draining:
+            raise CommandFailed(
+                f"the drain of {node} was cancelled; {counted(own.segments, 'segment')} left there"
+            )
+        if len(own.stuck) < own.segments:
+            stuck_since = time.monotonic()
+        elif time.monotonic() - stuck_since > STUCK_S:
+            raise CommandFailed(no_room_message(own))
+        spinner.update(progress(own, found))
+        time.sleep(LOOK_EVERY_S)
+
+
+def progress(own: pb.Node, found: pb.ClusterStatus) -> str:
+    changes = [each for each in found.changes if each.from_ == own.id]
+    going = ", ".join(f"{segment_name(each)} -> {each.to}: {copied(each)}" for each in changes)
+    return f"{counted(own.segments, 'segment')} left on {own.id}. {going or waiting_for(own.id, found)}"
+
+
+def waiting_for(node: str, found: pb.ClusterStatus) -> str:
+    """Return why no segment is moving at the moment."""
+    groups = {each.group for each in found.segments if each.node == node}
+    ill = [
+        f"{segment_name(each)} on {each.node} is {each.state}"
+        for each in found.segments
+        if each.group in groups and each.state not in ("ok", "behind")
+    ]
+    return (
+        f"A segment moves only when all segments of its group are healthy: {', '.join(ill[:3])}"
+        if ill
+        else ""
+    )
+
+
+def no_room_message(own: pb.Node) -> str:
+    return (
+        f"cannot move {counted(own.segments, 'segment')} of {own.id}: no other node has room, because a"
+        f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {own.az}`"
+        f" to let the drain continue, or cancel it with `sixfold drain {own.id} --undo`"
+    )

@@ -1,0 +1,155 @@
+"""`sixfold regions`, `switchover`, `promote` and `leave`: commands about a global database."""
+
+import json
+import time
+from collections.abc import Callable
+from typing import Annotated, Final
+
+import typer
+
+from clients.as_json import json_object
+from cluster.regions import PrimaryTerm, RegionState
+from proto import regions_pb2 as pb
+from sixfold.control_client import ControlClient
+from sixfold.display.disabled import print_disabled
+from sixfold.display.output import console
+from sixfold.display.region_status import backup_warning, exact_time, region_notes, regions_table
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import READY_S_MAX, status_with_retry
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.parsing.times import parse_duration
+
+_NO_LIMIT: Final = ("off", "none")
+
+
+def regions(
+    max_lag: Annotated[
+        str | None,
+        typer.Option(
+            metavar="LENGTH",
+            help="Block commits while every secondary region lags by more than this, such as '20 s'; or off.",
+        ),
+    ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Show the primary and secondary regions and their lag, or limit the lag."""
+    with ControlClient(control_address(dir, control)) as client:
+        if max_lag is not None:
+            client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag)))
+        found = client.status().regions
+    if as_json:
+        typer.echo(json.dumps(json_object(found)))
+    elif not found.members:
+        console.out("This cluster has no other regions. Create one with `sixfold follow`.")
+    else:
+        console.print(regions_table(found))
+        if found.max_lag_s:
+            console.out(f"The lag is limited to {found.max_lag_s:g} s.")
+        for note in region_notes(found):
+            console.print(note, soft_wrap=True)
+
+
+def parse_limit(text: str) -> float:
+    """Parse a lag limit into seconds; 0 means no limit. A limit of zero is rejected, because it would promise
+    no data loss.
+    """
+    text = text.strip().lower()
+    if text in _NO_LIMIT:
+        return 0.0
+    if seconds := parse_duration(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
+        return seconds
+    raise CommandFailed("the lag limit must be at least 1 second, or off")
+
+
+def switchover(
+    to: Annotated[
+        str | None,
+        typer.Option(
+            metavar="REGION", help="The new primary. Default: this region, or its only secondary region."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        primary_term = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
+        warning = backup_warning(status_with_retry(client).regions)
+    console.out(
+        f"Switched over to {primary_term.primary} in {time.monotonic() - began_s:.1f} s. No commits were lost."
+    )
+    if warning:
+        typer.echo(f"Warning: {warning}", err=True)
+
+
+def promote(
+    force: Annotated[bool, typer.Option("--force", help="Promote even if the primary is reachable.")] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+) -> None:
+    """Promote this region after the primary is lost. The latest commits may be missing.
+
+    When the old primary returns, it saves those commits in a snapshot, and
+    becomes a secondary region.
+    """
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        before = client.status().regions
+        region_state = client.ask_region(pb.PromoteRequest(force=force))
+        primary_term = _until_begun(client, region_state)
+        after = status_with_retry(client)
+    console.out(f"Promoted {primary_term.primary} to primary in {time.monotonic() - began_s:.1f} s.")
+    console.out(
+        f"It has everything that {before.primary} committed up to {exact_time(primary_term.cut_s)}, {max(0.0, primary_term.since_s - primary_term.cut_s):.1f}"
+        " s before the promotion. Later commits are missing here."
+    )
+    console.out(
+        f"When {before.primary} returns, it saves them in a snapshot, and becomes a secondary region."
+        " Until then, keep clients away from it."
+    )
+    if before.max_lag_s and region_state.charter and not region_state.charter.max_lag_s:
+        console.out("Disabled the lag limit, because no secondary region remains.")
+    print_disabled(after)
+    if warning := backup_warning(after.regions):
+        typer.echo(f"Warning: {warning}", err=True)
+
+
+def leave_region(client: ControlClient, region: str | None) -> None:
+    """Permanently detach this region, or remove the named secondary region."""
+    last = client.ask_region(pb.LeaveRequest(region=region or ""))
+    if region and region != last.own:
+        console.out(
+            f"Removed {region}. If it is still running, it serves stale reads until you run `sixfold"
+            " leave` there."
+        )
+        return
+    console.out(f"Detached {last.own}. It now accepts writes.")
+    print_disabled(status_with_retry(client))
+    if last.charter and last.charter.region(last.own):
+        console.out(
+            f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
+            f" `sixfold leave {last.own}` there."
+        )
+
+
+def _until_begun(client: ControlClient, region_state: RegionState) -> PrimaryTerm:
+    assert region_state.charter is not None
+    primary_term = region_state.charter.primary_term
+    until_regions(
+        client,
+        lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
+        f"{primary_term.primary} is the primary, but is not accepting connections yet",
+    )
+    return primary_term
+
+
+def until_regions(client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str) -> None:
+    give_up_at = time.monotonic() + READY_S_MAX
+    while not condition(found := status_with_retry(client).regions):
+        if found.trouble or time.monotonic() > give_up_at:
+            states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
+            raise CommandFailed(f"{failure} ({found.trouble or states})")
+        client.wait_for_change()

@@ -1,0 +1,129 @@
+"""`sixfold scrub`: every storage node checks the data on its disk, and this command shows the results."""
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Final
+
+import typer
+from rich.progress import BarColumn, Progress, TaskID, TextColumn
+
+from proto.control_pb2 import NodeScrub
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console, counted, size_text
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from volume.errors import VolumeError
+
+LOOK_EVERY_S: Final = 0.25
+SILENCE_S_MAX: Final = 15.0
+"""The command stops waiting for a node, or for the control plane, that has not responded for this long."""
+
+_COLUMNS: Final = (TextColumn("{task.description:6}"), BarColumn(), TextColumn("{task.fields[note]}"))
+
+Replies = dict[str, NodeScrub]
+"""Each node's scrub progress or error."""
+
+
+def scrub(
+    dir: Dir = DEFAULT_DIR,
+    node: Annotated[
+        list[str] | None, typer.Option(metavar="ID", help="Scrub only this node. Repeatable.")
+    ] = None,
+    control: Control = None,
+) -> None:
+    """Verify all data on the storage nodes, and repair corruption.
+
+    The nodes verify the checksum of every block while they serve clients.
+    Corrupt layers are copied from a peer; corrupt logs and manifests are
+    rewritten from memory. Every node also scrubs itself once a day.
+
+    Exit status 1 means that some corruption could not be repaired, or that a
+    node did not respond. The scrub continues after Ctrl-C.
+    """
+    bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
+    try:
+        with ControlClient(control_address(dir, control)) as client, bars:
+            begun = client.scrub(node or [], start=True)
+            if not begun:
+                raise CommandFailed("there are no storage nodes")
+            replies = _until_done(begun, client, bars)
+    except KeyboardInterrupt:
+        console.out("The scrub continues. `sixfold scrub` shows its progress.")
+        raise typer.Exit(INTERRUPTED) from None
+    for line in (*lines(replies), summary(replies)):
+        console.out(line)
+    if not is_intact(replies):
+        raise typer.Exit(1)
+
+
+def _until_done(begun: Replies, control: ControlClient, bars: Progress) -> Replies:
+    replies = dict(begun)
+    tasks = {node: bars.add_task(node, note="") for node in sorted(begun)}
+    # The time of the last response from each node that is still scrubbing.
+    heard = {node: time.monotonic() for node, reply in begun.items() if reply.report.running}
+    while heard:
+        _show(replies, bars, tasks)
+        time.sleep(LOOK_EVERY_S)
+        now = time.monotonic()
+        for node, reply in _ask(control, list(heard)).items():
+            if reply.error:
+                if now - heard[node] > SILENCE_S_MAX:
+                    replies[node] = reply
+                    del heard[node]
+                continue
+            if reply.report.number < begun[node].report.number:
+                reply = NodeScrub(error="the node restarted, which aborted its scrub")
+            replies[node], heard[node] = reply, now
+            if not reply.report.running:
+                del heard[node]
+    _show(replies, bars, tasks)
+    return replies
+
+
+def _ask(control: ControlClient, nodes: Sequence[str]) -> Replies:
+    try:
+        return control.scrub(nodes, start=False)
+    except VolumeError as error:
+        return {node: NodeScrub(error=str(error)) for node in nodes}
+
+
+def lines(replies: Replies) -> list[str]:
+    """Return lines about corruption found and repaired, and about nodes that did not respond."""
+    told = []
+    for node, reply in sorted(replies.items()):
+        if reply.error:
+            told.append(f"{node}  no response  {reply.error}")
+            continue
+        told += [f"{node}  corrupt   {line}" for line in reply.report.found]
+        told += [f"{node}  repaired  {line}" for line in reply.report.mended]
+    return told
+
+
+def summary(replies: Replies) -> str:
+    """Return a line such as "scrubbed 12 layers, 340 frames, 1.2 GiB on 6 nodes: 1 corrupt, 1 repaired"."""
+    done = [reply.report for reply in replies.values() if not reply.error]
+    layers, frames = sum(each.layers for each in done), sum(each.frames for each in done)
+    found, repaired = sum(len(each.found) for each in done), sum(len(each.mended) for each in done)
+    size = sum(each.bytes_total for each in done)
+    silent = len(replies) - len(done)
+    what = f"{counted(layers, 'layer')}, {counted(frames, 'frame')}, {size_text(size)} on {counted(len(done), 'node')}"
+    outcome = f"{found} corrupt, {repaired} repaired" if found else "no corruption found"
+    return f"scrubbed {what}: {outcome}" + (f"; {counted(silent, 'node')} did not respond" if silent else "")
+
+
+def is_intact(replies: Replies) -> bool:
+    return all(
+        not reply.error and len(reply.report.found) == len(reply.report.mended) for reply in replies.values()
+    )
+
+
+def _show(replies: Replies, bars: Progress, tasks: Mapping[str, TaskID]) -> None:
+    for node, reply in replies.items():
+        if reply.error:
+            bars.update(tasks[node], note=reply.error)
+            continue
+        total = reply.report.bytes_total
+        done = reply.report.bytes_done if reply.report.running else total
+        note = f"{len(reply.report.found)} corrupt" if reply.report.found else size_text(done)
+        bars.update(tasks[node], completed=done or 1, total=total or 1, note=note)
+    bars.refresh()

@@ -1,0 +1,176 @@
+"""`sixfold sql`: the engine's own client program, connected to the right instance."""
+
+from typing import Annotated
+
+import typer
+
+from cluster.engine import EngineName, Login, engine_called
+from launcher import pids
+from launcher.local_cluster import DataDirectory
+from proto.status_pb2 import ClusterStatus
+from runtime.addresses import host_and_port
+from sixfold.commands.status import ask_instances, status_of
+from sixfold.control_client import ControlClient
+from sixfold.display.region_status import follows
+from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
+from sixfold.errors import CommandFailed, OlderCluster
+from sixfold.local.readiness import resume_and_wait
+from sixfold.local.settings import is_taken
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from volume.ids import MAIN_VOLUME
+
+
+def sql(
+    statement: Annotated[
+        str | None,
+        typer.Argument(metavar="SQL", help="The statement to run. Omit it for an interactive prompt."),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    instance: Annotated[str | None, typer.Option(metavar="ID", help="Connect to this instance.")] = None,
+    reader: Annotated[bool, typer.Option("--reader", help="Connect to a reader.")] = False,
+    at: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Query the database as of this point in time.")
+    ] = None,
+    control: Control = None,
+) -> None:
+    """Run a statement, a script from standard input, or an interactive prompt, with psql or mysql.
+
+    The script may come from pg_dump, pg_dumpall or mysqldump. The few
+    statements that Sixfold cannot run are rewritten or skipped, with a notice.
+    """
+    folder = DataDirectory(dir)
+    if control is None:
+        use_password(folder)
+
+    def run(name: str) -> bool:
+        engine, address, login = _server(folder, control, name, instance, reader=reader)
+        bindir = bindir_of(folder, engine)
+        return CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
+
+    if at is None:
+        done = run(cluster)
+    elif instance is not None or reader:
+        raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
+    else:
+        from sixfold.commands.clusters import (
+            past,  # imported only here, so that other statements start quickly
+        )
+
+        with past(cluster, at, dir, control) as copy:
+            done = run(copy)
+    raise typer.Exit(0 if done else 1)
+
+
+def _server(
+    folder: DataDirectory, control: str | None, cluster: str, instance: str | None, *, reader: bool
+) -> tuple[EngineName, str, Login]:
+    """Return the engine, address and login for the cluster's writer, one of its readers, or the named
+    instance.
+    """
+    if control is not None or folder.load().machine:
+        found = _served(folder, cluster, control, with_readers=reader or instance is not None)
+        if found.control_plane == "down":
+            _add_own_machine(found, folder)
+        elif found.machines:
+            found.endpoint = _nearest(found, folder)
+        if not found.endpoint:
+            raise CommandFailed(
+                f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
+            )
+        instances, endpoint, engine = list(found.instances), found.endpoint, engine_called(found.engine)
+        addresses = {each.id: each.report.sql_address for each in instances if each.report.sql_address}
+    else:  # this works while the control plane is down
+        spec = folder.load()
+        if not any(pids.find(folder, each.id) for each in spec.processes):
+            raise CommandFailed("the deployment is not running: start it with `sixfold up`")
+        try:
+            found = _served(folder, cluster, None, with_readers=reader or instance is not None)
+        except OlderCluster:
+            found = ClusterStatus(instances=ask_instances(folder, cluster))
+        instances = list(found.instances)
+        endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
+        if not reader:
+            _check_listener(folder, found, cluster, instance)
+        engine = spec.engine_of(cluster)
+    login = login_of(instances)
+    if reader:
+        for each in instances:
+            if each.report.state == "ok" and each.report.role == "reader":
+                return engine, each.report.sql_address, login
+        for each in instances:
+            if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
+                return engine, each.report.sql_address, login
+        raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
+    if instance is None:
+        return engine, endpoint, login
+    if instance not in addresses:
+        raise CommandFailed(f"no instance is named {instance!r}; choose one of {', '.join(addresses)}")
+    return engine, addresses[instance], login
+
+
+def _check_listener(folder: DataDirectory, found: ClusterStatus, cluster: str, instance: str | None) -> None:
+    """Raise CommandFailed unless a process of this data directory owns the SQL address.
+
+    The engine's client cannot send a deployment ID, and another deployment may have bound a port that this
+    one released.
+    """
+    spec = folder.load()
+    if instance is not None:
+        owners = [each.id for each in spec.instances if each.id == instance]
+    else:
+        owners = [each.id for each in spec.instances_of(cluster)]
+        is_relayed = found.gateway.at_endpoint or found.HasField("writer_group") or follows(found)
+        if is_relayed or found.control_plane == "down":
+            owners += [each.id for each in spec.of_role("endpoints")]
+    if owners and not any(pids.search(folder, id) for id in owners):
+        address = spec.endpoint_of(cluster) if instance is None else spec.process(instance).sql
+        if is_taken(address):
+            raise CommandFailed(
+                f"{owners[0]} is not running, and another deployment or program is listening on {address}."
+                " No statement was sent; see `sixfold status`"
+            )
+
+
+def _nearest(found: ClusterStatus, folder: DataDirectory) -> str:
+    """Return the writer's address if it serves. Otherwise return an endpoint, which waits for a writer or
+    routes to the primary region.
+    """
+    for each in found.instances:
+        if each.id == found.writer and each.report.serves and not each.report.follows:
+            return each.report.sql_address
+    machine = folder.load().machine if folder.exists() else None
+    is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in found.machines)
+    return (
+        machine.at(host_and_port(found.endpoint)[1])
+        if machine and is_here and found.endpoint
+        else found.endpoint
+    )
+
+
+def _add_own_machine(found: ClusterStatus, folder: DataDirectory) -> None:
+    """Complete the status from this machine. Without a control plane, its endpoint still routes to the last
+    known writer.
+    """
+    spec = folder.load()
+    if not any(each.pid for each in found.processes):
+        raise CommandFailed(
+            "nothing is running on this machine, and no control plane is responding: start it with"
+            " `sixfold up`"
+        )
+    found.instances.extend(ask_instances(folder, found.cluster))
+    writers = [each.report.sql_address for each in found.instances if each.report.role == "writer"]
+    found.endpoint = next(iter(writers), spec.endpoint if found.cluster == MAIN_VOLUME else "")
+
+
+def _served(folder: DataDirectory, cluster: str, control: str | None, *, with_readers: bool) -> ClusterStatus:
+    """Return the status, resuming the cluster if it is paused. Raises CommandFailed if it is stopped or has
+    no instance.
+    """
+    found = status_of(folder, cluster, control)
+    if found.idle:
+        raise CommandFailed(found.trouble)
+    if not found.paused:
+        return found
+    with ControlClient(control_address(folder.path, control)) as client:
+        return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)

@@ -1,0 +1,42 @@
+"""`sixfold stop-cluster` and `start-cluster`: stop or start one cluster while the others keep running."""
+
+import time
+from typing import Annotated
+
+import typer
+
+from launcher.local_cluster import DataDirectory
+from proto.clusters_pb2 import ChangeClusterRequest
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.output import console
+from sixfold.local.readiness import wait_until_ready
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, own_name
+
+Name = Annotated[str, typer.Argument(metavar="NAME", callback=own_name, help="`main`, or another cluster.")]
+
+
+def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
+    """Shut down one cluster's instances. Its data and addresses are kept.
+
+    It stays stopped until `start-cluster`, even after `down` and `up`.
+    """
+    with ControlClient(control_address(dir, control)) as client:
+        client.change_cluster(ChangeClusterRequest(name=name, stopped=True))
+    console.out(
+        f"Stopped {name}. Start it with `{command('start-cluster', name, dir=dir, control=control)}`."
+    )
+
+
+def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
+    """Start the instances of a stopped cluster."""
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client:
+        client.change_cluster(ChangeClusterRequest(name=name, stopped=False))
+        found = client.status(name)
+        if not found.instances:
+            console.out(f"{found.trouble}.")
+            return
+        for each in found.instances:
+            found = wait_until_ready(DataDirectory(dir), each.id, client, name)
+    console.out(f"Started {name} at {found.endpoint} in {time.monotonic() - began_s:.1f} s.")

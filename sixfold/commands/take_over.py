@@ -1,0 +1,98 @@
+"""`sixfold take-over`: recovers the control plane after a majority of its machines is permanently lost."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Annotated, Final
+
+import typer
+
+from launcher import pids
+from launcher.etcd_folder import ETCD_ID, EtcdFiles
+from launcher.local_cluster import MACHINE, DataDirectory
+from proto.machines_pb2 import LeaveRequest
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, Dir, control_address
+from volume.errors import VolumeError
+
+ELECTION_S_MAX: Final = 10.0
+"""Control planes that have a quorum elect a leader within this time."""
+
+STEP_S_MAX: Final = 60.0
+_AGAIN_S: Final = 0.2
+
+
+def take_over(
+    lost: Annotated[
+        list[str],
+        typer.Argument(metavar="LOST_MACHINE...", help="The other machines that had a control plane."),
+    ],
+    dir: Dir = DEFAULT_DIR,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Continue with only this machine's control plane, after the others are permanently lost.
+
+    The lost machines are removed. They must never start again with their data
+    directories.
+    """
+    folder = DataDirectory(dir)
+    machine, etcd = folder.load().machine, EtcdFiles(folder.path)
+    if machine is None or not (etcd.is_authoritative() and etcd.has_data()):
+        raise CommandFailed(
+            "this machine has no etcd member with a copy of the metadata: run this command on one that has"
+        )
+    if machine.name in lost:
+        raise CommandFailed(f"{machine.name} is this machine: specify the lost machines")
+    if pids.search(folder, MACHINE) is None:
+        raise CommandFailed("this machine is stopped: run `sixfold up --detach` first")
+    with ControlClient(control_address(dir)) as client:
+        if _succeeds(client.status, ELECTION_S_MAX):
+            raise CommandFailed(
+                "the control plane still has a leader: use `sixfold leave MACHINE --lost` instead"
+            )
+        if not yes:
+            typer.confirm(
+                "If the other machines are still running, or start again, the deployment splits in two"
+                " (split brain). Continue?",
+                abort=True,
+            )
+        _start_alone(folder, etcd, client)
+        console.out(f"{machine.name} is now the only control plane.")
+        for name in lost:
+            _remove(client, name)
+
+
+def _start_alone(folder: DataDirectory, etcd: EtcdFiles, client: ControlClient) -> None:
+    etcd.alone.touch()
+    try:
+        if alive := pids.search(folder, ETCD_ID):
+            pids.terminate(alive)  # the machine's agent restarts it
+        if not _succeeds(client.status, STEP_S_MAX):
+            raise CommandFailed(f"the control plane has no leader yet: see {folder.stderr_file(ETCD_ID)}")
+    finally:
+        etcd.alone.unlink(missing_ok=True)
+
+
+def _remove(client: ControlClient, name: str) -> None:
+    """Remove a lost machine, with retries, because the new leader first waits for the machine's report."""
+    request = LeaveRequest(machine=name, lost=True, stand_ins=True)
+    if not _succeeds(lambda: client.leave(request), 2 * ELECTION_S_MAX):
+        try:
+            client.leave(request)
+        except VolumeError as error:
+            raise CommandFailed(
+                f"{error}. Remove each lost machine with `sixfold leave NAME --lost`"
+            ) from error
+    console.out(f"Removed {name}.")
+
+
+def _succeeds(ask: Callable[[], object], within_s: float) -> bool:
+    give_up_s = time.monotonic() + within_s
+    while time.monotonic() < give_up_s:
+        with suppress(VolumeError):
+            ask()
+            return True
+        time.sleep(_AGAIN_S)
+    return False

@@ -1,0 +1,1 @@
+"""Formats what commands print: tables, warnings and hints."""

@@ -1,0 +1,59 @@
+"""What a clone, a restore, a backtrack or a promotion has disabled, as commands print it."""
+
+import json
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext, redirect_stdout
+from typing import Annotated
+
+import typer
+
+from clients.as_json import json_object
+from proto.instance_pb2 import Disabled
+from proto.status_pb2 import ClusterStatus
+from sixfold.display.output import console
+
+AsJson = Annotated[
+    bool, typer.Option("--json", help="Print one JSON object; all other text goes to standard error.")
+]
+
+
+def disabled_in(found: ClusterStatus) -> list[Disabled]:
+    """Return what the cluster's writer reports as disabled. All writers of a multi-writer cluster report the
+    same.
+    """
+    return next((list(each.report.disabled) for each in found.instances if each.report.disabled), [])
+
+
+def print_disabled(found: ClusterStatus) -> None:
+    for each in disabled_in(found):
+        console.out(" ".join(_sentences(each)))
+
+
+def _sentences(item: Disabled) -> Iterator[str]:
+    where = f" in database {item.database}" if item.database else ""
+    wording = {"more": "Disabled {} more.", "unchecked database": "Could not check database {}."}
+    yield (
+        wording[item.kind].format(item.name)
+        if item.kind in wording
+        else f"Disabled {item.kind} {item.name}{where}."
+    )
+    if item.advice:
+        yield item.advice
+    if item.statement:
+        yield f"To enable it: {item.statement};"
+
+
+def text_output(*, as_json: bool) -> AbstractContextManager[object]:
+    """With --json, the text that a command prints in this block goes to standard error."""
+    return redirect_stdout(sys.stderr) if as_json else nullcontext()
+
+
+def print_json(cluster: str, time_us: int, found: ClusterStatus) -> None:
+    """Print the JSON result. `time_us` is the restore point."""
+    disabled = [json_object(each) for each in disabled_in(found)]
+    typer.echo(
+        json.dumps(
+            {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": found.endpoint, "disabled": disabled}
+        )
+    )

@@ -1,0 +1,128 @@
+"""The machines' lines in `status`, `top` and `up`."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from launcher.local_cluster import CONTROL_PORTS
+from proto import status_pb2 as pb
+from runtime.addresses import address_at, host_and_port
+from sixfold.display.output import counted
+from sixfold.local.layout import BASE_PORT, BASE_PORTS
+from volume.quorum import COPIES
+
+_COSTS: Final = {
+    "control": "failover, repair and commands are unavailable until it returns; a writer on another machine keeps running",
+    "commits": "commits block until it returns, or until its copies are replaced",
+    "data": "the database stops, and if its disk is lost, only a backup has the data",
+}
+_SHORT_COSTS: Final = {"control": "the control plane", "commits": "commits", "data": "the database"}
+_COLOURS: Final = {"running": "green", "joining": "yellow", "leaving": "cyan"}
+
+
+def machines_table(machines: Sequence[pb.Machine]) -> Table:
+    table = Table("machine", "az", "address", "state", "segments", "its loss stops", "", box=box.SIMPLE_HEAD)
+    for each in machines:
+        notes = ["control plane" if each.runs_control else "", _to_move(each)]
+        table.add_row(
+            Text(each.name),
+            each.az,
+            each.host,
+            Text(each.state, style=_COLOURS.get(each.state, "red")),
+            str(each.segments),
+            _SHORT_COSTS.get(each.loss_costs, each.loss_costs),
+            "; ".join(filter(None, notes)),
+        )
+    return table
+
+
+def metadata_line(told: pb.MetadataStatus) -> str:
+    *others, last = told.members or ["no machine"]
+    members = f"{', '.join(others)} and {last}" if others else last
+    if told.store != "etcd":
+        return f"metadata: SQLite, only on {members}. It moves to etcd once three machines have joined."
+    joining = "".join(f"; {each} is catching up" for each in told.joining)
+    return f"metadata: etcd on {members}; {told.leader} leads{joining}"
+
+
+def _to_move(machine: pb.Machine) -> str:
+    counts = {"segment": machine.segments_to_move, "instance": machine.instances_to_move}
+    left = " and ".join(counted(count, what) for what, count in counts.items() if count)
+    return f"{left} to move" if left else ""
+
+
+def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
+    """Return warnings about addresses of this deployment that another deployment uses or claims."""
+    lines = []
+    for host in found.foreign_hosts:
+        name = next((it.name for it in found.machines if it.host == host and it.state != "lost"), "")
+        advice = (
+            f"To replace it, run `sixfold leave {name} --lost` here, which prints the next steps."
+            if name
+            else "No control plane is responding: start the other machines. If that machine had the"
+            " only one, restore a backup."
+        )
+        lines.append(
+            f"Another deployment has answered at {host}, the address of {name or 'one of our machines'}. That machine"
+            " has probably lost its data directory, and `sixfold up` has created an empty database there."
+            f" Stop its service, or run `sixfold down` there, so that no client writes to it. {advice}"
+        )
+    if found.claimed_by:
+        lines.append(
+            f"{' and '.join(found.claimed_by)}: a member of another deployment says that one of our addresses is its"
+            " own. This cannot be verified, so nothing was stopped. If `sixfold status` there says the same, clients of"
+            " that deployment may be writing to this one."
+        )
+    return [Text(line, style="red") for line in lines]
+
+
+def how_to_replace(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
+    """Return the steps for replacing a machine after `leave --lost`."""
+    others = [each for each in found.machines if each.name != lost.name and each.state == "running"]
+    host = next((each.host for each in others if each.runs_control), "ADDRESS")
+    control = next((each.address for each in found.processes if each.role == "control"), "")
+    base_port = host_and_port(control)[1] - CONTROL_PORTS[0] if control else BASE_PORT
+    address = host if base_port in BASE_PORTS.values() else address_at(host, base_port)
+    lines = [
+        "To replace it, at the same address or another one:",
+        "  sixfold invite    # here: prints a token",
+        f"  sixfold join {address} --az {lost.az} --detach    # on the new machine, in an empty data directory",
+    ]
+    if all(each.az != lost.az for each in others):
+        lines.append(f"Until then, other machines hold the copies of {lost.az}.")
+    return lines
+
+
+def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
+    notes = []
+    for each in machines:
+        if each.state == "silent":
+            line = (
+                f"{each.name} is unreachable. Start it with `sixfold up` on that machine. If it is"
+                f" permanently lost, run `sixfold leave {each.name} --lost`."
+            )
+            notes.append(Text(line, style="red"))
+            continue
+        if zones := sorted(set(each.stands_in_for) - {other.az for other in machines}):
+            line = (
+                f"{each.name} runs temporary storage nodes for {' and '.join(zones)}, until a machine"
+                " joins there."
+            )
+            notes.append(Text(line, style="yellow"))
+        if moving := _to_move(each):
+            notes.append(Text(f"{each.name} still has {moving} to other machines.", style="cyan"))
+        if each.master_key and len({other.master_key for other in machines} - {""}) > 1:
+            line = (
+                f"{each.name} has the master key {each.master_key}, but other machines do not: run"
+                " `sixfold change-key` on those that have the old key."
+            )
+            notes.append(Text(line, style="yellow"))
+        if cost := _COSTS.get(each.loss_costs):
+            left = (
+                f", {each.copies_without} of {COPIES} copies remain" if each.loss_costs != "control" else ""
+            )
+            notes.append(Text(f"If {each.name} is lost{left}: {cost}.", style="yellow"))
+    return notes

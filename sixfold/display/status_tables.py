@@ -1,0 +1,160 @@
+"""The tables of `status` and `top`: processes, instances, segments, and segments that are being replaced."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from cluster.engine import EngineName
+from control_plane.state.model import InstanceReport
+from proto import status_pb2 as pb
+from sixfold.display.output import size_text
+from volume.quorum import COPIES
+from volume.segment_state import SegmentState
+
+GROUPS_SHOWN_MAX: Final = 20
+CHANGES_SHOWN_MAX: Final = 20
+SLOTS: Final = "abcdef"
+
+COLOURS: Final = {
+    **dict.fromkeys(("running", "ok"), "green"),
+    **dict.fromkeys(("starting", "paused", "slow"), "yellow"),
+    **dict.fromkeys(("stopped", "unknown", "drained"), "dim"),
+    "draining": "cyan",
+}
+"""The colours of process and node states. All other states are red."""
+
+
+def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -> Table:
+    table = Table("process", "role", "az", "pid", "state", "health", "address", "", box=box.SIMPLE_HEAD)
+    if on_machines := any(process.machine for process in processes):
+        table.columns[2].header = "az, machine"
+    node_of = {node.id: node for node in nodes}
+    for process in processes:
+        node = node_of.get(process.id, pb.Node())
+        table.add_row(
+            process.id,
+            process.role,
+            f"{process.az:3} {process.machine}" if on_machines else process.az,
+            str(process.pid or ""),
+            Text(process.state, style=COLOURS.get(process.state, "red")),
+            Text(node.health, style=COLOURS.get(node.health, "red")),
+            process.address,
+            Text("; ".join(each for each in (process.detail, node.why, _stuck(node)) if each)),
+        )
+    return table
+
+
+def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Table:
+    log = "redo" if engine is EngineName.MYSQL else "WAL"
+    names = (
+        "instance",
+        "role",
+        "tier",
+        "SQL",
+        "connections",
+        "lag",
+        "local overlay",
+        f"{log} since checkpoint",
+    )
+    table = Table(*names, "local cache", box=box.SIMPLE_HEAD)
+    for each in instances:
+        if not each.HasField("report"):
+            table.add_row(each.id, Text(each.state, style="yellow"), str(each.tier))
+            continue
+        reads = each.report.role == "reader"
+        table.add_row(
+            each.id,
+            "secondary" if each.report.follows else each.report.role,
+            str(each.tier),
+            each.report.sql_address,
+            str(each.report.connections),
+            _lag(each.report, engine) if reads else "-",
+            size_text(each.report.private_bytes) if reads else "-",
+            size_text(each.report.wal_bytes),
+            _local_cache(each.report),
+        )
+    return table
+
+
+def _local_cache(instance: InstanceReport) -> Text:
+    cache = instance.local_cache
+    if cache.problem:
+        return Text(f"{cache.state}: {cache.problem}", style="yellow")
+    return Text(size_text(cache.size_bytes) if cache.state == "ok" else cache.state or "-")
+
+
+def _lag(instance: InstanceReport, engine: EngineName) -> str:
+    if engine is EngineName.MYSQL:  # a reader does not know how much binary log the writer has
+        return f"{instance.lag_ms} ms" if instance.lag_ms else "0"
+    return f"{instance.lag_ms} ms, {size_text(instance.lag_bytes)}" if instance.lag_bytes else "0"
+
+
+def _stuck(node: pb.Node) -> str:
+    """How many of the node's segments cannot move, because no other node has room."""
+    count = len(node.stuck)
+    return f"no other node has room for {count} of its segments" if count else ""
+
+
+def segments_table(segments: Sequence[pb.Segment]) -> Table:
+    """A row for each group, and a column for each slot: its node, and how far behind the segment is."""
+    groups: dict[int, list[pb.Segment]] = {}
+    for segment in segments:
+        groups.setdefault(segment.group, []).append(segment)
+    table = Table("group", "SCL", *SLOTS, box=box.SIMPLE_HEAD)
+    for group, members in list(groups.items())[-GROUPS_SHOWN_MAX:]:
+        furthest = max(each.scl for each in members)
+        table.add_row(f"pg{group}", str(furthest), *(_slot(members, slot) for slot in range(COPIES)))
+    if len(groups) > GROUPS_SHOWN_MAX:
+        table.caption = f"the last {GROUPS_SHOWN_MAX} of {len(groups)} groups; --json lists all"
+    return table
+
+
+def _slot(members: Sequence[pb.Segment], slot: int) -> Text:
+    """The node that holds the slot and, in a line below, the node that is being filled to replace it."""
+    here = [each for each in members if each.slot == slot]
+    return Text("\n").join(_segment(each) for each in sorted(here, key=lambda each: bool(each.reason)))
+
+
+def _segment(segment: pb.Segment) -> Text:
+    text = Text(f"{segment.node} ")
+    if segment.state in (SegmentState.FILLING, SegmentState.LACKS_ROOM):
+        return text.append(segment.state, style="yellow")
+    if segment.state not in ("ok", "behind"):
+        return text.append(segment.state, style="red")
+    if segment.lag:
+        return text.append(f"-{segment.lag}", style="yellow")
+    return text.append("ok", style="green")
+
+
+def changes_table(changes: Sequence[pb.Change]) -> Table:
+    """Return the table of segments that are being replaced, with the progress of copying their layers."""
+    headings = ("change", "from", "to", "reason", "source", "done", "rate", "left")
+    table = Table(*headings, box=box.SIMPLE_HEAD)
+    for each in changes[:CHANGES_SHOWN_MAX]:
+        table.add_row(
+            segment_name(each),
+            each.from_ or "-",
+            each.to,
+            each.reason,
+            each.source or "-",
+            copied(each),
+            f"{size_text(each.bytes_per_s)}/s" if each.bytes_per_s else "-",
+            f"{each.seconds_left} s" if each.HasField("seconds_left") else "-",
+        )
+    if len(changes) > CHANGES_SHOWN_MAX:
+        table.caption = f"the first {CHANGES_SHOWN_MAX} of {len(changes)} changes; --json lists all"
+    return table
+
+
+def segment_name(segment: pb.Segment | pb.Change) -> str:
+    return f"pg{segment.group}/{SLOTS[segment.slot]}"
+
+
+def copied(change: pb.Change) -> str:
+    """Return a new segment's progress in copying its layers; before and after that, its state."""
+    if not change.HasField("bytes_total"):
+        return change.state
+    return f"{size_text(change.bytes_done)} of {size_text(change.bytes_total)}"

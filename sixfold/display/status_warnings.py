@@ -1,0 +1,146 @@
+"""The warnings and progress notes of `status`, `top` and `up`."""
+
+import shlex
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import Final
+
+from rich.text import Text
+
+from proto import status_pb2 as pb
+from sixfold.display.capacity_status import capacity_notes
+from sixfold.display.clock_status import clock_warnings
+from sixfold.display.machine_status import conflict_notes, machine_notes
+from sixfold.display.output import size_text
+from sixfold.display.region_status import region_notes
+from volume.quorum import COPIES, WRITE_QUORUM
+from volume.segment_state import SegmentState
+
+INDEXES_SHOWN_MAX: Final = 20
+
+_AVAILABLE: Final = (SegmentState.OK, SegmentState.BEHIND)
+
+_ACCEPTS_PLAIN: Final = (
+    "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
+    " change all data. Give each process a certificate (`sixfold certificate`), then run `sixfold secure`."
+)
+
+
+def warnings(found: pb.ClusterStatus) -> list[Text]:
+    return [
+        *conflict_notes(found),
+        *(Text(line, style="red") for line in _failures(found)),
+        *(Text(line, style="yellow") for line in _crashes(found.processes)),
+        *(Text(line, style="yellow") for line in _missing_copies(found.segments)),
+        *([Text(_ACCEPTS_PLAIN, style="yellow")] if found.accepts_plain else []),
+        *(Text(line, style="yellow") for line in clock_warnings(found.clock)),
+        *capacity_notes(found.instances),
+        *machine_notes(found.machines),
+        *region_notes(found.regions),
+        *_restore_lines(found.restore),
+        *(note for each in found.instances for note in _instance_notes(each)),
+        *_short_history(found.volume),
+        *_without_fast_path(found),
+    ]
+
+
+def _failures(found: pb.ClusterStatus) -> list[str]:
+    lines = [found.trouble] if found.trouble else []
+    lines += offer_of_restore(found)
+    lines += [without_read_quorum(group) for group in found.without_read_quorum]
+    return lines + [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
+
+
+def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
+    """Yield a warning about the protection group with the fewest available copies."""
+    copies = Counter(dict.fromkeys((each.group for each in segments), 0))
+    copies.update(each.group for each in segments if each.state in _AVAILABLE and not each.HasField("reason"))
+    degraded = sorted((count, group) for group, count in copies.items() if count < COPIES)
+    if degraded:
+        count, group = degraded[0]
+        others = f" ({len(degraded)} groups lack copies)" if len(degraded) > 1 else ""
+        commits = "Commits continue" if count >= WRITE_QUORUM else f"Commits wait for {WRITE_QUORUM}"
+        yield f"Degraded: {count} of {COPIES} copies of pg{group} are available{others}. {commits}."
+
+
+def _crashes(processes: Sequence[pb.Process]) -> Iterator[str]:
+    for process in processes:
+        if process.role == "etcd" and process.state == "crashed":
+            yield f"etcd fails to start on {process.machine}: see etcd/log/etcd.stderr in its data directory."
+        if process.role == "api" and process.state == "crashed":
+            yield (
+                f"The API and the console are down: see api/log/api.stderr. If another program uses {process.address},"
+                " choose another address with `sixfold down` and `sixfold up --api PORT`."
+            )
+
+
+def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
+    report = instance.report
+    if report.fell_behind:
+        yield Text(f"{instance.id} had to restart: {report.fell_behind}", style="dim")
+    if waiting := ", ".join(report.needs_restart):
+        yield Text(f"{instance.id} needs a restart to apply {waiting}.", style="dim")
+    if report.options_problem:
+        yield Text(f"{instance.id}: {report.options_problem}", style="yellow")
+    if stale := report.stale_indexes:
+        names = ", ".join(
+            f"{index.database}.{index.schema}.{index.name}" for index in stale[:INDEXES_SHOWN_MAX]
+        )
+        more = f" and {len(stale) - INDEXES_SHOWN_MAX} more" if len(stale) > INDEXES_SHOWN_MAX else ""
+        line = f"The collation has changed. Queries cannot use {names}{more} until you run `sixfold reindex`."
+        yield Text(line, style="yellow")
+
+
+def _short_history(volume: pb.VolumeSize) -> list[Text]:
+    if not volume.short_since_s:
+        return []
+    since = datetime.fromtimestamp(volume.short_since_s)
+    line = f"History goes back only to {since:%Y-%m-%d %H:%M:%S}, although the retention window is {volume.window_s / 3600:g} hours."
+    return [Text(line, style="yellow")]
+
+
+def _without_fast_path(found: pb.ClusterStatus) -> list[Text]:
+    ids = [each.id for each in found.nodes if each.lacks_fast_path]
+    ids += [each.id for each in found.instances if each.report.lacks_fast_path]
+    line = (
+        f"Commits are slower, because {', '.join(ids)} run without the C extensions. Install a C compiler and"
+        " Python's headers (Debian: gcc, python3-dev), then install Sixfold again and restart it."
+    )
+    return [Text(line, style="yellow")] if ids else []
+
+
+def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
+    if restore.state in ("", "complete"):
+        return []
+    how_far = {
+        "preparing": "storage nodes are reading its log; the cluster does not exist yet",
+        "failed": "failed; no cluster was created",
+    }.get(
+        restore.state,
+        f"{size_text(restore.bytes_done)} of {size_text(restore.bytes_total)} fetched; keep that backup"
+        " until the restore completes",
+    )
+    problem = [Text(restore.problem, style="red")] if restore.problem else []
+    return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
+
+
+def offer_of_restore(found: pb.ClusterStatus) -> list[str]:
+    """Return a line that recommends a restore if copies are lost and a backup exists."""
+    backup = found.backup
+    is_unfinished = backup.HasField("restorable") and not backup.restorable
+    if is_unfinished or not backup.url or all(each.loss_accepted for each in found.without_read_quorum):
+        return []
+    return [
+        "If the missing copies are permanently lost, restoring the backup is safer, because it contains"
+        f" only whole transactions: `sixfold restore --from {shlex.quote(backup.url)} --dir NEW_DIR NEW`"
+    ]
+
+
+def without_read_quorum(group: pb.LostGroup) -> str:
+    name = f"pg{group.group}"
+    copies = f"{group.copies} of its {COPIES} copies {'is' if group.copies == 1 else 'are'} available"
+    line = f"{name} has no read quorum: {copies}, {group.needed} are needed."
+    if group.loss_accepted:
+        return f"{line} The loss was accepted, and the group is being rebuilt from the remaining copies."
+    return f"{line} If the others are permanently lost, run `sixfold accept-loss {name}`."

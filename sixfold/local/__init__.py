@@ -1,0 +1,1 @@
+"""Configures, starts and stops the deployment of a local data directory."""

@@ -1,0 +1,209 @@
+"""Waits until a new process or writer is ready, and shows the reason if it fails."""
+
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from cluster.processes import DesiredState
+from launcher.local_cluster import DataDirectory
+from proto import status_pb2 as pb
+from proto.capacity_pb2 import WakeRequest
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.output import console
+from sixfold.display.region_status import is_halted
+from sixfold.errors import CommandFailed
+from volume.errors import NotAllowed, NotTrusted, VolumeError
+from volume.ids import MAIN_VOLUME
+
+READY_S_MAX: Final = 60.0
+OTHERS_S_MAX: Final = 30.0
+LOOK_EVERY_S: Final = 0.25
+SILENCE_S_MAX: Final = 10.0
+"""How long a control plane that has responded before may be unreachable, because it may be restarting."""
+
+CRASHES_MAX: Final = 3
+"""A process that crashes this many times in a row counts as failed."""
+
+LOG_LINES_SHOWN: Final = 8
+
+
+class StartDeadline:
+    """A deadline for starting instances. It is suspended while an engine upgrades its data, which may take
+    hours.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._at_s = time.monotonic() + seconds
+        self._announced: set[str] = set()
+
+    def watch(self, instances: Iterable[pb.Instance]) -> None:
+        """Announce each upgrade once, and reset the deadline while one runs."""
+        for each in instances:
+            if not each.report.HasField("upgrade"):
+                continue
+            self._at_s, upgrade = time.monotonic() + self._seconds, each.report.upgrade
+            if each.id not in self._announced:
+                self._announced.add(each.id)
+                kept = (
+                    f" The snapshot {upgrade.snapshot} keeps the earlier state." if upgrade.snapshot else ""
+                )
+                print(
+                    f"{each.id} is upgrading its data from version {upgrade.from_version} to {upgrade.to_version}.{kept}",
+                    file=sys.stderr,  # stdout may carry the result of `sixfold sql`
+                )
+
+    @property
+    def has_passed(self) -> bool:
+        return time.monotonic() >= self._at_s
+
+
+def status_with_retry(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.ClusterStatus:
+    """Return the status, retrying while the control plane is briefly unreachable."""
+    give_up_at = time.monotonic() + SILENCE_S_MAX
+    while True:
+        try:
+            return control.status(cluster)
+        except (NotTrusted, NotAllowed):
+            raise
+        except VolumeError:
+            if time.monotonic() > give_up_at:
+                raise CommandFailed("the control plane stopped responding: see `sixfold status`") from None
+            time.sleep(LOOK_EVERY_S)
+
+
+def status_or_none(client: ControlClient) -> pb.ClusterStatus | None:
+    try:
+        return client.status()
+    except NotAllowed:
+        raise
+    except VolumeError:
+        return None
+
+
+def wait_until_ready(
+    folder: DataDirectory, id: str, control: ControlClient, cluster: str = MAIN_VOLUME
+) -> pb.ClusterStatus:
+    """Return the status once a new process is ready. Raises CommandFailed if it does not start."""
+    deadline = StartDeadline(READY_S_MAX)
+    with console.status(f"waiting for {id}"):
+        while True:
+            found = status_with_retry(control, cluster)
+            process = next((each for each in found.processes if each.id == id), None)
+            problem = problem_of(folder, process, found) if process else "not started yet"
+            if not problem:
+                return found
+            deadline.watch(found.instances)
+            if deadline.has_passed:
+                raise did_not_start(folder, id, problem)
+            control.wait_for_change()
+
+
+def until_others_serve(folder: DataDirectory, control: ControlClient) -> None:
+    """Wait for the writers of the clusters other than `main`. One that fails is reported, but is not an
+    error.
+    """
+    deadline = StartDeadline(OTHERS_S_MAX)
+    started = (each for each in folder.load().instances if each.wanted is not DesiredState.STOPPED)
+    for cluster in sorted({each.cluster for each in started} - {MAIN_VOLUME}):
+        while not any(map(_is_settled, instances := _instances(control, cluster))):
+            deadline.watch(instances)
+            if deadline.has_passed:
+                how = command("status", dir=folder.path, cluster=cluster)
+                console.out(f"{cluster} is not available yet: see `{how}`")
+                break
+            control.wait_for_change()
+
+
+def _is_settled(instance: pb.Instance) -> bool:
+    return instance.state == "paused" or (instance.report.serves and instance.report.role == "writer")
+
+
+def _instances(control: ControlClient, cluster: str) -> Sequence[pb.Instance]:
+    try:
+        return control.status(cluster).instances
+    except VolumeError:
+        return []
+
+
+def resume_and_wait(
+    control: ControlClient, cluster: str, who: str, *, with_readers: bool = False
+) -> pb.ClusterStatus:
+    """Resume a paused cluster, and return its status once the writer serves or the deadline passes."""
+    deadline = StartDeadline(OTHERS_S_MAX)
+    while True:
+        control.change_capacity(WakeRequest(cluster=cluster, who=who))
+        found = status_with_retry(control, cluster)
+        serving = {each.id for each in found.instances if each.report.serves or each.report.stands_by}
+        needed = {each.id for each in found.instances if with_readers or each.id == found.writer}
+        deadline.watch(found.instances)
+        if needed <= serving or deadline.has_passed:
+            return found
+        control.wait_for_change()
+
+
+def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
+    """Wait until the writer of this term, or of a later one, serves clients, and return its name."""
+    deadline = StartDeadline(READY_S_MAX)
+    while True:
+        newest = control.writers(cluster)[0]
+        if newest.term >= term and newest.served_at_s is not None:
+            return newest.writer
+        deadline.watch(_instances(control, cluster))
+        if deadline.has_passed or newest.term >= term + CRASHES_MAX:
+            reasons = (
+                f"{each.id}: {each.failure or each.state}"
+                for each in status_with_retry(control, cluster).instances
+            )
+            raise CommandFailed(f"no writer is accepting connections. {'; '.join(reasons)}")
+        control.wait_for_change()
+
+
+def problem_of(folder: DataDirectory, process: pb.Process, found: pb.ClusterStatus) -> str:
+    """Return why a process is not ready, or "" if it is. Raises CommandFailed if it is in a crash loop."""
+    problem = readiness_problem(process, found)
+    if problem and process.crashes >= CRASHES_MAX:
+        failures = (each.failure for each in found.instances if each.id == process.id)
+        raise did_not_start(folder, process.id, next(failures, "") or process.last_exit or problem)
+    return problem
+
+
+def readiness_problem(process: pb.Process, found: pb.ClusterStatus) -> str:
+    """Return why a process is not ready, or "" if it is."""
+    if process.role == "instance" and found.paused:
+        return ""
+    state = process.state
+    if state == "running" and process.role == "instance" and not is_halted(found):
+        own = (
+            "ok" if each.report.stands_by else each.state for each in found.instances if each.id == process.id
+        )
+        state = next(own, "unknown")
+    return "" if state in ("running", "ok") else state
+
+
+def did_not_start(folder: DataDirectory, id: str, why: str) -> CommandFailed:
+    """Show the last lines that the process has written. Returns the error to raise."""
+    for line in last_lines(folder, id.partition("@")[0]):
+        console.out(f"  {line}")
+    return CommandFailed(f"{id} did not start: {why}")
+
+
+def last_lines(folder: DataDirectory, id: str) -> list[str]:
+    """The last lines of a process's log, then of its stderr."""
+    lines = []
+    for path in (folder.log_file(id), folder.stderr_file(id)):
+        found = _tail(path)
+        lines += [f"{path}:", *(f"  {line}" for line in found)] if found else []
+    return lines
+
+
+def _tail(path: Path) -> list[str]:
+    try:
+        with path.open("rb") as file:
+            file.seek(max(0, path.stat().st_size - 64 * 1024))
+            return file.read().decode("utf-8", "replace").splitlines()[-LOG_LINES_SHOWN:]
+    except OSError:
+        return []

@@ -1,0 +1,213 @@
+"""The settings of `sixfold up`: checks them, and writes them to cluster.json."""
+
+import errno
+import socket
+import subprocess
+import sys
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
+
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
+from launcher.local_cluster import DataDirectory, DeploymentSpec
+from runtime.addresses import host_and_port
+from runtime.installation import module_name
+from sixfold.display.command_hints import command
+from sixfold.engines import CLIENTS, bindir_of, fetch
+from sixfold.errors import CommandFailed
+from sixfold.local.layout import BASE_PORTS, cluster_spec, listeners, moved, with_api, with_readers
+from sixfold.local.stop import running
+from sixfold.multi_writer import check_writers, writers_of
+from volume.limits import SEGMENT_SIZE_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The options of `sixfold up`. None keeps the saved value, or takes the default in a new deployment."""
+
+    segment_size: int | None = None
+    base_port: int | None = None
+    postgres: str | None = None
+    """The directory of PostgreSQL's binaries."""
+    engine_settings: tuple[str, ...] = ()
+    """Each is NAME=VALUE. The cluster keeps a setting until NAME= removes it."""
+    readers: int = 0
+    """The minimum number of readers."""
+    locale: str | None = None
+    local_cache_mib: int | None = None
+    engine: EngineName | None = None
+    mysql: str | None = None
+    """The directory of MySQL's binaries."""
+    writers: int | None = None
+    api: str | None = None
+    """The API server's address."""
+    listen: str | None = None
+    """This machine's address, in a deployment of several machines."""
+    az: str | None = None
+
+    def bindir(self, engine: EngineName) -> str | None:
+        return self.mysql if engine is EngineName.MYSQL else self.postgres
+
+
+def engine_for(folder: DataDirectory, settings: Settings) -> EngineName:
+    """Return the engine of `main`. Raises CommandFailed if the settings request another one."""
+    if not folder.exists():
+        only_mysql = (settings.mysql or (settings.writers or 1) > 1) and not settings.postgres
+        return settings.engine or (EngineName.MYSQL if only_mysql else EngineName.POSTGRES)
+    engine = folder.load().engine
+    if settings.engine not in (None, engine):
+        raise CommandFailed(
+            f"{folder.path} contains a {engine.label} cluster, whose engine cannot be changed. Choose"
+            f" another directory with --dir, or add a second cluster: `{command('create', 'NAME', '--engine', str(settings.engine), dir=folder.path)}`"
+        )
+    return engine
+
+
+def check_engines(folder: DataDirectory, settings: Settings) -> None:
+    """Raise CommandFailed if an engine would not start with these settings, so that only valid ones are
+    saved.
+
+    This first downloads the engines that the deployment's clusters need.
+    """
+    first = engine_for(folder, settings)
+    check_writers(
+        folder.load() if folder.exists() else new_spec(first, settings), settings.writers, settings.readers
+    )
+    if settings.locale is not None and first is EngineName.MYSQL:
+        raise CommandFailed(CLIENTS[first].OTHER_LOCALE)
+    needed = {first, *(each.engine for each in (folder.load().instances if folder.exists() else ()))}
+    for engine in EngineName:
+        named = settings.bindir(engine)
+        bindir = bindir_of(folder, engine) if named is None else named
+        if engine in needed and not bindir:
+            fetch(engine)
+        # Other binaries may not know a setting that was saved earlier.
+        saved = folder.load().settings if folder.exists() and named is not None else ()
+        values = _merged(engine, saved, settings.engine_settings) if engine is first else ()
+        if named or values:
+            _check_programs(engine, bindir, values)
+
+
+def _check_programs(engine: EngineName, bindir: str, values: Iterable[str]) -> str:
+    """Check the binaries and the settings. Returns the version if the engine is MySQL."""
+    words = [sys.executable, "-P", "-m", module_name(f"db_instance.engines.{engine}.binaries"), bindir]
+    check = subprocess.run([*words, *values], capture_output=True, text=True)
+    if check.returncode != 0:
+        raise CommandFailed(check.stderr.strip())
+    return check.stdout.strip()
+
+
+def newer_mysql(folder: DataDirectory, settings: Settings) -> str:
+    """The version that --mysql names, if it is of a later release series than the saved binaries; else empty."""
+    if settings.mysql is None or not folder.exists() or settings.mysql == folder.load().mysql:
+        return ""
+    try:
+        old, new = (_check_programs(EngineName.MYSQL, it, ()) for it in (folder.load().mysql, settings.mysql))
+    except CommandFailed:
+        return ""  # the saved binaries are gone, or were never downloaded
+    old_series, new_series = ([int(part) for part in it.split(".")[:2]] for it in (old, new))
+    return new if new_series > old_series else ""
+
+
+def new_spec(engine: EngineName, settings: Settings) -> DeploymentSpec:
+    base_port = settings.base_port or BASE_PORTS[engine]
+    return cluster_spec(base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine)
+
+
+def prepare(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
+    """Create or update cluster.json, and reset the desired state of killed and frozen processes
+    to running.
+    """
+    if not folder.exists():
+        folder.make()
+        spec = new_spec(engine_for(folder, settings), settings)
+        folder.save(replace(spec, locale=settings.locale or ""))
+    found = folder.load()
+    if settings.locale not in (None, found.locale):
+        raise CommandFailed(CLIENTS[found.engine].OTHER_LOCALE)
+    if settings.segment_size not in (None, found.segment_size):
+        raise CommandFailed(
+            f"the segment size of a volume cannot be changed: it is {found.segment_size} bytes"
+        )
+    if settings.base_port not in (None, found.base_port) and (alive := running(folder, found)):
+        raise CommandFailed(
+            f"cannot change the ports while {', '.join(alive)} {'is' if len(alive) == 1 else 'are'}"
+            f" running with base port {found.base_port}: run `sixfold down` first"
+        )
+    return folder.change(lambda before: _renewed(before, settings))
+
+
+def changes(spec: DeploymentSpec, settings: Settings) -> bool:
+    return _renewed(spec, settings) != _renewed(spec, Settings())
+
+
+def _renewed(before: DeploymentSpec, settings: Settings) -> DeploymentSpec:
+    """Return the spec with the new settings, and all processes set to run, except those of
+    stopped clusters.
+    """
+    writers = settings.writers or writers_of(before)
+    here = before
+    if not before.machine:  # else the control plane places instances
+        here = moved(before, settings.base_port or before.base_port)
+        here = with_readers(here, max(settings.readers, writers - 1))
+    here = with_api(here, settings.api)
+    here = replace(
+        here,
+        is_group=writers > 1,
+        processes=tuple(
+            each if each.wanted is DesiredState.STOPPED else replace(each, wanted=DesiredState.RUNNING)
+            for each in here.processes
+        ),
+        postgres=before.postgres if settings.postgres is None else settings.postgres,
+        mysql=before.mysql if settings.mysql is None else settings.mysql,
+        local_cache_mib=before.local_cache_mib
+        if settings.local_cache_mib is None
+        else settings.local_cache_mib,
+        settings=_merged(before.engine, before.settings, settings.engine_settings),
+    )
+    is_same = (here.settings, here.local_cache_mib) == (before.settings, before.local_cache_mib)
+    return here if is_same or not here.machine else here.with_machine(has_new_settings=True)
+
+
+def _merged(engine: EngineName, before: Iterable[str], changed: Iterable[str]) -> tuple[str, ...]:
+    """Merge engine settings. The later value of a name wins, and NAME= removes it."""
+    values = {
+        CLIENTS[engine].setting_name(setting.partition("=")[0]): setting for setting in (*before, *changed)
+    }
+    return tuple(setting for setting in values.values() if setting.partition("=")[2])
+
+
+def check_ports(spec: DeploymentSpec, alive: Collection[str]) -> None:
+    """Raise CommandFailed if another program uses an address that the database needs."""
+    advice = "stop that program" if spec.machine else "choose other ports with --base-port"
+    for address, id, what in listeners(spec):
+        may_be_gateway = what == "cluster endpoint" and "endpoints" in alive
+        if id not in alive and what != "api" and not may_be_gateway and is_taken(address):
+            raise CommandFailed(f"{address} ({what} of {id}) is in use by another program; {advice}")
+
+
+def check_api(folder: DataDirectory, settings: Settings) -> None:
+    """Raise CommandFailed if the API server cannot listen at --api, so that only a valid address is saved."""
+    if settings.api is None:
+        return
+    before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
+    port = host_and_port(settings.api)[1]
+    for address, id, what in listeners(_renewed(before, settings)):
+        if what != "api" and host_and_port(address)[1] == port:
+            raise CommandFailed(
+                f"the deployment needs port {port} ({what} of {id}): choose another one with --api"
+            )
+    if "api" not in running(folder, before) and is_taken(settings.api):
+        raise CommandFailed(f"{settings.api} is in use by another program: choose another address with --api")
+
+
+def is_taken(address: str) -> bool:
+    with socket.socket(socket.AF_INET6 if address.count(":") > 1 else socket.AF_INET) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(host_and_port(address))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return True
+            raise CommandFailed(f"cannot listen on {address}: {error.strerror}") from error
+    return False

@@ -1,0 +1,45 @@
+"""Chooses the engine's binaries for a new deployment that is restored from a backup.
+
+A backup does not name them, because a path from an object store must not decide which program runs on this
+machine.
+"""
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from cluster.engine import EngineName
+from launcher.local_cluster import DataDirectory, LocalClusterError
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.engines import bindir_of
+from sixfold.errors import CommandFailed
+from sixfold.local.settings import Settings
+from sixfold.options import DEFAULT_DIR, control_address
+from volume.errors import VolumeError
+
+
+def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Settings:
+    """Use the binaries of the default deployment if it writes the backup at `url`, unless the user has named others."""
+    if settings.bindir(engine) is not None:
+        return settings
+    source = DataDirectory(Path(os.environ.get("SIXFOLD_DIR") or DEFAULT_DIR))
+    try:
+        if not (bindir := bindir_of(source, engine)) or url not in _backup_urls(source):
+            return settings
+    except (
+        CommandFailed,
+        LocalClusterError,
+        VolumeError,
+        OSError,
+    ):  # the deployment is stopped, corrupt or another user's
+        return settings
+    console.out(f"Using {engine.label} from {bindir}, as the deployment in {source.path} does.")
+    return (
+        replace(settings, mysql=bindir) if engine is EngineName.MYSQL else replace(settings, postgres=bindir)
+    )
+
+
+def _backup_urls(folder: DataDirectory) -> set[str]:
+    with ControlClient(control_address(folder.path)) as client:
+        return {client.status(each.volume.name).backup.url for each in client.clusters() if each.is_cluster}

@@ -1,0 +1,106 @@
+"""Stops a local deployment, through its control plane if that responds, else process by
+process.
+"""
+
+import os
+import subprocess
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from signal import SIGKILL
+from typing import Final
+
+from launcher import pids
+from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.options import control_address
+from volume.errors import NotAllowed, VolumeError
+
+END_S_MAX: Final = 10.0
+"""The grace period between SIGTERM and SIGKILL."""
+
+KILL_S_MAX: Final = 3.0
+LOOK_EVERY_S: Final = 0.02
+_ROUNDS_MAX: Final = 3
+
+
+def running(folder: DataDirectory, spec: DeploymentSpec) -> list[str]:
+    """The processes that are alive, in the order of cluster.json."""
+    return list(pids.search_all(folder, spec.ids))
+
+
+def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
+    """Stop all processes, and wait until they have exited. Raises CommandFailed if one does not exit."""
+    kill_moved(folder, spec)
+    control = pids.search(folder, spec.ids[0])
+    if control is not None and not control.paused and not spec.machine:
+        try:
+            with ControlClient(control_address(folder.path)) as client:
+                client.shutdown()
+        except NotAllowed:
+            raise
+        except VolumeError:
+            pass  # the control plane hangs, or is already shutting down
+    # Stop the remaining processes. The control plane or the machine's agent goes first, because it would
+    # restart the others. An agent stops them in order.
+    if spec.machine:
+        _end(folder, spec.ids[:1], 3 * END_S_MAX)
+    else:
+        _end_control_plane(folder, spec.control.id)
+    spec = folder.load() if spec.machine else spec
+    _end(folder, [process.id for process in spec.instances])
+    _end(folder, [process.id for process in spec.processes])
+    left = running(folder, spec)
+    if left:
+        raise CommandFailed(f"still running after SIGKILL: {', '.join(left)}")
+    for process in spec.instances:
+        _unmount(folder.data_dir(process.id))
+
+
+def _end_control_plane(folder: DataDirectory, id: str) -> None:
+    """Stop the control plane and its supervisor. They restart each other, so this may take several rounds."""
+    for _ in range(_ROUNDS_MAX):
+        if not pids.search_all(folder, [id, SUPERVISOR]):
+            return
+        _end(folder, [id])
+        _end(folder, [SUPERVISOR])
+
+
+def kill_moved(folder: DataDirectory, spec: DeploymentSpec) -> None:
+    """Kill the processes that started before the data directory was moved. Without their files, they cannot
+    shut down cleanly.
+    """
+    alive = pids.search_all(folder, [SUPERVISOR, *spec.ids])
+    moved = [id for id, each in alive.items() if pids.has_moved(folder, id, each.pid)]
+    for id in moved:
+        pids.send(alive[id].pid, SIGKILL)
+    _alive_after(KILL_S_MAX, folder, moved)
+
+
+def _unmount(instance: Path) -> None:
+    """Remove the mount that a killed instance has left, which would prevent deleting the directory."""
+    for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).splitlines():
+        where = Path(line.split()[1].replace("\\040", " "))
+        if where.is_relative_to(instance):
+            command = ["umount", "--lazy"] if os.geteuid() == 0 else ["fusermount3", "-uz"]
+            subprocess.run([*command, str(where)], check=False)
+
+
+def _end(folder: DataDirectory, ids: Sequence[str], within_s: float | None = None) -> None:
+    """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
+    for alive in _alive_after(0.0, folder, ids):
+        pids.terminate(alive)
+    for alive in _alive_after(within_s or END_S_MAX, folder, ids):
+        pids.send(alive.pid, SIGKILL)
+    _alive_after(KILL_S_MAX, folder, ids)
+
+
+def _alive_after(seconds: float, folder: DataDirectory, ids: Sequence[str]) -> list[pids.LiveProcess]:
+    """Wait up to `seconds` for the processes to exit, and return those that are still alive."""
+    give_up_at = time.monotonic() + seconds
+    while True:
+        alive = [found for id in ids if (found := pids.find(folder, id)) is not None]
+        if not alive or time.monotonic() >= give_up_at:
+            return alive
+        time.sleep(LOOK_EVERY_S)

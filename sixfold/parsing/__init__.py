@@ -1,0 +1,1 @@
+"""Parses what users type: times, hosts, locales and URLs."""
