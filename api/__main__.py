@@ -32,7 +32,7 @@ async def serve(
     await _until_first_client(listener, stopping)
     if stopping.is_set():
         return 0
-    from api.plane import ControlClient
+    from api.control_client import ControlClient
     from api.web_server import serve_until
 
     transport, region_transport = SocketTransport(tls, deployment=deployment), SocketTransport(tls)

@@ -16,9 +16,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from api import cloudwatch, secrets
 from api.console.routes import BrowserConsole, host_of
+from api.control_client import Caller, ControlClient
 from api.data.service import DataApi
 from api.errors import ApiError, from_control_error
-from api.plane import Caller, ControlClient
 from api.query import error_xml
 from api.rds import dispatch
 from cluster.roles import KEY_HOLDER, Principal, key_id_in

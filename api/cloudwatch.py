@@ -21,9 +21,9 @@ from api.aurora_metrics import (
     periods,
     statistic,
 )
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.json_protocol import BadBody, read_json
-from api.plane import ControlClient
 from api.query import QueryCodec
 from api.records import Fields
 from cluster.roles import Action

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from cluster.protection import cluster_in_key, cluster_record
 from proto import clusters_pb2 as pb
 

@@ -14,9 +14,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from api.arns import arn
+from api.control_client import ControlClient
 from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
-from api.plane import ControlClient
 from api.records import ApiRecord, Fields, get_records, put_records
 from cluster.roles import Action
 from runtime.aws_signature import SignatureScope

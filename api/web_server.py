@@ -7,9 +7,9 @@ from typing import Any, Final
 import uvicorn
 
 from api.app import make_app
+from api.control_client import ControlClient
 from api.http_connection import HttpConnection, tracking_waits
 from api.https import HttpOrHttps
-from api.plane import ControlClient
 from runtime.aws_signature import AccessKey
 from runtime.rpc.pending_connections import PENDING_MAX, PendingConnections
 from runtime.tls.directory import Tls

@@ -24,7 +24,7 @@ from bench.sample import Commits
 from bench.side import dsn_of, wal_replication
 from cluster.engine import Login
 from launcher import pids
-from launcher.local_cluster import DataDirectory, ProcessSpec
+from launcher.data_directory import DataDirectory, ProcessSpec
 from runtime.addresses import host_and_port
 
 REPOSITORY: Final = Path(__file__).resolve().parent.parent

@@ -15,7 +15,7 @@ from control_plane.state.model import Node, NodeId
 from control_plane.state.multi_writer import put_members
 from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from volume.errors import InvalidRequest

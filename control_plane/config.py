@@ -8,7 +8,7 @@ from pathlib import Path
 from cluster.engine import EngineName
 from control_plane.probes.health import RepairTimeouts
 from control_plane.state.model import Instance, Node, NodeId
-from launcher.local_cluster import AWAITS_RESTORE, ProcessSpec
+from launcher.data_directory import AWAITS_RESTORE, ProcessSpec
 from runtime.addresses import address_argument
 from runtime.deployment import add_deployment_option
 from runtime.encryption.master_key import add_encryption_option

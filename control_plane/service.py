@@ -22,7 +22,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import adopt_ca
 from control_plane.state.event_log import with_events
 from control_plane.wiring import Components
-from launcher.local_cluster import DataDirectory, LocalClusterError
+from launcher.data_directory import DataDirectory, LocalClusterError
 from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess
 from runtime import lifecycle, logs

@@ -15,7 +15,7 @@ from control_plane.state.model import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.repair_controller import RepairController
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from volume.errors import VolumeError

@@ -57,7 +57,7 @@ from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from control_plane.volumes.repair_controller import RepairController
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import DataDirectory, LocalClusterError
+from launcher.data_directory import DataDirectory, LocalClusterError
 from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
 from runtime.objects.keyring import Keyring

@@ -23,8 +23,8 @@ from runtime.metrics import serve_metrics
 from runtime.processor_time import family_cpu_s
 from runtime.rpc.socket_transport import SocketTransport
 from volume.errors import VolumeError
+from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory, CacheFiles
-from volume_client.local.sealed_files import EncryptedCacheFiles
 
 _LOOK_S: Final = 0.01
 

@@ -1,8 +1,8 @@
 """One db instance: the engine on a volume, in the role that the control plane gives it.
 
-    no orders yet ──> writer   writer.py: opens the volume; clients may read and write
-                 └──> reader   reader.py: follows the writer; clients may read
-                 └──> member   member.py: one of several writers, each with a volume of its own
+    no orders yet ──> writer   db_instance/roles/writer.py: opens the volume; clients may read and write
+                 └──> reader   db_instance/roles/reader.py: follows the writer; clients may read
+                 └──> member   db_instance/roles/member.py: one of several writers, each with a volume of its own
 
 A *life* is the time that the instance spends in one role. If new orders ask for another role or another volume, the life
 ends, and the next one begins in the same process.
@@ -15,21 +15,21 @@ from functools import partial
 from typing import Any
 
 from cluster.engine import EngineName
+from db_instance.assignment import Assignment, Role
 from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, EngineKind
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.life import InstanceContext, InstanceRole, events
-from db_instance.member import MemberWriter
 from db_instance.mount.mounting import CannotMount
-from db_instance.orders import Assignment, Role
-from db_instance.reader import Reader
+from db_instance.parameter_applier import ParameterApplier
+from db_instance.roles.member import MemberWriter
+from db_instance.roles.reader import Reader
+from db_instance.roles.role import InstanceContext, InstanceRole, events
+from db_instance.roles.writer import Writer
 from db_instance.served_files import NewMount
-from db_instance.tally import UsageCounters
 from db_instance.tasks import until_first_ends
-from db_instance.tuning import ParameterApplier
-from db_instance.writer import Writer
+from db_instance.usage_counters import UsageCounters
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.rpc.transport import Transport

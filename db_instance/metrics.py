@@ -7,9 +7,9 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from db_instance.engines.engine import GroupView
 from db_instance.instance import DbInstance
-from db_instance.member import MemberWriter
-from db_instance.reader import Reader
-from db_instance.writer import Writer
+from db_instance.roles.member import MemberWriter
+from db_instance.roles.reader import Reader
+from db_instance.roles.writer import Writer
 from runtime.metrics import memory_metrics
 from volume_client.local.cache import LocalCache
 

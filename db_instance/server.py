@@ -11,6 +11,7 @@ from cluster.engine import Database
 from cluster.parameters import Sibling
 from cluster.regions import Progress
 from cluster.writer_group import MemberState
+from db_instance.assignment import Assignment
 from db_instance.engines.engine import (
     AdmitsGateways,
     ChecksTables,
@@ -20,11 +21,10 @@ from db_instance.engines.engine import (
 )
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
-from db_instance.member import MemberWriter
 from db_instance.mount.native_commit import HAS_FAST_PATH
-from db_instance.orders import Assignment
-from db_instance.reader import Reader
-from db_instance.writer import Writer
+from db_instance.roles.member import MemberWriter
+from db_instance.roles.reader import Reader
+from db_instance.roles.writer import Writer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
 from runtime.cgroups import usable_cpus

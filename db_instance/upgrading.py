@@ -10,7 +10,7 @@ from typing import Final
 from clients.control import take_snapshot
 from cluster.engine import EngineUpgrade
 from db_instance.engines.engine import EngineError
-from db_instance.life import InstanceContext, events
+from db_instance.roles.role import InstanceContext, events
 from volume.errors import InvalidRequest, NotAllowed, VolumeError
 from volume.ids import Lsn
 

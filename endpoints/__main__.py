@@ -17,8 +17,8 @@ from clients.control import endpoints_after
 from clients.pki import with_tls_renewal
 from cluster.endpoint import PRIMARY_REGION, WRITER_ENDPOINT, BalancingPolicy, Endpoint, Target
 from cluster.engine import EngineName
-from endpoints.choice import rank_targets
-from endpoints.gateway.gate import WRITER_TIMEOUT_S
+from endpoints.balancing import rank_targets
+from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S
 from endpoints.gateway.gateways import STARTUP_HANDLERS, Gateway
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.metrics import registry_of
@@ -221,7 +221,7 @@ async def serve(
         except OSError as error:  # serving clients matters more than metrics
             log.error("metrics.not_open", address=metrics, reason=str(error))
     if names:
-        from endpoints.names import NameServer  # a large import that only containers need
+        from endpoints.dns_server import NameServer  # a large import that only containers need
 
         await asyncio.get_running_loop().create_datagram_endpoint(
             lambda: NameServer(endpoints.named), local_addr=host_and_port(names)

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from typing import Any, Final, cast
 
 from cluster.endpoint import Target
-from endpoints.cancelling import Session, StartupParser, prefer_awaited
+from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger

@@ -14,7 +14,7 @@ from pathlib import Path
 from clients.control import CONTROL
 from clients.pki import with_tls_renewal
 from cluster.engine import EngineName, engine_called
-from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
 from proto import control_pb2 as pb

@@ -4,7 +4,7 @@ import sys
 
 from cluster.endpoint import GATEWAY_METRICS_PORT
 from cluster.engine import EngineName
-from launcher.local_cluster import (
+from launcher.data_directory import (
     CONTROL_PORTS,
     MACHINE,
     MODULES,

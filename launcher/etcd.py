@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from clients.etcd_membership import COUNCIL
-from launcher.etcd_folder import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
+from launcher.etcd_files import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
 from proto import council_pb2 as pb
 from runtime import lifecycle, linux, logs

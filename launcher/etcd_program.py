@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from db_instance.engines import programs
-from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
+from launcher.etcd_files import EtcdFiles, LocalEtcdMember
 from runtime.addresses import host_and_port
 from volume.errors import InvalidRequest
 from volume.typed_json import MALFORMED

@@ -9,7 +9,7 @@ from itertools import count
 from typing import Final
 
 from cluster.engine import EngineName
-from launcher.local_cluster import DeploymentSpec, LocalClusterError, ProcessSpec
+from launcher.data_directory import DeploymentSpec, LocalClusterError, ProcessSpec
 from runtime.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL

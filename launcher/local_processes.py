@@ -24,7 +24,7 @@ from cluster.processes import (
 )
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError, ProcessSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec, LocalClusterError, ProcessSpec
 from launcher.nursery import ForkServer
 from runtime import engine_lock, linux
 from runtime.clock import RESTING_TICK_S, Clock, until_tick

@@ -14,9 +14,9 @@ from typing import Any, Final
 from clients.address_claims import claim_addresses
 from clients.machines import MACHINES
 from clients.pki import keep_renewed
+from launcher.assignment import running_of, settings_of
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import DataDirectory, LocalClusterError, Stage
-from launcher.machine_orders import running_of, settings_of
+from launcher.data_directory import DataDirectory, LocalClusterError, Stage
 from launcher.machine_processes import MachineProcesses
 from launcher.nursery import ForkServer
 from proto import machines_pb2 as pb

@@ -6,10 +6,10 @@ from typing import Final
 
 from cluster.engine import EngineName
 from cluster.processes import plan_processes
+from launcher.assignment import must_end, with_assignment
+from launcher.data_directory import DataDirectory, ProcessSpec, Stage
 from launcher.engine_fetches import EngineFetches
-from launcher.local_cluster import DataDirectory, ProcessSpec, Stage
 from launcher.local_processes import SETTLE_S_MAX, ProcessSupervisor
-from launcher.machine_orders import must_end, with_assignment
 from launcher.nursery import ForkServer
 from proto import machines_pb2 as pb
 from runtime.clock import RealClock

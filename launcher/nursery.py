@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from launcher import pids
-from launcher.local_cluster import MODULES
+from launcher.data_directory import MODULES
 from runtime import linux
 from runtime.installation import module_name
 

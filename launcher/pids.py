@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from cluster.processes import Action
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.installation import IMPORT_ROOT
 
 SIGNALS: Final = {Action.PAUSE: signal.SIGSTOP, Action.RESUME: signal.SIGCONT, Action.KILL: signal.SIGKILL}

@@ -16,7 +16,7 @@ from typing import Final
 from cluster.processes import Action, plan_processes
 from launcher import pids
 from launcher.command_lines import supervisor_command_line
-from launcher.local_cluster import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
 from runtime import lifecycle, logs

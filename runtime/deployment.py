@@ -1,6 +1,6 @@
 """The deployment ID, which keeps commands and processes away from another deployment that uses the same ports.
 
-On loopback the ID comes from the data directory (launcher/local_cluster.py). A client names it on each connection, and a
+On loopback the ID comes from the data directory (launcher/data_directory.py). A client names it on each connection, and a
 server with another ID refuses that client. An end without an ID, such as `--control` or an older release, is not checked.
 
 On several machines the certificate authority identifies the deployment, and TLS checks it.

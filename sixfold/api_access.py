@@ -6,7 +6,7 @@ import shlex
 import typer
 
 from launcher import pids
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from runtime.addresses import PORT_MAX, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION
 from sixfold.display.command_hints import command

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from sixfold import __version__
 from sixfold.errors import CommandFailed
 from volume.errors import VolumeError

@@ -13,7 +13,7 @@ import typer
 from clients.instance import login_from
 from cluster.engine import EngineName, Login, engine_called
 from db_instance.engines import programs
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from runtime.addresses import address_at, host_and_port
 from runtime.password_file import read_password

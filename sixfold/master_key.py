@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from backup.encryption import archive_key, stored_key
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.encryption.ciphers import KEY_BYTES, Key
 from runtime.encryption.master_key import Encryption, KeySource, WrappedKey
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment

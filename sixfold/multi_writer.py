@@ -8,7 +8,7 @@ from rich.text import Text
 
 from cluster.engine import EngineName
 from cluster.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
-from launcher.local_cluster import DeploymentSpec
+from launcher.data_directory import DeploymentSpec
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed

@@ -9,7 +9,7 @@ import typer
 
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import CONTROL_PORTS, DataDirectory, DeploymentSpec, Stage
+from launcher.data_directory import CONTROL_PORTS, DataDirectory, DeploymentSpec, Stage
 from runtime.addresses import address_at
 from sixfold.control_client import ControlTarget
 from sixfold.errors import CommandFailed

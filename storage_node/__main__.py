@@ -20,10 +20,10 @@ from runtime.metrics import serve_metrics
 from runtime.objects.keyring import Keyring
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import add_tls_option
+from storage_node.encryption import disk_for
 from storage_node.metrics import registry_of
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
-from storage_node.sealing import disk_for
 from storage_node.server import StorageService
 from volume.errors import VolumeError
 

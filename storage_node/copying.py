@@ -19,8 +19,8 @@ from runtime.logs import get_logger
 from runtime.rpc.transport import Stream, Transport
 from storage_node import layer_changes
 from storage_node.layers.coverage import Coverage, Identity, LayerInfo
+from storage_node.layers.layer_directory import LayerAttributes, LayerDirectory
 from storage_node.layers.layer_file import LAYER_FORMAT
-from storage_node.layers.layer_folder import LayerAttributes, LayerDirectory
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
 from volume.errors import CorruptPage, DeadlineExceeded, PeerUnavailable, VolumeBusy, VolumeError

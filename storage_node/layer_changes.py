@@ -8,8 +8,8 @@ from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from runtime.uninterrupted import runs_to_its_end
 from storage_node.layers.compaction import Plan
 from storage_node.layers.coverage import Coverage, LayerInfo
+from storage_node.layers.layer_directory import LayerAttributes, OpenLayers
 from storage_node.layers.layer_file import LayerWriter
-from storage_node.layers.layer_folder import LayerAttributes, OpenLayers
 from storage_node.layers.layer_map import SortedLog
 from storage_node.layers.remote import RemoteLayer
 from storage_node.segment.chain import Chain

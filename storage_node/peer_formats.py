@@ -8,7 +8,7 @@ new member, a segment writes the oldest format until it has heard from all membe
 from collections.abc import Iterable
 
 from storage_node.layers.layer_file import LAYER_FORMAT, PAGES_FORMAT
-from storage_node.segment.place import GroupMembership
+from storage_node.segment.group_slot import GroupMembership
 from volume.errors import UnknownFormat
 
 

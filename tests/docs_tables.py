@@ -14,9 +14,9 @@ from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.model import WINDOW_S
-from db_instance import reader
 from db_instance.files import superblock
-from launcher import etcd_folder, local_cluster
+from db_instance.roles import reader
+from launcher import data_directory, etcd_files
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
 from runtime.encryption import encrypted_disk, master_key
 from runtime.objects import keyring
@@ -127,9 +127,9 @@ def limit_rows() -> Rows:
 def format_rows() -> Rows:
     yield "Data", "Location", "Format", "Defined in"
     for what, where, module, constant in (
-        ("processes and settings", "`cluster.json`", local_cluster, "FORMAT"),
+        ("processes and settings", "`cluster.json`", data_directory, "FORMAT"),
         ("metadata (SQLite)", "`control/metadata.db`", sqlite_store, "FORMAT"),
-        ("[etcd membership](../operate/control-planes.md)", "`etcd/seat.json`", etcd_folder, "FORMAT"),
+        ("[etcd membership](../operate/control-planes.md)", "`etcd/seat.json`", etcd_files, "FORMAT"),
         ("hot log", "`s1/hot/*.log`", hot_log, "HOT_LOG_FORMAT"),
         ("manifest", "`s1/segments/*/manifest`", manifest, "MANIFEST_FORMAT"),
         ("layer", "`s1/segments/*/*.layer`", layer_file, "LAYER_FORMAT"),

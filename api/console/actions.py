@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 from api.console.history import history
 from api.console.sql import run_sql
 from api.console.state import state
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from cluster.roles import Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb

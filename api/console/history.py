@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from api.console.state import LOOK_S_MAX
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from proto import meter_pb2 as pb
 
 SPAN_S: Final = 900

@@ -18,8 +18,8 @@ from starlette.routing import BaseRoute, Route
 
 from api.console.actions import perform
 from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
+from api.control_client import Caller, ControlClient
 from api.errors import ApiError, invalid
-from api.plane import Caller, ControlClient
 from cluster.roles import Principal
 from runtime import logs
 from runtime.aws_signature import BadSignature, SignatureScope

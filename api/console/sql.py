@@ -6,11 +6,11 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from api.console.sql_output import RUN_S_MAX, SqlOutput
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
-from api.waking import resume
+from api.resume import resume
 from cluster.engine import EngineName, Login
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus, Instance

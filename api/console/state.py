@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
-from api.waking import is_resuming
+from api.resume import is_resuming
 from clients.as_json import json_object
 from cluster.roles import Action, Principal, may
 from proto import clusters_pb2

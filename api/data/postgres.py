@@ -16,12 +16,12 @@ from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 
 from api.data import passwords
+from api.data.libpq_relay import LibpqRelay
 from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_postgres
 from api.data.postgres_types import ColumnSource, PostgresValue, bound, column, without_nul
 from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
-from api.data.tap import LibpqRelay
 from api.errors import ApiError
 from cluster.engine import Login
 

@@ -6,6 +6,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from api.control_client import ControlClient
 from api.data import results
 from api.data.connections import Connections, Limits
 from api.data.parameters import read_parameters
@@ -14,7 +15,6 @@ from api.data.session import DataSession
 from api.data.target import CallTarget, find_target
 from api.errors import ApiError
 from api.json_protocol import BadBody, read_json
-from api.plane import ControlClient
 from api.records import Fields
 from cluster.roles import Action
 from runtime.aws_signature import SignatureScope

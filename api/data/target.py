@@ -5,13 +5,13 @@ import re
 from typing import NamedTuple
 
 from api.arns import arn
+from api.control_client import ControlClient
 from api.data import mysql, postgres
 from api.data.session import Account, DataSession, unavailable
 from api.errors import ApiError
-from api.plane import ControlClient
 from api.records import ApiRecord, Fields, get_records
+from api.resume import is_resuming, resume
 from api.secrets import find_secret
-from api.waking import is_resuming, resume
 from cluster.engine import Login
 from cluster.roles import Action, may
 from proto import clusters_pb2 as pb

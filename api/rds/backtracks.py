@@ -6,12 +6,12 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
-from api.rds.estate import read_inventory
 from api.rds.failover import check_runs, wait_for_writer
+from api.rds.inventory import read_inventory
 from api.rds.listing import filtered, paged
-from api.rds.moments import format_time, microseconds, too_early
+from api.rds.times import format_time, microseconds, too_early
 from api.records import ApiRecord, Fields, get_records, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2

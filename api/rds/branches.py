@@ -11,11 +11,11 @@ import time
 from typing import Final
 
 from api.arns import arn, name_in
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_fields
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.serverless import capacity_change
 from api.rds.tags import with_tags

@@ -5,8 +5,8 @@ query.
 from typing import Final
 
 from api.arns import arn
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
 from api.rds.descriptions import CERTIFICATE, ZONES
 from api.rds.engines import ENGINES, engine_named, engine_version, family_of
 from api.rds.listing import filtered, paged

@@ -3,12 +3,12 @@
 from typing import Final
 
 from api.arns import name_in, new_name
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, fetch_programs
-from api.rds.estate import Inventory, read_inventory
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
 from api.rds.model import fields_to_store

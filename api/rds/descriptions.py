@@ -9,12 +9,12 @@ from base64 import b32encode
 from typing import Final
 
 from api.arns import arn
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from api.rds.engines import ENGINES, engine_version, family_of
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
-from api.waking import is_resuming
+from api.resume import is_resuming
 from cluster.engine import Login
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port

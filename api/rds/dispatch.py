@@ -13,10 +13,10 @@ from botocore import xform_name
 from starlette.requests import Request
 from starlette.responses import Response
 
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
+from api.rds.idempotency import Operation, created_earlier
 from api.rds.model import CODEC
-from api.rds.repeats import Operation, created_earlier
 from api.records import INVOCATION_ID, Fields
 from cluster.roles import Action
 from runtime import logs

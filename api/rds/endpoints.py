@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from api.arns import arn, name_in, new_name
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields

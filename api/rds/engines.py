@@ -4,12 +4,12 @@ import asyncio
 import sys
 from typing import Final
 
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from cluster.engine import EngineName
 from cluster.parameters import checked_settings
 from db_instance.engines.programs import PACKAGES
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.installation import module_name
 
 ENGINES: Final[dict[str, str]] = {EngineName.POSTGRES: "aurora-postgresql", EngineName.MYSQL: "aurora-mysql"}

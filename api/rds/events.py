@@ -6,8 +6,8 @@ from collections import Counter
 from typing import Final
 
 from api.arns import arn, name_in
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.listing import paged
 from api.records import Fields
 from proto import clusters_pb2 as pb

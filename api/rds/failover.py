@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
 from api.rds.descriptions import cluster_answer
-from api.rds.estate import read_inventory
+from api.rds.inventory import read_inventory
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from proto import control_pb2

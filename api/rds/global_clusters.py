@@ -4,10 +4,10 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from api.arns import ACCOUNT, arn, name_in, new_name
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
 from api.rds.descriptions import cluster_fields
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.regions import detach_secondary, fail_over, regions_of, switch_over
 from api.rds.tags import with_tags

@@ -1,9 +1,9 @@
 """Enables and disables the Data API for a cluster."""
 
 from api.arns import arn, kind_and_name
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
-from api.rds.estate import read_inventory
+from api.rds.inventory import read_inventory
 from api.records import Fields, put_records
 
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 from typing import Final
 
 from api.arns import name_in, new_name
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.descriptions import ZONES, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import INSTANCE_GROUPS

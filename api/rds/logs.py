@@ -5,9 +5,9 @@ from typing import Final
 
 from google.protobuf.message import Message
 
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
-from api.rds.estate import read_inventory
+from api.rds.inventory import read_inventory
 from api.rds.listing import paged
 from api.records import Fields
 from clients.instance import INSTANCE

@@ -8,8 +8,8 @@ import time
 import uuid
 from typing import Final, NamedTuple
 
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
 from api.records import ApiRecord, Fields
 from api.secrets import find_secret, new_secret
 from proto import clusters_pb2 as pb

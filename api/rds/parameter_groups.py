@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from api.arns import arn, name_in
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.descriptions import default_group
 from api.rds.engines import ENGINES, check_parameters, engine_named
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from proto import control_pb2
 from proto import regions_pb2 as pb
 from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeBusy

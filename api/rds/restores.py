@@ -2,12 +2,12 @@
 
 import time
 
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_answer, cluster_fields
-from api.rds.estate import Inventory, read_inventory
-from api.rds.moments import format_time, microseconds, too_early
+from api.rds.inventory import Inventory, read_inventory
+from api.rds.times import format_time, microseconds, too_early
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from volume.errors import LsnCollected

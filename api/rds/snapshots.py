@@ -3,11 +3,11 @@
 from typing import Final
 
 from api.arns import arn, name_in, new_name
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.descriptions import cluster_fields, encryption_of
 from api.rds.engines import ENGINES, engine_version
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records

@@ -4,10 +4,10 @@ import re
 from typing import Final
 
 from api.arns import arn, name_in
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
 from api.rds.descriptions import ZONES
-from api.rds.estate import Inventory, read_inventory
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, put_records

@@ -3,9 +3,9 @@
 from typing import Final
 
 from api.arns import kind_and_name
+from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.plane import ControlClient
-from api.rds.estate import read_inventory
+from api.rds.inventory import read_inventory
 from api.records import ApiRecord, Fields, put_records
 
 TAGS_MAX: Final = 50

@@ -19,7 +19,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.model import InstanceReport
 from control_plane.state.state import State
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.uninterrupted import uninterrupted

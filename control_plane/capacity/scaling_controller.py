@@ -13,7 +13,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.model import ClusterSpec, Instance, InstanceReport
 from control_plane.state.state import State
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from volume.errors import VolumeError

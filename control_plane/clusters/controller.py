@@ -14,7 +14,7 @@ from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.state import cluster_specs
 from control_plane.state.rules import change_profile
 from control_plane.state.state import Rule, State
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from runtime.clock import RESTING_TICK_S, until_tick
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError

@@ -1,6 +1,6 @@
 """Selects the authoritative metadata store, and acquires the leadership that is needed to use it.
 
-One marker file decides (launcher/etcd_folder.py): with it etcd is authoritative, and without it SQLite. The
+One marker file decides (launcher/etcd_files.py): with it etcd is authoritative, and without it SQLite. The
 first control plane creates the file when etcd has a complete copy, and no other control plane exists before
 that. So exactly one store is authoritative after a crash.
 """
@@ -17,7 +17,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.replicated_files import ReplicatedFiles
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.metadata.store import Conflict, Store
-from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
+from launcher.etcd_files import EtcdFiles, LocalEtcdMember
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.tls.directory import Tls

@@ -31,7 +31,7 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state.cluster_specs import change_instance, setup_of
 from control_plane.state.model import ClusterAssignment, Instance, WriterTerm
 from control_plane.state.state import State
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError

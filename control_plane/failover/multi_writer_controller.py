@@ -35,7 +35,7 @@ from control_plane.state.fork_points import Bound, RestorePoint
 from control_plane.state.model import UNFINISHED, ClusterAssignment, GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
 from control_plane.volumes.forks import Forks, landed_at
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from volume.errors import VolumeBusy, VolumeError

@@ -14,7 +14,7 @@ from control_plane.state.cluster_specs import check_instance_name, check_runs, c
 from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance, Node
 from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
-from launcher.local_cluster import LocalClusterError
+from launcher.data_directory import LocalClusterError
 from proto import control_pb2 as pb
 from volume.errors import InvalidRequest
 from volume.limits import TIER_USUAL

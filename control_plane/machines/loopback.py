@@ -10,7 +10,7 @@ from cluster.processes import DesiredState
 from control_plane.config import instance_of
 from control_plane.state.cluster_specs import PORTS
 from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance
-from launcher.local_cluster import DeploymentSpec, ProcessSpec
+from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import (
     OWN_PORTS,
     check_zone,

@@ -9,7 +9,7 @@ from control_plane.machines.placement_rules import metrics_of
 from control_plane.state.etcd_model import ETCD_PORT
 from control_plane.state.machine_model import CONTROL_PORT, ProcessOverride
 from control_plane.state.state import State
-from launcher.local_cluster import ProcessSpec
+from launcher.data_directory import ProcessSpec
 from volume.errors import InvalidRequest
 
 _READER_PORT: Final = 1

@@ -18,7 +18,7 @@ from control_plane.machines.process_rules import full_name, hold, processes_of, 
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.cluster_specs import PORTS
 from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance
-from launcher.local_cluster import ProcessSpec
+from launcher.data_directory import ProcessSpec
 from launcher.local_instances import check_room, next_name
 from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
 from proto import control_pb2

@@ -14,7 +14,7 @@ import grpc.aio
 from google.protobuf.message import Message
 
 from control_plane.state.etcd_model import EtcdMember
-from launcher.etcd_folder import REQUEST_BYTES_MAX, LocalEtcdMember
+from launcher.etcd_files import REQUEST_BYTES_MAX, LocalEtcdMember
 from proto import etcd_pb2 as pb
 from volume.errors import VolumeBusy
 

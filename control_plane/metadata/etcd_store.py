@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.leader_lease import LeaderLease
 from control_plane.metadata.store import Conflict
-from launcher.etcd_folder import OPERATIONS_MAX, REQUEST_BYTES_MAX
+from launcher.etcd_files import OPERATIONS_MAX, REQUEST_BYTES_MAX
 from proto import etcd_pb2 as pb
 from runtime.clock import Clock
 from volume.errors import InvalidRequest, VolumeBusy

@@ -180,7 +180,7 @@ def setup_of(state: State, name: str) -> EngineConfig:
         ports = sorted(int(each.rpartition(":")[2]) for each in endpoints)
         endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]
         endpoints += [f"127.0.0.1:{port}" for port in ports]
-    # The DNS names of endpoints/names.py.
+    # The DNS names of endpoints/dns_server.py.
     hosts = [
         (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)
     ]

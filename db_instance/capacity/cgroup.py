@@ -1,4 +1,4 @@
-"""A cgroup for one instance's engine, below the cgroup that Sixfold was started in (home.py).
+"""A cgroup for one instance's engine, below the cgroup that Sixfold was started in (parent_cgroup.py).
 
 All methods may wait for the kernel, and the kernel may wait for the instance's mount. So call them in a thread.
 """
@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from cluster.capacity import BYTES_PER_ACU, CORES_PER_ACU
-from db_instance.capacity.home import ParentCgroup
+from db_instance.capacity.parent_cgroup import ParentCgroup
 
 PERIOD_US: Final = 100_000
 _NEARLY_FULL: Final = 0.95

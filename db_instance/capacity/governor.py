@@ -13,7 +13,7 @@ from typing import Final
 
 from cluster.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
 from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Pressure
-from db_instance.capacity.home import NoCgroup, ParentCgroup, prepare_home
+from db_instance.capacity.parent_cgroup import NoCgroup, ParentCgroup, prepare_home
 from db_instance.capacity.rule import CapacityPolicy, Demand
 from runtime.cgroups import usable_bytes
 from runtime.clock import Clock

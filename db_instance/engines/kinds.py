@@ -7,7 +7,7 @@ from db_instance.engines.engine import EngineKind
 from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.engines.postgres.server import Postgres
-from db_instance.engines.postgres.trial import try_start
+from db_instance.engines.postgres.trial_start import try_start
 
 
 def kind_of(engine: EngineName) -> EngineKind[Any]:

@@ -1,6 +1,6 @@
 """Free pages that still hold content of deleted files. Pure.
 
-Storage nodes keep this content until the writer makes the pages empty (db_instance/emptying.py). The highest pages come
+Storage nodes keep this content until the writer makes the pages empty (db_instance/space_reclamation.py). The highest pages come
 first: files take low pages, so new content may soon replace the old one there.
 """
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from container import invitations
-from launcher.local_cluster import CONTROL_PORTS, DataDirectory
+from launcher.data_directory import CONTROL_PORTS, DataDirectory
 from runtime.objects.opening import write_privately
 from sixfold.local.layout import BASE_PORT
 

@@ -10,11 +10,11 @@ from clients.control import Routes
 from cluster.capacity import GatewayCounts
 from cluster.endpoint import ClusterRoute, Endpoint
 from cluster.engine import EngineName
-from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import ClusterProxy, PinState, Route, StartupHandler
+from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, Route, StartupHandler
 from endpoints.gateway.listener import GatewayListener
-from endpoints.gateway.mysql.front import MysqlStartupHandler
-from endpoints.gateway.postgres.front import PostgresStartupHandler
+from endpoints.gateway.mysql.startup import MysqlStartupHandler
+from endpoints.gateway.postgres.startup import PostgresStartupHandler
+from endpoints.gateway.tls import GatewayTls
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import Tls
 from volume.errors import VolumeError

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Final
 
-from endpoints.gateway.gate import ClusterProxy, StartupHandler
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.cluster_proxy import ClusterProxy, StartupHandler
+from endpoints.gateway.connection import Connection
 from endpoints.sockets import enable_keepalive
 from runtime.addresses import host_and_port
 

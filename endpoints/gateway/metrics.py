@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from endpoints.gateway.gate import PinState
+from endpoints.gateway.cluster_proxy import PinState
 from endpoints.gateway.gateways import Gateway
 from runtime.metrics import memory_metrics
 

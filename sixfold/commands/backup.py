@@ -12,7 +12,7 @@ import typer
 from backup.encryption import stored_key
 from backup.store import BackupStore
 from clients.as_json import json_object
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment

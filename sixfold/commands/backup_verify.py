@@ -18,7 +18,7 @@ from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from backup.verification import BackupVerifier, VerificationResult
 from cluster.engine import EngineName
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource

@@ -12,7 +12,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from cluster.usage import SCALED
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.meter_pb2 import GetUsageReply, Usage
 from sixfold.billing.charges import Quantities, charges, totals
 from sixfold.billing.metered import SERVERLESS, quantities

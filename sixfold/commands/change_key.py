@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from backup.encryption import store_key, stored_key
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.encryption.master_key import Encryption, KeySource
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects

@@ -17,7 +17,7 @@ from typing import Annotated
 import typer
 
 from cluster.engine import EngineName, engine_called
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.catch_up import catch_up
 from sixfold.commands.capacity import (

@@ -18,7 +18,7 @@ import typer
 
 from cluster.roles import KEY_PREFIX, aws_secret_of, key_id_of
 from launcher import pids
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.addresses import address_at, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION, AccessKey, read_access_key
 from runtime.deployment import wrong_deployment

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.local.stop import running, stop

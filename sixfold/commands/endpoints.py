@@ -16,7 +16,7 @@ from cluster.endpoint import (
     BalancingPolicy,
     Endpoint,
 )
-from endpoints.choice import rank_targets, readers_or_writer
+from endpoints.balancing import rank_targets, readers_or_writer
 from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient

@@ -16,7 +16,7 @@ import typer
 from cluster.processes import Action, DesiredState, ProcessStatus, plan_processes
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.local_cluster import CONTROL_LOCK, MACHINE, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import CONTROL_LOCK, MACHINE, DataDirectory, DeploymentSpec, ProcessSpec
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address

@@ -15,7 +15,7 @@ from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from clients.regions import FIRST_REGION_STATE
 from cluster.regions import Region, RegionState
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.opening import open_objects

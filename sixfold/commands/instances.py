@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import changes_of_primary

@@ -9,8 +9,8 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.local_cluster import CONTROL_PORTS, DataDirectory, DeploymentSpec, MachineSpec
-from launcher.machine_orders import with_settings
+from launcher.assignment import with_settings
+from launcher.data_directory import CONTROL_PORTS, DataDirectory, DeploymentSpec, MachineSpec
 from proto import machines_pb2 as pb
 from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.aws_signature import KEY_FILE

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.local_cluster import DataDirectory, MachineSpec, Stage
+from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands.regions import leave_region

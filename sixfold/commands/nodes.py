@@ -6,7 +6,7 @@ from typing import Annotated, Final
 import typer
 from rich.status import Status
 
-from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient, ControlTarget

@@ -3,7 +3,7 @@
 import time
 
 from cluster.engine import EngineName, StaleIndex
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console

@@ -17,7 +17,7 @@ from backup.contents import BackupIndex, ClusterProperties
 from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
 from control_plane.state.rules import check_name
-from launcher.local_cluster import AWAITS_RESTORE, DataDirectory, DeploymentSpec
+from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess

@@ -6,7 +6,7 @@ import typer
 
 from cluster.engine import EngineName, Login, engine_called
 from launcher import pids
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from runtime.addresses import host_and_port
 from sixfold.commands.status import ask_instances, status_of

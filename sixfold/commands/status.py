@@ -15,7 +15,7 @@ from cluster.engine import engine_called
 from cluster.processes import DesiredState
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import DataDirectory, ProcessSpec
+from launcher.data_directory import DataDirectory, ProcessSpec
 from proto import status_pb2 as pb
 from proto.archive_pb2 import BackupStatus
 from sixfold.control_client import ControlClient

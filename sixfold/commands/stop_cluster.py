@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command

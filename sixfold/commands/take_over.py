@@ -8,8 +8,8 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.etcd_folder import ETCD_ID, EtcdFiles
-from launcher.local_cluster import MACHINE, DataDirectory
+from launcher.data_directory import MACHINE, DataDirectory
+from launcher.etcd_files import ETCD_ID, EtcdFiles
 from proto.machines_pb2 import LeaveRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console

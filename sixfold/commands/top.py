@@ -9,7 +9,7 @@ from rich.live import Live
 from rich.text import Text
 
 from cluster.engine import engine_called
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from sixfold.commands.status import status_of
 from sixfold.display.machine_status import machines_table

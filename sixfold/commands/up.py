@@ -13,7 +13,7 @@ from clients.capacity import capacity_from
 from cluster.engine import EngineName, Login
 from cluster.processes import DesiredState
 from cluster.writer_group import MEMBERS_MAX
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
 from sixfold.api_access import lines_to_paste, parse_api

@@ -7,7 +7,7 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from launcher.local_cluster import CONTROL_PORTS
+from launcher.data_directory import CONTROL_PORTS
 from proto import status_pb2 as pb
 from runtime.addresses import address_at, host_and_port
 from sixfold.display.output import counted

@@ -3,7 +3,7 @@
 import time
 
 from launcher import pids
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console

@@ -29,7 +29,7 @@ from itertools import islice
 from typing import Final
 
 from cluster.engine import EngineName
-from launcher.local_cluster import DeploymentSpec, ProcessSpec
+from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
 from runtime.addresses import PORT_MAX, host_and_port
 from sixfold.errors import CommandFailed

@@ -8,7 +8,7 @@ from typing import Final
 
 from cluster.processes import DesiredState
 from launcher import pids
-from launcher.local_cluster import CONTROL_PORTS, MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
+from launcher.data_directory import CONTROL_PORTS, MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import status_pb2 as pb
 from runtime.addresses import address_at
 from runtime.password_file import password_in_environment, read_password, write_password

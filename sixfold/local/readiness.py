@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.processes import DesiredState
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
 from sixfold.control_client import ControlClient

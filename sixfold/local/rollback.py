@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import moved, with_api

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
-from launcher.local_cluster import DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
 from runtime.installation import module_name
 from sixfold.display.command_hints import command

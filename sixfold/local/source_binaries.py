@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from cluster.engine import EngineName
-from launcher.local_cluster import DataDirectory, LocalClusterError
+from launcher.data_directory import DataDirectory, LocalClusterError
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.engines import bindir_of

@@ -11,8 +11,8 @@ from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
-from launcher.etcd_folder import EtcdFiles
-from launcher.local_cluster import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
+from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
+from launcher.etcd_files import EtcdFiles
 from proto import status_pb2 as pb
 from runtime.aws_signature import KEY_FILE, ensure_access_key
 from sixfold.control_client import ControlClient

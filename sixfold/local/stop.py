@@ -11,7 +11,7 @@ from signal import SIGKILL
 from typing import Final
 
 from launcher import pids
-from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
+from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address

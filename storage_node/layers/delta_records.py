@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 
 from storage_node.layers.coverage import LayerInfo
-from storage_node.layers.layer_folder import LayerDirectory
+from storage_node.layers.layer_directory import LayerDirectory
 from storage_node.segment.chain import KeyRun, key_runs
 from volume.ids import LSN_ZERO, Epoch, Lsn
 from volume.redo_record import NO_COMMIT, Commit, RedoRecord, iter_records, key_of

@@ -16,10 +16,10 @@ import aurora_data_api
 import pytest
 from botocore.exceptions import ClientError
 
+from api.control_client import ControlClient
 from api.data.connections import Limits
 from api.data.service import DataApi
 from api.errors import ApiError
-from api.plane import ControlClient
 from runtime.rpc.socket_transport import SocketTransport
 from tests.aws.aws_tools import environment_of, refused, wait
 from tests.aws.data_tools import add_instance, cluster_with_data_api, parameters

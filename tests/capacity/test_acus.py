@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.capacity.home import find_home
 from db_instance.capacity.own_processes import is_ours
-from launcher.local_cluster import DataDirectory
+from db_instance.capacity.parent_cgroup import find_home
+from launcher.data_directory import DataDirectory
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import rows
 from sixfold.testing.temporary import temporary_cluster

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import psycopg
 import pytest
 
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import WakeRequest
 from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.control_client import ControlClient

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pymysql
 from pymysql.constants import CLIENT
 
-from endpoints.gateway.mysql.answers import ResponseParser
 from endpoints.gateway.mysql.packets import Command, packet, payloads
+from endpoints.gateway.mysql.responses import ResponseParser
 from endpoints.gateway.postgres.messages import HEAD, SYNC, TERMINATE, field, message, parse
 from tests.capacity.gateway_tools import startup
 

@@ -10,7 +10,7 @@ from typing import Self
 
 import psycopg
 
-from db_instance.engines.data_folder import output_of
+from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineEnvironment
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import engine_user

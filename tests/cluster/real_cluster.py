@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
-from launcher.local_cluster import SUPERVISOR, DataDirectory, DeploymentSpec
+from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_ended
 from runtime.addresses import host_and_port
 from sixfold.commands.status import status_object, status_of

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from db_instance.engines.postgres.binaries import find_binaries
-from endpoints.cancelling import SLOW_S
+from endpoints.cancel_routing import SLOW_S
 from tests.cluster.real_cluster import Cluster
 
 _QUERY = "SELECT pg_sleep(600)"

@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.endpoint import GATEWAY_METRICS_PORT
-from db_instance.capacity.home import NoCgroup, find_home
+from db_instance.capacity.parent_cgroup import NoCgroup, find_home
 from launcher.pids import find
 from tests.cluster.real_cluster import Cluster
 from volume.limits import MIB

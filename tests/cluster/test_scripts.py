@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from launcher import pids
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from tests.clients.database import Database
 from tests.cluster.real_cluster import Cluster
 

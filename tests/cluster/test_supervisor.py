@@ -3,7 +3,7 @@
 import pytest
 
 from launcher import pids
-from launcher.local_cluster import SUPERVISOR
+from launcher.data_directory import SUPERVISOR
 
 
 def pid_of(cluster, id):

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
 from launcher.etcd import start_etcd
-from launcher.etcd_folder import EtcdFiles, LocalEtcdMember
+from launcher.etcd_files import EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import find_etcd_programs
 from runtime.clock import RealClock
 from runtime.tls import certificates

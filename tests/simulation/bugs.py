@@ -273,14 +273,14 @@ def reads_of_segments_that_are_behind() -> None:
 
 def stale_membership_accepted() -> None:
     from storage_node.connected_writer import ConnectedWriter
-    from storage_node.segment.place import GroupMembership
+    from storage_node.segment.group_slot import GroupMembership
 
     GroupMembership.check_epoch = lambda self, epoch: None  # type: ignore[method-assign]
     ConnectedWriter._knows_members = lambda self, segment: True  # type: ignore[method-assign]
 
 
 def replacement_votes_at_once() -> None:
-    from storage_node.segment.place import GroupMembership
+    from storage_node.segment.group_slot import GroupMembership
 
     GroupMembership.filling = property(lambda self: False, lambda self, value: None)  # type: ignore[misc, assignment]
 

@@ -13,7 +13,7 @@ from tests.simulation.hunter import hunt
 
 
 def a_new_writer_does_not_wait_for_the_old_one() -> None:
-    from db_instance.writer import Writer
+    from db_instance.roles.writer import Writer
 
     async def at_once(self: Any, volume: Any) -> None:
         return
@@ -38,7 +38,7 @@ def two_writers() -> None:
 
 
 def the_old_volume_keeps_its_writer_after_a_backtrack() -> None:
-    from db_instance.writer import Writer
+    from db_instance.roles.writer import Writer
 
     async def at_once(self: Any, volume: Any) -> None:
         await self._until_alone(volume)
@@ -48,7 +48,7 @@ def the_old_volume_keeps_its_writer_after_a_backtrack() -> None:
 
 def a_writer_stays_on_the_volume_that_was_left() -> None:
     """After a backtrack it goes on as if nothing had happened."""
-    from db_instance.writer import Writer
+    from db_instance.roles.writer import Writer
 
     def accept(self: Any, assignment: Any) -> bool:
         return bool(assignment.writer == self.context.config.id)

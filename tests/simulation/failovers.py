@@ -23,16 +23,16 @@ import control_plane.failover.rules
 import control_plane.probes.instance_watch
 import control_plane.volumes.extended_leases
 import control_plane.volumes.repair_rules
-import db_instance.reader
-import db_instance.writer
+import db_instance.roles.reader
+import db_instance.roles.writer
 import storage_node.flusher
 import storage_node.leases
 import volume_client.writing.lease
-import volume_client.writing.lease_keeper
+import volume_client.writing.lease_renewal
 from control_plane.state import model
 from db_instance.config import InstanceConfig
 from db_instance.instance import DbInstance
-from db_instance.private_layer import LocalOverlay
+from db_instance.local_overlay import LocalOverlay
 from db_instance.server import InstanceService
 from proto import control_pb2
 from tests.simulation import control, faults
@@ -396,10 +396,10 @@ _WITH_LEASES: Final = (
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     control_plane.probes.instance_watch: {"WAIT_S": 0.2, "SILENCE_S_MAX": 0.1},
     control_plane.failover.rules: {"STEADY_S": 1.0, "PAUSE_S_MAX": 2.0},
-    db_instance.reader: {"READER_LEASE_S": 1.0, "PRIVATE_BYTES_MAX": 30_000},
-    db_instance.writer: {"LEASE_S": _LEASE_S},
+    db_instance.roles.reader: {"READER_LEASE_S": 1.0, "PRIVATE_BYTES_MAX": 30_000},
+    db_instance.roles.writer: {"LEASE_S": _LEASE_S},
     **{module: {"LEASE_S": _LEASE_S} for module in _WITH_LEASES},
-    volume_client.writing.lease_keeper: {
+    volume_client.writing.lease_renewal: {
         "LEASE_S": _LEASE_S,
         "HEARTBEAT_S": 0.4,
         "BUSY_HEARTBEAT_S": 0.1,

@@ -15,8 +15,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
-from db_instance.emptying import empty_free_pages
 from db_instance.files.file_names import FileNames
+from db_instance.space_reclamation import empty_free_pages
 from db_instance.volume_files import LocalPages, VolumeFiles
 from runtime.clock import Clock
 from runtime.rpc.transport import Transport

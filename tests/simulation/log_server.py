@@ -27,7 +27,7 @@ from db_instance.engines.engine import (
     Upstream,
 )
 from db_instance.engines.postgres.file_names import FILE_NAMES
-from db_instance.private_layer import LocalOverlay
+from db_instance.local_overlay import LocalOverlay
 from db_instance.volume_files import VolumeFiles
 from runtime.clock import Clock
 from tests.simulation.process import Process, current_process

@@ -9,12 +9,12 @@ import control_plane.state.retention
 import control_plane.state.rules
 import control_plane.volumes.extended_leases
 import control_plane.volumes.repair_rules
-import db_instance.emptying
 import db_instance.fast_commit
 import db_instance.files.free_runs
 import db_instance.files.free_space
 import db_instance.files.inodes
 import db_instance.files.new_blocks
+import db_instance.space_reclamation
 import db_instance.volume_files
 import storage_node.bulk_file
 import storage_node.cold_chunks
@@ -54,15 +54,15 @@ import volume_client.writing.commit_framing
 import volume_client.writing.fast_log
 import volume_client.writing.frames
 import volume_client.writing.lease
-import volume_client.writing.lease_keeper
+import volume_client.writing.lease_renewal
 import volume_client.writing.log_writer
 import volume_client.writing.redo
 import volume_client.writing.send_queue
 import volume_client.writing.thrifty_quorum
 from runtime.encryption.ciphers import Key
 from runtime.objects.keyring import Keyring
+from storage_node.encryption import disk_for
 from storage_node.node import StorageNode
-from storage_node.sealing import disk_for
 from storage_node.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_append import SimAppend
@@ -148,7 +148,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     db_instance.files.new_blocks: {"PORTION_PAGES": 8},
     db_instance.files.free_space: {"_SPARE": 30, "_LOOSE_PAGES": 4, "_ROOM_TO_MOVE": 40},
     db_instance.files.free_runs: {"_LONG": 8, "_FOR_INODES": 30},
-    db_instance.emptying: {"_LOOK_S": 0.1, "_REST_S": 0.01, "_PORTION_PAGES": 8},
+    db_instance.space_reclamation: {"_LOOK_S": 0.1, "_REST_S": 0.01, "_PORTION_PAGES": 8},
     db_instance.files.inodes: {"_OPERATIONS_MAX": 5, "_OBJECTS_MAX": 3},
     db_instance.volume_files: {"_DIRTY_BYTES_MAX": 100_000},
     volume_client.writing.redo: {"_WHOLE_ONE_IN": 20},
@@ -162,7 +162,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     volume_client.page_cache: {"_SCAN_PAGES": 3},
     volume_client.pins: {"PIN_S": PIN_S, "_RENEW_S": PIN_S / 4, "_TRY_AGAIN_S": PIN_S / 20},
     volume_client.writing.lease: {"LEASE_S": LEASE_S},
-    volume_client.writing.lease_keeper: {"LEASE_S": LEASE_S, "HEARTBEAT_S": 0.5, "STANDSTILL_S": 0.25},
+    volume_client.writing.lease_renewal: {"LEASE_S": LEASE_S, "HEARTBEAT_S": 0.5, "STANDSTILL_S": 0.25},
     volume_client.writing.commit_framing: {"frame_pages": None},
     volume_client.writing.frames: {"LSN_ALLOCATION_LIMIT": _LSN_ALLOCATION_LIMIT},
     volume_client.writing.log_writer: {

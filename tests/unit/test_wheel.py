@@ -22,7 +22,7 @@ for module in pkgutil.walk_packages(sixfold.__path__, "sixfold."):
     importlib.import_module(module.name)
 
 from sixfold._parts.launcher.command_lines import command_line
-from sixfold._parts.launcher.local_cluster import DataDirectory
+from sixfold._parts.launcher.data_directory import DataDirectory
 from sixfold._parts.runtime.installation import IMPORT_ROOT
 spec = sixfold.local.layout.cluster_spec(5440, 65536)
 for process in spec.processes:

@@ -17,8 +17,8 @@ from backup.restore_plan import GroupRestorePlan
 from control_plane.state.clock_history import ClockHistory
 from control_plane.state.state import State
 from db_instance.engines.engine import DisabledLink
-from launcher.etcd_folder import LocalEtcdMember
-from launcher.local_cluster import DeploymentSpec
+from launcher.data_directory import DeploymentSpec
+from launcher.etcd_files import LocalEtcdMember
 from runtime.encryption.master_key import Encryption, WrappedKey
 from runtime.tls.directory import Policy
 from storage_node.layers.coverage import LayerInfo

@@ -7,7 +7,7 @@ from typing import Final
 
 from cluster.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
-from db_instance.engines.local_folder import LocalDirectory
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.accounts import ADMIN_MARK, admin_statements
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from importlib.resources import files
 from typing import Final
 
-from db_instance.engines.data_folder import move_to_volume, output_of
+from db_instance.engines.data_directory import move_to_volume, output_of
 from db_instance.engines.engine import EngineEnvironment, EngineError
 from db_instance.engines.mysql.accounts import PASSWORD_NOTE, first_statements
 from db_instance.engines.mysql.binaries import MysqlBinaries

@@ -4,7 +4,7 @@ import struct
 import uuid
 from typing import Final
 
-from db_instance.engines.data_folder import EngineDataDirectory
+from db_instance.engines.data_directory import EngineDataDirectory
 from db_instance.engines.mysql.accounts import PASSWORD_NOTE
 
 _MAGIC_BYTES: Final = 4

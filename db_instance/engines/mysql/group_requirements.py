@@ -4,7 +4,7 @@ from contextlib import closing
 from typing import Final
 
 from cluster.writer_group import INCOMPATIBLE_TABLES_MAX
-from db_instance.engines.local_folder import LocalDirectory
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.sessions import root_session
 
 # MySQL also marks a unique key without NULLs as PRI if the table has no primary key. The group accepts such a key.

@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from db_instance.engines.engine import EngineEnvironment
-from db_instance.engines.local_folder import LocalDirectory
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.sandbox import Sandbox
 

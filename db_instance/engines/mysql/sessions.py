@@ -7,7 +7,7 @@ from typing import Any, Final
 import aiomysql
 
 from db_instance.engines.engine import EngineError
-from db_instance.engines.local_folder import LocalDirectory
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.accounts import REPLICA, ROOT
 from db_instance.engines.mysql.settings import SOCKET
 

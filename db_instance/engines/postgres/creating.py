@@ -7,7 +7,7 @@ from psycopg.sql import quote
 
 from cluster.engine import EngineName, Login
 from cluster.passwords import SALT_BYTES, verifier_of
-from db_instance.engines.data_folder import move_to_volume
+from db_instance.engines.data_directory import move_to_volume
 from db_instance.engines.engine import EngineEnvironment
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres.binaries import Binaries

@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Final
 
-from db_instance.engines.data_folder import EngineDataDirectory, output_of
+from db_instance.engines.data_directory import EngineDataDirectory, output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.catalog_files import file_number, names_in

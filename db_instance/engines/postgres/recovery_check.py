@@ -10,7 +10,7 @@ from typing import Final
 
 import psycopg
 
-from db_instance.engines.data_folder import output_of
+from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.wal_files import (

@@ -13,7 +13,7 @@ import psycopg
 from cluster.engine import Login
 from db_instance.engines.postgres.catalog_files import DATABASES, SUPERUSERS
 from db_instance.engines.postgres.data import DataDirectory
-from db_instance.engines.postgres.folder import PostgresLocalDirectory
+from db_instance.engines.postgres.local_files import PostgresLocalDirectory
 from db_instance.engines.postgres.settings import own_session
 
 APPLICATION: Final = "sixfold instance"

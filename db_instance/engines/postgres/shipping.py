@@ -11,7 +11,7 @@ from typing import Any, Final
 import psycopg
 
 from cluster.regions import Progress
-from db_instance.engines.data_folder import output_of
+from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor

@@ -12,7 +12,7 @@ from typing import Final
 
 import psycopg
 
-from db_instance.engines.data_folder import output_of
+from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import DisabledLink
 from db_instance.engines.postgres import copies
 from db_instance.engines.postgres.data import DataDirectory

@@ -69,7 +69,7 @@ def topology_settings(desired: DesiredParameters) -> dict[str, str]:
 
 
 def as_next_writer(desired: DesiredParameters) -> DesiredParameters:
-    """What a reader tells searching drivers (searchers.py) before it restarts as the writer.
+    """What a reader tells searching drivers (driver_sessions.py) before it restarts as the writer.
 
     It also lists its address as one number. The wrapper takes that for a new host, and so opens a new session.
     """

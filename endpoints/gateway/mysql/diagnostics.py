@@ -7,8 +7,8 @@ reproduce warnings or a row count above 1. Functions raise Refused and Connectio
 
 from typing import Final, NamedTuple
 
-from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.packets import Command
+from endpoints.gateway.mysql.server_connection import ServerConnection
 
 ROW_COUNT_MAX: Final = 1
 FOUND_ROWS_MAX: Final = 1_000_000

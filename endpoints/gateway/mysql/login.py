@@ -14,6 +14,7 @@ from typing import Final
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
+from endpoints.gateway.connection import Connection
 from endpoints.gateway.mysql import handshake
 from endpoints.gateway.mysql.handshake import (
     CLEAR,
@@ -36,7 +37,6 @@ from endpoints.gateway.mysql.packets import (
     number,
     packet,
 )
-from endpoints.gateway.wire import Connection
 
 LOGIN_S: Final = 10.0
 _LOGIN_BYTES_MAX: Final = 80 * 1024

@@ -5,12 +5,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from endpoints.gateway.mysql import handshake, state, texts, tokens
-from endpoints.gateway.mysql.answers import ResponseParser
-from endpoints.gateway.mysql.berth import Backend
+from endpoints.gateway.connection import Connection
+from endpoints.gateway.mysql import handshake, sql_patterns, state, tokens
+from endpoints.gateway.mysql.backend import Backend
 from endpoints.gateway.mysql.diagnostics import restore_counts
-from endpoints.gateway.mysql.inbox import START_BYTES, InputBuffer
-from endpoints.gateway.mysql.link import ServerConnection
+from endpoints.gateway.mysql.input_buffer import START_BYTES, InputBuffer
 from endpoints.gateway.mysql.login import Credentials
 from endpoints.gateway.mysql.packets import (
     CURSOR_EXISTS,
@@ -24,7 +23,8 @@ from endpoints.gateway.mysql.packets import (
     packet,
 )
 from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, for_server
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.mysql.responses import ResponseParser
+from endpoints.gateway.mysql.server_connection import ServerConnection
 from runtime.rpc.transport import Transport
 
 _UNANSWERED: Final = (Command.SEND_LONG_DATA, Command.CLOSE_STATEMENT)
@@ -122,7 +122,9 @@ class ClientSession:
         if self._inbox.start() is None and not self._backend.idle_ticks:
             await asyncio.wait([self._inbox.news()], timeout=_LOOK_BACK_S)
         self._reads_diagnostics += 1
-        return (start := self._inbox.start()) is not None and texts.reads_diagnostics(self._text_of(start))
+        return (start := self._inbox.start()) is not None and sql_patterns.reads_diagnostics(
+            self._text_of(start)
+        )
 
     def _text_of(self, start: bytes) -> bytes:
         if start[0] == Command.EXECUTE and (statement := self._backend.statements.named_by(start)):
@@ -179,30 +181,36 @@ class ClientSession:
         return answer
 
     def _reads_warnings(self, start: bytes) -> bool:
-        return bool(texts.SHOWS_WARNINGS.match(texts.without_comments(self._text_of(start)[:1024])))
+        return bool(
+            sql_patterns.SHOWS_WARNINGS.match(sql_patterns.without_comments(self._text_of(start)[:1024]))
+        )
 
     async def _query(self, link: ServerConnection, start: bytes) -> None:
         backend, is_whole = self._backend, len(start) < START_BYTES
-        if backend.statements.without_context and (not is_whole or texts.may_change_context(start[1:])):
+        if backend.statements.without_context and (
+            not is_whole or sql_patterns.may_change_context(start[1:])
+        ):
             await self._learn_context(link, start[1:])
-        if not texts.NOTABLE.match(start, 1):
+        if not sql_patterns.NOTABLE.match(start, 1):
             await self._exchange(link, start)
             return backend.note_change()
         text = start[1:]
-        if is_whole and texts.REPEATABLE.match(text):  # a plain COMMIT needs no other pattern
+        if is_whole and sql_patterns.REPEATABLE.match(text):  # a plain COMMIT needs no other pattern
             return backend.note_change(b"" if (await self._exchange(link, start)).failed else text)
-        bare = texts.without_comments(text)
-        if is_whole and (kill := texts.KILL.match(bare)):
+        bare = sql_patterns.without_comments(text)
+        if is_whole and (kill := sql_patterns.KILL.match(bare)):
             start = self._kill(int(kill[2]), only_query=bool(kill[1])) or start
-        elif is_whole and (marking := texts.TOKEN_ACCOUNT.match(bare)):
+        elif is_whole and (marking := sql_patterns.TOKEN_ACCOUNT.match(bare)):
             start = start[:1] + await tokens.rewrite_iam_account(self._transport, link.target, text, marking)
-        elif is_whole and (named := texts.PREPARE.match(bare)):
+        elif is_whole and (named := sql_patterns.PREPARE.match(bare)):
             backend.statements.add_named(named[1].decode(), text)
             link.statements_named += 1
         answer = await self._exchange(link, start)
-        if not answer.failed and texts.CREATE_TABLE.match(bare):
+        if not answer.failed and sql_patterns.CREATE_TABLE.match(bare):
             link.tables_created += 1
-        backend.note_change(text if is_whole and not answer.failed and texts.REPEATABLE.match(bare) else b"")
+        backend.note_change(
+            text if is_whole and not answer.failed and sql_patterns.REPEATABLE.match(bare) else b""
+        )
 
     def _kill(self, id: int, *, only_query: bool) -> bytes:
         """Translate a KILL of an ID that the gateway assigned; otherwise return empty bytes.
@@ -224,8 +232,10 @@ class ClientSession:
 
     async def _learn_context(self, link: ServerConnection, next_text: bytes) -> TextContext | None:
         """Ask for the session's context, unless that could change the result of the client's next statement."""
-        context, may_look_back = None, texts.EXECUTE.match(texts.without_comments(next_text))
-        if self._backend.can_ask_unnoticed or not (may_look_back or texts.reads_diagnostics(next_text)):
+        context, may_look_back = None, sql_patterns.EXECUTE.match(sql_patterns.without_comments(next_text))
+        if self._backend.can_ask_unnoticed or not (
+            may_look_back or sql_patterns.reads_diagnostics(next_text)
+        ):
             with suppress(Refused):
                 context, counts = await state.context_of(link)
                 await restore_counts(link, counts)
@@ -238,7 +248,7 @@ class ClientSession:
         answer = await self._exchange(link, start, parts)
         whole, is_short = b"".join(parts), len(start) < START_BYTES
         if not answer.failed:
-            may_change = not is_short or texts.may_change_context(text)
+            may_change = not is_short or sql_patterns.may_change_context(text)
             whole = self._backend.statements.add(whole, text if is_short else b"", may_change)
         self._client.write(whole)
 

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 
 from clients.mysql_gateway import inspect_session
 from cluster.engine import SessionDetails
-from endpoints.gateway.mysql.answers import Cell
 from endpoints.gateway.mysql.diagnostics import COUNTS, RowCounts
-from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.packets import Command, Refused
 from endpoints.gateway.mysql.prepared import PreparedStatement, PreparedStatements, TextContext, id_in
+from endpoints.gateway.mysql.responses import Cell
+from endpoints.gateway.mysql.server_connection import ServerConnection
 from runtime.rpc.transport import Transport
 
 SHUTTING_DOWN: Final = 1053

@@ -6,7 +6,7 @@ import re
 
 from clients.mysql_gateway import admit_token, token_verifier
 from cluster.endpoint import Target
-from endpoints.gateway.mysql import texts
+from endpoints.gateway.mysql import sql_patterns
 from endpoints.gateway.mysql.handshake import TLS
 from endpoints.gateway.mysql.login import Credentials, denied
 from runtime.rpc.transport import Transport
@@ -36,4 +36,4 @@ async def rewrite_iam_account(
         verifier = await token_verifier(transport, writer.address)
     except VolumeError as error:
         raise ConnectionResetError(f"the writer is not responding: {error}") from error
-    return texts.with_verifier(text, marking, verifier)
+    return sql_patterns.with_verifier(text, marking, verifier)

@@ -5,10 +5,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from cluster.endpoint import Target
-from endpoints.gateway.gate import WRITER_TIMEOUT_S, NoWriter, PinState, VolumeReplaced
-from endpoints.gateway.postgres.clues import READS_SEQUENCES
-from endpoints.gateway.postgres.commons import SharedState
-from endpoints.gateway.postgres.exchange import SHUTDOWNS, TOO_LARGE, ProtocolState
+from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S, NoWriter, PinState, VolumeReplaced
+from endpoints.gateway.connection import Connection, connect_to_engine
 from endpoints.gateway.postgres.login import (
     TOO_MANY,
     ClientLogin,
@@ -18,6 +16,9 @@ from endpoints.gateway.postgres.login import (
     read_message,
 )
 from endpoints.gateway.postgres.messages import SYNC, Startup, fatal, field, first_value
+from endpoints.gateway.postgres.protocol_state import SHUTDOWNS, TOO_LARGE, ProtocolState
+from endpoints.gateway.postgres.shared_state import SharedState
+from endpoints.gateway.postgres.sql_hints import READS_SEQUENCES
 from endpoints.gateway.postgres.state import (
     InternalQuery,
     Prepared,
@@ -33,7 +34,6 @@ from endpoints.gateway.postgres.state import (
     statements_of,
     statements_query,
 )
-from endpoints.gateway.wire import Connection, connect_to_engine
 
 _AGAIN_S: Final = 0.05
 _FULL_S: Final = 5.0

@@ -7,7 +7,7 @@ import secrets
 from typing import Final, NamedTuple
 
 from cluster.endpoint import Target
-from endpoints.gateway.postgres.commons import SharedState
+from endpoints.gateway.connection import Connection
 from endpoints.gateway.postgres.messages import (
     ASKS_FOR_TLS,
     HEAD,
@@ -21,7 +21,7 @@ from endpoints.gateway.postgres.messages import (
     message,
 )
 from endpoints.gateway.postgres.scram import BOUND, PLAIN, Proof, ScramClient, ScramKeys, ScramServer
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.postgres.shared_state import SharedState
 from runtime.addresses import is_loopback
 
 CLIENT_S: Final = 10.0

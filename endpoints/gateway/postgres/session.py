@@ -11,20 +11,13 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from cluster.endpoint import Target
-from endpoints.gateway.gate import PinState, is_same_writer
-from endpoints.gateway.piped import PassthroughSession
+from endpoints.gateway.cluster_proxy import PinState, is_same_writer
+from endpoints.gateway.connection import Connection
+from endpoints.gateway.passthrough import PassthroughSession
 from endpoints.gateway.postgres.backend import Backend
-from endpoints.gateway.postgres.commons import SharedState, send_cancel
-from endpoints.gateway.postgres.exchange import (
-    FAILED,
-    IDLE,
-    is_one_request,
-    misses_sequence,
-    needs_server,
-    replaces_unnamed,
-)
-from endpoints.gateway.postgres.failed import UNKNOWN
+from endpoints.gateway.postgres.failed_transaction import UNKNOWN
 from endpoints.gateway.postgres.login import SessionRefused
+from endpoints.gateway.postgres.lost_transaction import LostTransaction
 from endpoints.gateway.postgres.messages import (
     TERMINATE,
     WHOLE_BYTES_MAX,
@@ -35,9 +28,16 @@ from endpoints.gateway.postgres.messages import (
     field,
     ready,
 )
-from endpoints.gateway.postgres.orphan import LostTransaction
+from endpoints.gateway.postgres.protocol_state import (
+    FAILED,
+    IDLE,
+    is_one_request,
+    misses_sequence,
+    needs_server,
+    replaces_unnamed,
+)
+from endpoints.gateway.postgres.shared_state import SharedState, send_cancel
 from endpoints.gateway.postgres.state import original_error
-from endpoints.gateway.wire import Connection
 from runtime.logs import get_logger
 
 events = get_logger("endpoints")

@@ -16,8 +16,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
-from endpoints.gateway.postgres.clues import READS_SEQUENCES
 from endpoints.gateway.postgres.messages import HEAD, SYNC, close, message, parse, run
+from endpoints.gateway.postgres.sql_hints import READS_SEQUENCES
 from endpoints.gateway.postgres.sql_text import bare_text
 
 _OWN: Final = b"sixfold gateway"

@@ -7,7 +7,7 @@ from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from api.web_server import serve_until
 from runtime.aws_signature import ensure_access_key, read_access_key
 from runtime.rpc.socket_transport import SocketTransport

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from api import web_server
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from runtime import metrics
 from runtime.aws_signature import AccessKey
 from runtime.rpc import pending_connections

@@ -18,7 +18,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.machine_model import Machine
 from launcher.conflict_files import ConflictFiles
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.certificates import found_cluster

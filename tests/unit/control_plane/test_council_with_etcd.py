@@ -17,7 +17,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.state.machine_model import CONTROL_PORT, Machine
 from control_plane.state.rules import create_volume
 from launcher.etcd import run_member
-from launcher.etcd_folder import EtcdFiles
+from launcher.etcd_files import EtcdFiles
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls import certificates

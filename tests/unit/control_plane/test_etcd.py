@@ -15,7 +15,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.store import Conflict
 from control_plane.state.model import Node
 from control_plane.volumes.extended_leases import ExtendedLeases
-from launcher.etcd_folder import EtcdFiles
+from launcher.etcd_files import EtcdFiles
 from proto import etcd_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock

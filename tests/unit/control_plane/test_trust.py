@@ -25,7 +25,7 @@ from control_plane.pki.rpc import PkiHandlers
 from control_plane.state.model import Node
 from control_plane.state.pki_model import RegionToken
 from db_instance.engines.identity import Identity
-from endpoints.gateway.certificate import GatewayTls
+from endpoints.gateway.tls import GatewayTls
 from proto import trust_pb2 as pb
 from runtime.clock import RealClock
 from runtime.rpc.admission import AdmissionPolicy

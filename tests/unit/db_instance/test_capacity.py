@@ -3,7 +3,7 @@
 import pytest
 
 from db_instance.capacity.cgroup import Cgroup, Pressure
-from db_instance.capacity.home import ParentCgroup
+from db_instance.capacity.parent_cgroup import ParentCgroup
 from db_instance.capacity.rule import CapacityPolicy, Demand
 from volume.limits import GIB
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from db_instance.capacity.home import SERVICES, NoCgroup, ParentCgroup, find_home, prepare_home
 from db_instance.capacity.own_processes import is_ours, names_sixfold
+from db_instance.capacity.parent_cgroup import SERVICES, NoCgroup, ParentCgroup, find_home, prepare_home
 
 
 def proc_with(folder, cgroups, *mounts):

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.emptying import empty_free_pages
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT, tree
+from db_instance.space_reclamation import empty_free_pages
 from db_instance.volume_files import LocalPages, VolumeFiles
 from storage_node.layers.coverage import NEWEST
 from tests.simulation.sim_clock import SimClock

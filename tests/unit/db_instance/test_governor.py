@@ -7,7 +7,7 @@ import pytest
 
 from cluster.capacity import Capacity
 from db_instance.capacity.governor import CapacityController
-from db_instance.capacity.home import ParentCgroup
+from db_instance.capacity.parent_cgroup import ParentCgroup
 from volume.limits import GIB
 
 FILES = {

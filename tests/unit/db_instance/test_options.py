@@ -7,7 +7,7 @@ from cluster.parameters import checked_settings, new_admin
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.access import HbaRules, tightened
 from db_instance.log_files import list_logs, read_log
-from db_instance.tuning import sort_out
+from db_instance.parameter_applier import sort_out
 from volume.errors import InvalidRequest
 
 POSTGRES, MYSQL = EngineName.POSTGRES, EngineName.MYSQL

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from db_instance.private_layer import LocalOverlay
+from db_instance.local_overlay import LocalOverlay
 from volume.ids import PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 

@@ -3,7 +3,7 @@
 import pytest
 
 from db_instance.engines.engine import Activity
-from db_instance.tally import UsageCounters
+from db_instance.usage_counters import UsageCounters
 from runtime.clock import RealClock
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
-from db_instance.private_layer import LocalOverlay
+from db_instance.local_overlay import LocalOverlay
 from db_instance.volume_files import LocalPages, VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock

@@ -4,14 +4,14 @@ import asyncio
 from pathlib import Path
 
 from cluster.engine import Database
+from db_instance.assignment import Assignment
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineKilled
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.life import InstanceContext
-from db_instance.orders import Assignment
-from db_instance.tally import UsageCounters
-from db_instance.tuning import ParameterApplier
-from db_instance.writer import Writer
+from db_instance.parameter_applier import ParameterApplier
+from db_instance.roles.role import InstanceContext
+from db_instance.roles.writer import Writer
+from db_instance.usage_counters import UsageCounters
 from tests.simulation.log_server import LogServer, Site
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles

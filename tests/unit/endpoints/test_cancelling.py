@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from cluster.endpoint import Target
-from endpoints.cancelling import UNEVEN_MAX, Session, StartupParser, prefer_awaited
+from endpoints.cancel_routing import UNEVEN_MAX, Session, StartupParser, prefer_awaited
 
 _TLS = struct.pack("!II", 8, 80877103)
 _GSS = struct.pack("!II", 8, 80877104)

@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.endpoint import BalancingPolicy, Endpoint, Target
-from endpoints.choice import rank_targets
+from endpoints.balancing import rank_targets
 
 _ALL = (
     Target("db1", "", writes=True, serves=True),

@@ -6,7 +6,7 @@ import pytest
 
 from clients.control import Routes
 from cluster.endpoint import WRITER_ENDPOINT, ClusterRoute, Endpoint, Target
-from endpoints.gateway.gate import NoWriter, VolumeReplaced
+from endpoints.gateway.cluster_proxy import NoWriter, VolumeReplaced
 from endpoints.gateway.gateways import Gateway
 from runtime.rpc.socket_transport import SocketTransport
 

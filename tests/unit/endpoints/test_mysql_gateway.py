@@ -4,8 +4,7 @@ import random
 
 import pytest
 
-from endpoints.gateway.mysql import handshake, texts
-from endpoints.gateway.mysql.answers import ResponseParser
+from endpoints.gateway.mysql import handshake, sql_patterns
 from endpoints.gateway.mysql.handshake import Greeting, HandshakeResponse, ServerTraits
 from endpoints.gateway.mysql.packets import (
     CURSOR_EXISTS,
@@ -18,6 +17,7 @@ from endpoints.gateway.mysql.packets import (
     packet,
 )
 from endpoints.gateway.mysql.prepared import PreparedStatements, for_server
+from endpoints.gateway.mysql.responses import ResponseParser
 
 COLUMN, ROW, ERROR = b"\x03def" + bytes(20), b"\x01a", mysql_error(1317, "70100", "interrupted").payload
 HELLO = HandshakeResponse(handshake.OFFERED, 1 << 24, 255, b"jane", b"shop", b"\x0cprogram_name\x05mysql")
@@ -99,12 +99,14 @@ def test_a_new_server_gets_its_own_id_and_the_types_of_the_parameters():
 
 def test_only_the_marking_of_an_account_is_rewritten():
     text = b"/* it's */ create user 'j'@'%' identified with AWSAuthenticationPlugin as 'RDS' X"
-    marking = texts.TOKEN_ACCOUNT.match(texts.without_comments(text))
+    marking = sql_patterns.TOKEN_ACCOUNT.match(sql_patterns.without_comments(text))
     assert (
-        texts.with_verifier(text, marking, "V")
+        sql_patterns.with_verifier(text, marking, "V")
         == b"/* it's */ create user 'j'@'%' identified with caching_sha2_password AS 'V' X"
     )
-    assert not texts.TOKEN_ACCOUNT.match(b"CREATE USER j COMMENT 'j IDENTIFIED WITH AWSAuthenticationPlugin'")
+    assert not sql_patterns.TOKEN_ACCOUNT.match(
+        b"CREATE USER j COMMENT 'j IDENTIFIED WITH AWSAuthenticationPlugin'"
+    )
 
 
 def test_questions_about_the_last_statement_are_recognised():
@@ -125,28 +127,30 @@ def test_questions_about_the_last_statement_are_recognised():
         b"SELECT 1 /* not ROW_COUNT() */ -- nor FOUND_ROWS()",
         b"SELECT `ROW_COUNT()` FROM v",
     )
-    assert all(map(texts.reads_diagnostics, asking)) and not any(map(texts.reads_diagnostics, others))
+    assert all(map(sql_patterns.reads_diagnostics, asking)) and not any(
+        map(sql_patterns.reads_diagnostics, others)
+    )
 
 
 @pytest.mark.parametrize(
     ("pattern", "text"),
     [
-        (texts.KILL, b"/* pool */ KILL /* it's late */ QUERY 7 -- now"),
-        (texts.REPEATABLE, b"/*!40101 SET NAMES utf8mb4 */"),
-        (texts.REPEATABLE, b"COMMIT /*traceparent='00'*/"),
-        (texts.CREATE_TABLE, b"# migration 7\nCREATE TABLE t (a int)"),
-        (texts.PREPARE, b"-- x\nPREPARE p FROM 'SELECT ''/*'' # 1' /* y */;"),
+        (sql_patterns.KILL, b"/* pool */ KILL /* it's late */ QUERY 7 -- now"),
+        (sql_patterns.REPEATABLE, b"/*!40101 SET NAMES utf8mb4 */"),
+        (sql_patterns.REPEATABLE, b"COMMIT /*traceparent='00'*/"),
+        (sql_patterns.CREATE_TABLE, b"# migration 7\nCREATE TABLE t (a int)"),
+        (sql_patterns.PREPARE, b"-- x\nPREPARE p FROM 'SELECT ''/*'' # 1' /* y */;"),
     ],
 )
 def test_comments_do_not_hide_a_statement(pattern, text):
-    assert texts.NOTABLE.match(text) and pattern.match(texts.without_comments(text))
+    assert sql_patterns.NOTABLE.match(text) and pattern.match(sql_patterns.without_comments(text))
 
 
 def test_only_real_comments_are_removed():
-    assert not texts.CREATE_TABLE.match(
-        texts.without_comments(b"CREATE /*!32302 TEMPORARY*/ TABLE t (a int)")
+    assert not sql_patterns.CREATE_TABLE.match(
+        sql_patterns.without_comments(b"CREATE /*!32302 TEMPORARY*/ TABLE t (a int)")
     )
-    assert texts.without_comments(text := b"SELECT 5--1, '#', `/*`, 2*/**/3") == text.replace(
+    assert sql_patterns.without_comments(text := b"SELECT 5--1, '#', `/*`, 2*/**/3") == text.replace(
         b"/**/", b"    "
     )
 
@@ -159,4 +163,6 @@ def test_statements_that_may_change_the_context_are_recognised():
         b"EXECUTE p",
     )
     others = (b"SELECT CAST(1 AS CHAR) -- use", b"UPDATE users SET names = 1", b"DROP TABLE t")
-    assert all(map(texts.may_change_context, changing)) and not any(map(texts.may_change_context, others))
+    assert all(map(sql_patterns.may_change_context, changing)) and not any(
+        map(sql_patterns.may_change_context, others)
+    )

@@ -6,7 +6,7 @@ import dns.rcode
 import pytest
 
 from cluster.endpoint import Target
-from endpoints.names import TTL_S, addresses_of, answer
+from endpoints.dns_server import TTL_S, addresses_of, answer
 
 _TARGETS = [
     Target("db1", "10.0.0.1:5440", writes=True, serves=True),

@@ -4,13 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from endpoints.gateway.connection import connect_to_engine
 from endpoints.gateway.postgres import messages
-from endpoints.gateway.postgres.clues import SqlHints
-from endpoints.gateway.postgres.exchange import ProtocolState
-from endpoints.gateway.postgres.failed import FailedTransaction
+from endpoints.gateway.postgres.failed_transaction import FailedTransaction
 from endpoints.gateway.postgres.messages import SYNC, BadMessage, error, fatal, field, message, parse, ready
+from endpoints.gateway.postgres.protocol_state import ProtocolState
 from endpoints.gateway.postgres.scram import BOUND, PLAIN, ScramServer
-from endpoints.gateway.wire import connect_to_engine
+from endpoints.gateway.postgres.sql_hints import SqlHints
 
 _USE = message(b"B", bytes(8)) + message(b"E", bytes(5))
 

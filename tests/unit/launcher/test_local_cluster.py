@@ -8,7 +8,7 @@ import pytest
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
 from launcher.command_lines import command_line
-from launcher.local_cluster import DataDirectory, DeploymentSpec, LocalClusterError
+from launcher.data_directory import DataDirectory, DeploymentSpec, LocalClusterError
 from launcher.local_instances import next_instance
 from sixfold.local.layout import cluster_spec
 

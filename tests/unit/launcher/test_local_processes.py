@@ -25,7 +25,7 @@ from control_plane.state.model import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from launcher import local_processes, pids
-from launcher.local_cluster import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
 from volume.errors import InvalidRequest, VolumeBusy

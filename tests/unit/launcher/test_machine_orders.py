@@ -4,9 +4,9 @@ import json
 from dataclasses import replace
 
 from cluster.processes import DesiredState
+from launcher.assignment import must_end, with_assignment
 from launcher.command_lines import command_line
-from launcher.local_cluster import DataDirectory, DeploymentSpec, MachineSpec, Stage
-from launcher.machine_orders import must_end, with_assignment
+from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from sixfold.local.layout import cluster_spec
 

@@ -12,8 +12,8 @@ from tests.harness.mounted_volume import MountedVolume, needs_mount
 from tests.simulation.sim_cache import until_checked
 from volume.limits import GIB, MIB, PAGE_SIZE_BYTES
 from volume_client.local import cache
+from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory
-from volume_client.local.sealed_files import EncryptedCacheFiles
 
 pytestmark = needs_mount
 

@@ -11,14 +11,14 @@ from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.keyring import KEYS_FILE, Keyring
 from runtime.objects.opening import DirectoryObjectStore, open_objects
 from storage_node import hot_log
+from storage_node.encryption import disk_for
 from storage_node.hot_log import HotLog
-from storage_node.sealing import disk_for
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog, framed
 from volume.errors import InvalidRequest
 from volume.frame import read_header
+from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory
-from volume_client.local.sealed_files import EncryptedCacheFiles
 
 KEY = Key.random()
 TEXT = b"a row of a table. " * 3000

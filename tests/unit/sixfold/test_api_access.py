@@ -6,7 +6,7 @@ import socket
 import pytest
 import typer
 
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from sixfold.api_access import parse_api, url_of
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec

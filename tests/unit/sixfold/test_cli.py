@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.processes import DesiredState
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from sixfold.cli import main
 from sixfold.local.layout import cluster_spec
 from tests.harness.ports import free_ports

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster.endpoint import Endpoint
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from sixfold.commands import endpoints
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import HOST, cluster_spec

@@ -7,7 +7,7 @@ import typer
 
 from cluster.engine import EngineName, Login
 from deploy.container.settings import CannotStart, up_command
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands.status import draw
 from sixfold.commands.up import what_next

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import typer
 
-from launcher.local_cluster import MachineSpec, Stage
+from launcher.data_directory import MachineSpec, Stage
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.local.machine_up import check_machine

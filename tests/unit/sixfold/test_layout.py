@@ -2,7 +2,7 @@ from dataclasses import replace
 
 import pytest
 
-from launcher.local_cluster import LocalClusterError, ProcessSpec
+from launcher.data_directory import LocalClusterError, ProcessSpec
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import (
     BASE_PORT,

@@ -10,7 +10,7 @@ from control_plane.backup.encryption import BackupEncryption
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.model import Node, NodeId
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, cluster_key
 from runtime.objects.opening import DirectoryObjectStore

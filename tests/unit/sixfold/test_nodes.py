@@ -9,7 +9,7 @@ import pytest
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state.model import Node, NodeId
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from launcher.local_instances import emptiest_zone
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands import accept_loss, nodes

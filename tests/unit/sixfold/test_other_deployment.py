@@ -10,7 +10,7 @@ import pytest
 from clients.control import CONTROL
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.local_cluster import DataDirectory
+from launcher.data_directory import DataDirectory
 from proto.control_pb2 import DeleteClusterRequest
 from runtime.rpc.calls import answering
 from runtime.rpc.socket_transport import SocketTransport

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.engine import EngineName
-from launcher.local_cluster import DataDirectory, MachineSpec
+from launcher.data_directory import DataDirectory, MachineSpec
 from proto import status_pb2 as pb
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import StartDeadline

@@ -11,7 +11,7 @@ from cluster.engine import EngineName, Login
 from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import machine_command_line
-from launcher.local_cluster import MACHINE, DataDirectory, Stage
+from launcher.data_directory import MACHINE, DataDirectory, Stage
 from proto.status_pb2 import ClusterStatus, Process
 from sixfold.commands.up import run, what_next
 from sixfold.errors import CommandFailed

@@ -17,9 +17,9 @@ from runtime.rpc.log_messages import encode_log
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.certificates import make_ca, make_key, make_request, sign
 from runtime.tls.directory import Policy, Tls, write_identity, write_policy
+from storage_node.encryption import disk_for
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
-from storage_node.sealing import disk_for
 from storage_node.server import StorageService
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptRecord, StaleEpoch

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from storage_node import layer_changes, segment_reads
 from storage_node.layers import delta_writing
 from storage_node.layers.compaction import Plan
-from storage_node.layers.layer_folder import LayerAttributes
+from storage_node.layers.layer_directory import LayerAttributes
 from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth

@@ -11,7 +11,7 @@ from proto import storage_pb2 as pb
 from runtime.rpc.transport import Stream
 from storage_node import gossip
 from storage_node.node import StorageNode
-from storage_node.segment.place import GroupMembership
+from storage_node.segment.group_slot import GroupMembership
 from storage_node.segment_store import SegmentStore
 from storage_node.server import StorageService
 from tests.simulation.process import Process

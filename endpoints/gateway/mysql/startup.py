@@ -6,12 +6,13 @@ from contextlib import closing, suppress
 from typing import Final
 
 from cluster.engine import EngineName
-from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import ClusterProxy
+from endpoints.gateway.cluster_proxy import ClusterProxy
+from endpoints.gateway.connection import Connection, connect_to_engine
+from endpoints.gateway.login_rules import LoginRulesCache
 from endpoints.gateway.mysql import handshake
-from endpoints.gateway.mysql.berth import Backend
+from endpoints.gateway.mysql.backend import Backend
 from endpoints.gateway.mysql.handshake import Greeting, ServerTraits
-from endpoints.gateway.mysql.inbox import InputBuffer
+from endpoints.gateway.mysql.input_buffer import InputBuffer
 from endpoints.gateway.mysql.login import (
     LOGIN_S,
     Credentials,
@@ -22,8 +23,7 @@ from endpoints.gateway.mysql.login import (
 )
 from endpoints.gateway.mysql.packets import AUTOCOMMIT, Refused, mysql_error
 from endpoints.gateway.mysql.session import ClientSession
-from endpoints.gateway.rules import LoginRulesCache
-from endpoints.gateway.wire import Connection, connect_to_engine
+from endpoints.gateway.tls import GatewayTls
 from runtime.rpc.transport import Transport
 
 _FIRST_ID: Final = 1 << 30

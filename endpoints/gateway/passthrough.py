@@ -1,8 +1,8 @@
 """Pass-through sessions, whose bytes the gateway forwards without parsing them."""
 
 from cluster.endpoint import Target
-from endpoints.gateway.gate import ClusterProxy, PinState, is_same_writer
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, is_same_writer
+from endpoints.gateway.connection import Connection
 
 
 class PassthroughSession:

@@ -6,7 +6,6 @@ A *request* ends with Query, Sync or FunctionCall. The server ends each response
 from collections import deque
 from typing import Final
 
-from endpoints.gateway.postgres.clues import SqlHints
 from endpoints.gateway.postgres.messages import (
     HEAD,
     WHOLE_BYTES_MAX,
@@ -18,6 +17,7 @@ from endpoints.gateway.postgres.messages import (
     stops_at,
     whole_messages,
 )
+from endpoints.gateway.postgres.sql_hints import SqlHints
 from endpoints.gateway.postgres.state import original_error
 
 _QUERY, _SYNC, _CALL, _PARSE, _BIND, _TERMINATE = b"QSFPBX"

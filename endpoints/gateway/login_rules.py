@@ -6,7 +6,7 @@ from typing import Final
 
 from clients.instance import ask_login
 from cluster.engine import LoginRules
-from endpoints.gateway.gate import TICK_S, ClusterProxy
+from endpoints.gateway.cluster_proxy import TICK_S, ClusterProxy
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 

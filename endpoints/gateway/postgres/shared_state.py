@@ -7,11 +7,11 @@ from typing import Final
 
 from clients.instance import ask_login
 from cluster.endpoint import Target
-from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import ClusterProxy, PinState
+from endpoints.gateway.cluster_proxy import ClusterProxy, PinState
+from endpoints.gateway.connection import connect_to_engine
+from endpoints.gateway.login_rules import LoginRulesCache
 from endpoints.gateway.postgres.messages import CANCEL, OPENING
-from endpoints.gateway.rules import LoginRulesCache
-from endpoints.gateway.wire import connect_to_engine
+from endpoints.gateway.tls import GatewayTls
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 from volume.limits import CALL_TIMEOUT_S

@@ -6,10 +6,9 @@ import asyncio
 from typing import Final
 
 from cluster.engine import EngineName
-from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import WRITER_TIMEOUT_S, ClusterProxy
-from endpoints.gateway.piped import PassthroughSession
-from endpoints.gateway.postgres.commons import SharedState, send_cancel
+from endpoints.gateway.cluster_proxy import WRITER_TIMEOUT_S, ClusterProxy
+from endpoints.gateway.connection import Connection, connect_to_engine
+from endpoints.gateway.passthrough import PassthroughSession
 from endpoints.gateway.postgres.login import CLIENT_S
 from endpoints.gateway.postgres.messages import (
     ASKS_FOR_GSS,
@@ -23,7 +22,8 @@ from endpoints.gateway.postgres.messages import (
     startup_of,
 )
 from endpoints.gateway.postgres.session import PostgresSession
-from endpoints.gateway.wire import Connection, connect_to_engine
+from endpoints.gateway.postgres.shared_state import SharedState, send_cancel
+from endpoints.gateway.tls import GatewayTls
 from runtime.rpc.transport import Transport
 from runtime.tls.layer import FIRST_BYTE
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from clients.access import AccessClient
+from db_instance.assignment import Assignment, Role
 from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import (
@@ -21,12 +22,11 @@ from db_instance.engines.engine import (
 )
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
-from db_instance.orders import Assignment, Role
+from db_instance.parameter_applier import ParameterApplier
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.start_pages import StartPages
-from db_instance.tally import UsageCounters
 from db_instance.tasks import until_first_ends
-from db_instance.tuning import ParameterApplier
+from db_instance.usage_counters import UsageCounters
 from db_instance.volume_files import PageStore
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick

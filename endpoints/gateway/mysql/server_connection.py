@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.endpoint import Target
-from endpoints.gateway.mysql.answers import Cell, ResponseParser, rows_in
+from endpoints.gateway.connection import Connection
 from endpoints.gateway.mysql.handshake import Greeting
 from endpoints.gateway.mysql.login import Credentials, LoginExchange, greeting_of, log_in
 from endpoints.gateway.mysql.packets import IN_TRANSACTION, Command, Refused, packet, payloads
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.mysql.responses import Cell, ResponseParser, rows_in
 
 _LAST_WORDS_BYTES_MAX: Final = 1024
 

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from endpoints.gateway.connection import Connection
 from endpoints.gateway.mysql.packets import HEADER_BYTES, PAYLOAD_BYTES_MAX, header, number
-from endpoints.gateway.wire import Connection
 
 START_BYTES: Final = 256 * 1024
 """This size has room for the types of 65,535 parameters."""

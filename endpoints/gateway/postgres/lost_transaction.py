@@ -3,10 +3,10 @@
 import asyncio
 from typing import Final
 
-from endpoints.gateway.postgres.exchange import ProtocolState
-from endpoints.gateway.postgres.failed import FailedTransaction
+from endpoints.gateway.connection import Connection
+from endpoints.gateway.postgres.failed_transaction import FailedTransaction
 from endpoints.gateway.postgres.messages import TERMINATE, WHOLE_BYTES_MAX, BadMessage, fatal, whole_messages
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.postgres.protocol_state import ProtocolState
 
 _LIFETIME_S: Final = 600.0
 _ENDED: Final = fatal("08006", "the writer was lost, and with it this session and its transaction")

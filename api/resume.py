@@ -4,7 +4,7 @@ import time
 from dataclasses import replace
 from typing import Final
 
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from proto import capacity_pb2, clusters_pb2
 
 _RESUME_S_MAX: Final = 30.0

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from cluster.postgres_settings import FILES
 from db_instance.engines.engine import buffer_mib
-from db_instance.engines.local_folder import LocalDirectory
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres.access import HbaRules, tightened, usual_rules

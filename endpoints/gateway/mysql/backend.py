@@ -8,8 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.endpoint import Target
-from endpoints.gateway.certificate import GatewayTls
-from endpoints.gateway.gate import (
+from endpoints.gateway.cluster_proxy import (
     TICK_S,
     WRITER_TIMEOUT_S,
     NoWriter,
@@ -17,15 +16,16 @@ from endpoints.gateway.gate import (
     VolumeReplaced,
     is_same_writer,
 )
-from endpoints.gateway.mysql import state, texts, tokens
+from endpoints.gateway.connection import Connection, connect_to_engine
+from endpoints.gateway.login_rules import LoginRulesCache
+from endpoints.gateway.mysql import sql_patterns, state, tokens
 from endpoints.gateway.mysql.diagnostics import FOUND_ROWS_MAX, ROW_COUNT_MAX, RowCounts, restore_counts
-from endpoints.gateway.mysql.link import ServerConnection
 from endpoints.gateway.mysql.login import LOGIN_S, Credentials
 from endpoints.gateway.mysql.packets import Command, Refused, mysql_error
 from endpoints.gateway.mysql.prepared import PreparedStatements
+from endpoints.gateway.mysql.server_connection import ServerConnection
 from endpoints.gateway.mysql.state import SHUTTING_DOWN, CannotMove, MysqlState
-from endpoints.gateway.rules import LoginRulesCache
-from endpoints.gateway.wire import Connection, connect_to_engine
+from endpoints.gateway.tls import GatewayTls
 from runtime.logs import get_logger
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
@@ -145,14 +145,14 @@ class Backend:
         """Return whether the query reads diagnostics of the last statement that the gateway could not
         restore.
         """
-        bare, found = texts.without_comments(text), self._counts.found if self._counts else 0
+        bare, found = sql_patterns.without_comments(text), self._counts.found if self._counts else 0
         return bool(
-            (self.has_warnings and texts.ASKS_FOR_WARNINGS.match(bare))
+            (self.has_warnings and sql_patterns.ASKS_FOR_WARNINGS.match(bare))
             or (
                 (self.has_warnings or self.affected_rows > ROW_COUNT_MAX)
-                and texts.ASKS_FOR_ROW_COUNT.match(bare)
+                and sql_patterns.ASKS_FOR_ROW_COUNT.match(bare)
             )
-            or (found > FOUND_ROWS_MAX and texts.ASKS_FOR_FOUND_ROWS.match(bare))
+            or (found > FOUND_ROWS_MAX and sql_patterns.ASKS_FOR_FOUND_ROWS.match(bare))
         )
 
     @property
@@ -273,7 +273,7 @@ class Backend:
         self._gate.place(self, PinState.ATTACHED)
         try:
             async with asyncio.timeout(LOGIN_S):
-                if texts.is_token(self.credentials.password):
+                if sql_patterns.is_token(self.credentials.password):
                     self.credentials = await tokens.redeem(self._transport, writer, self.credentials)
                 rules = await self._rules.refresh() if self._client.has_tls else None
                 tls = self._tls.for_engines(verifies=not (rules and rules.is_users_own))

@@ -5,8 +5,8 @@ with `read_inventory`.
 from dataclasses import dataclass
 
 from api.arns import arn, name_in
+from api.control_client import ControlClient
 from api.errors import ApiError
-from api.plane import ControlClient
 from api.records import ApiRecord, get_records
 from proto import clusters_pb2 as pb
 

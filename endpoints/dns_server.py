@@ -20,7 +20,7 @@ import dns.rdatatype
 import dns.rrset
 
 from cluster.endpoint import Target
-from endpoints.choice import readers_or_writer
+from endpoints.balancing import readers_or_writer
 from runtime.addresses import host_and_port
 
 DOMAIN: Final = "sixfold"

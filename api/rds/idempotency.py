@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from api.arns import kind_and_name
-from api.plane import ControlClient
+from api.control_client import ControlClient
 from api.records import CREATED_BY, Fields, get_records
 
 Operation = Callable[[ControlClient, Fields], Awaitable[Fields]]

@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple, Protocol
 
 from cluster.endpoint import Target
-from endpoints.gateway.wire import Connection
+from endpoints.gateway.connection import Connection
 from runtime.logs import get_logger
 from volume.errors import VolumeError
 

@@ -2,20 +2,20 @@
 
 A reader copies nothing, so it answers about a second after its start, whatever the size of the volume. Its own changes
 stay on this machine's disk. It begins again on a new view when its own changes have grown too large, when it does not
-follow the writer (following.py), or when storage no longer keeps the view. Without clients, it also stops its engine
-during a bulk load, and then starts on a new view (load_skipping.py).
+follow the writer (replication_health.py), or when storage no longer keeps the view. Without clients, it also stops its engine
+during a bulk load, and then starts on a new view (db_instance/load_skipping.py).
 """
 
 import asyncio
 from typing import Final
 
 from clients.instance import WriterState, ask_writer, request_checkpoint
+from db_instance.assignment import Assignment, Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, NotYet, Upstream
-from db_instance.following import ReplicationWatch
-from db_instance.life import InstanceContext, InstanceRole, events
 from db_instance.load_skipping import SKIP_S_MAX, LoadSkipping, WriterRate
-from db_instance.orders import Assignment, Role
-from db_instance.private_layer import LocalOverlay
+from db_instance.local_overlay import LocalOverlay
+from db_instance.roles.replication_health import ReplicationWatch
+from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.tasks import start
 from runtime.clock import until_tick
 from runtime.uninterrupted import ending_in_order

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from cluster.engine import engine_called
 from cluster.processes import DesiredState, ProcessStatus
-from launcher.local_cluster import DeploymentSpec, ProcessSpec, Stage
+from launcher.data_directory import DeploymentSpec, ProcessSpec, Stage
 from proto import machines_pb2 as pb
 from volume.ids import MAIN_VOLUME
 

@@ -13,12 +13,12 @@ from functools import partial
 from typing import Any, Final
 
 from cluster.engine import EngineUpgrade, Login
-from db_instance.emptying import empty_free_pages
+from db_instance.assignment import Assignment, Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
-from db_instance.life import InstanceContext, InstanceRole, events
-from db_instance.orders import Assignment, Role
-from db_instance.region import RegionReplication
+from db_instance.roles.region import RegionReplication
+from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.served_files import ServedFiles
+from db_instance.space_reclamation import empty_free_pages
 from db_instance.tasks import start, until_first_ends
 from db_instance.upgrading import snapshot_before
 from db_instance.volume_files import VolumeFiles

@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.writer_group import MemberState, majority_of
+from db_instance.assignment import Assignment
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
-from db_instance.life import InstanceContext, events
-from db_instance.orders import Assignment
+from db_instance.roles.role import InstanceContext, events
+from db_instance.roles.writer import Writer
 from db_instance.served_files import ServedFiles
-from db_instance.writer import Writer
 from runtime.clock import until_tick
 from volume.errors import VolumeBusy
 

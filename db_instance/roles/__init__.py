@@ -1,0 +1,1 @@
+"""The roles of an instance: writer, reader, and member of a multi-writer cluster."""
