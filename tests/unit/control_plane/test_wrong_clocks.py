@@ -14,7 +14,7 @@ from control_plane.state.model import ClusterSpec
 from control_plane.state.state import State
 from sixfold.display.clock_status import clock_warnings
 from tests.simulation.sim_clock import SimClock
-from tests.unit.archive.backed_up import PLACE, BackedUp, backed_up
+from tests.unit.backup.backed_up import PLACE, BackedUp, backed_up
 from tests.unit.volume_client.volume_world import World, in_world
 from volume.errors import InvalidRequest, NotRestorable
 

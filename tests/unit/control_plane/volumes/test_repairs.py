@@ -11,7 +11,7 @@ from control_plane.state import rules
 from control_plane.state.model import NodeId
 from tests.harness.seeds import seeds
 from tests.simulation.virtual_loop import run
-from tests.unit.control_plane.cluster_model import TIMEOUTS, Cluster
+from tests.unit.control_plane.volumes.cluster_model import TIMEOUTS, Cluster
 from volume.ids import GroupId
 from volume.limits import LEASE_S
 

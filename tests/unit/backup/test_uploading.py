@@ -13,7 +13,7 @@ from backup.verification import BackupVerifier
 from control_plane.state.backups import BackupSchedule, volumes_to_archive
 from control_plane.state.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
-from tests.unit.archive.backed_up import GROUP_PAGES, PLACE, BackedUp, backed_up
+from tests.unit.backup.backed_up import GROUP_PAGES, PLACE, BackedUp, backed_up
 from tests.unit.volume_client.volume_world import page, soon
 from volume.errors import ArchiveDamaged, CorruptRecord, InvalidRequest, NotRestorable
 from volume.frame import seal_frame

@@ -10,7 +10,7 @@ from db_instance.files.free_runs import FreeRuns
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.pages import GROUP_PAGES, Run, VolumeTooSmall, split
 from db_instance.files.stale_pages import StalePages
-from tests.unit.files.volume_in_memory import VolumeInMemory, WholeVolume
+from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 from volume.ids import Lsn, PageNumber
 
 

@@ -9,7 +9,7 @@ from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem
 from db_instance.mount.protocol import Header, Operation
 from db_instance.mount.requests import Requests
-from tests.unit.files.volume_in_memory import VolumeInMemory, WholeVolume
+from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 
 WRITER, OTHER = 77, 78
 HALF = bytes(range(1, 8)) * 1024

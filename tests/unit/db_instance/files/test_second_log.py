@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from db_instance.engines.mysql.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem
-from tests.unit.files.volume_in_memory import VolumeInMemory, WholeVolume
+from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 
 KIB = 1024
 

@@ -82,6 +82,6 @@ asyncio.run(main())
 
 def test_our_own_calls_do_not_load_grpc() -> None:
     printed = subprocess.check_output(
-        [sys.executable, "-c", _OWN_CALL], cwd=Path(__file__).parents[3], text=True
+        [sys.executable, "-c", _OWN_CALL], cwd=Path(__file__).parents[4], text=True
     )
     assert printed == "b'hello' False\n"
