@@ -1,0 +1,124 @@
+"""Control loops, wake-up signals and polling.
+
+Every wait here uses the event loop's time, so it also runs on the simulator's clock.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext, suppress
+from typing import Literal, NoReturn
+
+from runtime.clock import until_tick
+from runtime.logs import get_logger
+
+events = get_logger(__name__)
+
+
+class Signal:
+    """A wake-up call. Either one task consumes it with `wait`, or any number of tasks watch it with `until`."""
+
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait for the signal and reset it. Returns False on a timeout.
+
+        A signal that was set since the previous call is not lost: this call then returns at once.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._event.wait()
+        was_set = self._event.is_set()
+        self._event.clear()
+        return was_set
+
+    async def until(self, condition: Callable[[], object], timeout_s: float | None = None) -> bool:
+        """Wait until the condition holds, checking it now and at each signal. Returns False on a timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not condition():
+                    self._event.clear()
+                    await self._event.wait()
+                return True
+        return False
+
+
+class ErrorLog:
+    """A reusable context manager that suppresses the expected errors of a repeated step, and logs them as `event`.
+
+    An error is logged once, and again only after a success or another error. Unexpected errors propagate.
+    """
+
+    def __init__(
+        self,
+        event: str,
+        *expected: type[Exception],
+        level: Literal["info", "warning"] = "warning",
+        **fields: str,
+    ) -> None:
+        self._event, self._expected, self._level, self._fields = event, expected, level, fields
+        self.reason = ""
+        """Why the latest step failed. Empty if it succeeded."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if error is None:
+            self.reason = ""
+        elif not isinstance(error, self._expected):
+            return False
+        elif self.reason != (reason := f"{type(error).__name__}: {error}"):
+            self.reason = reason
+            getattr(events, self._level)(self._event, **self._fields, reason=reason)
+        return True
+
+
+async def run_loop(
+    step: Callable[[], Awaitable[object]],
+    interval: float | Callable[[], float | None],
+    *,
+    wake: Signal | None = None,
+    errors: ErrorLog | None = None,
+) -> NoReturn:
+    """Run `step` now and then repeatedly, until cancelled or until it raises an error that `errors` does not expect.
+
+    A number as `interval` is a period, aligned with `until_tick`. A function is called after each step, and returns
+    the exact delay in seconds, or None to wait for `wake` alone. `wake` ends any delay early.
+    """
+    while True:
+        with errors or nullcontext():
+            await step()
+        delay_s = interval() if callable(interval) else until_tick(interval)
+        if wake is not None:
+            await wake.wait(delay_s)
+        else:
+            assert delay_s is not None, "nothing would wake this loop"
+            await asyncio.sleep(delay_s)
+
+
+async def poll_until(
+    condition: Callable[[], bool | Awaitable[bool]], every_s: float, timeout_s: float
+) -> bool:
+    """Check the condition until it holds. Returns False on a timeout, which never interrupts a check."""
+    now = asyncio.get_running_loop().time
+    deadline_s = now() + timeout_s
+    while not (await holds if isinstance(holds := condition(), Awaitable) else holds):
+        if now() >= deadline_s:
+            return False
+        await asyncio.sleep(every_s)
+    return True
+
+
+def poll_until_blocking(condition: Callable[[], bool], every_s: float, timeout_s: float) -> bool:
+    """`poll_until` for code without an event loop."""
+    deadline_s = time.monotonic() + timeout_s
+    while not condition():
+        if time.monotonic() >= deadline_s:
+            return False
+        time.sleep(every_s)
+    return True
