@@ -45,6 +45,11 @@ class InstanceConfig:
     keeps_password: bool = False
     deployment: str = ""
 
+    @property
+    def bindir(self) -> Path | None:
+        """The directory of the engine's programs, if the user has named one."""
+        return self.mysql if self.engine is EngineName.MYSQL else self.postgres
+
 
 def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
     parser = _parser()

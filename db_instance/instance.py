@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from cluster.engine import EngineName
 from db_instance.assignment import Assignment, Role
 from db_instance.capacity.governor import CapacityController
 from db_instance.config import InstanceConfig
@@ -64,7 +63,7 @@ class DbInstance:
         """Why the engine did not start, which has ended this instance's last process. Empty once the engine serves."""
         self._changed = asyncio.Event()
         self._ordered = asyncio.Event()
-        programs = kind.find_programs(config.mysql if config.engine is EngineName.MYSQL else config.postgres)
+        programs = kind.find_programs(config.bindir)
         kind.check_settings(programs, config.settings)
         self.parameter_applier = ParameterApplier(
             partial(kind.check_settings, programs), clock, self._on_change

@@ -16,8 +16,8 @@ from db_instance.engines.engine import (
     AdmitsGateways,
     ChecksTables,
     EngineError,
-    MysqlGatewaySupport,
-    SupportsMysqlGateways,
+    GatewaySupport,
+    HasGatewaySupport,
 )
 from db_instance.instance import DbInstance
 from db_instance.log_files import list_logs, read_log
@@ -166,7 +166,9 @@ class InstanceService:
     async def check_tables(self, request: pb.CheckTablesRequest) -> pb.CheckTablesReply:
         role = self._instance.life
         if role is None or not role.serves or not isinstance(role.engine, ChecksTables):
-            raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
+            raise VolumeBusy(
+                f"{self._instance.config.id} is not running an engine that supports multi-writer"
+            )
         try:
             return pb.CheckTablesReply(problem=await role.engine.incompatible_tables())
         except EngineError as error:
@@ -182,25 +184,27 @@ class InstanceService:
         return pb.ReadLogReply(**portion._asdict())
 
     async def inspect_session(self, request: pb.InspectSessionRequest) -> pb.SessionFacts:
-        with self._mysql() as mysql:
-            facts = await mysql.inspect_session(request.id, only_transaction=request.only_transaction)
+        with self._gateway_support() as support:
+            facts = await support.inspect_session(request.id, only_transaction=request.only_transaction)
         return pb.SessionFacts(**facts._asdict())
 
     async def get_token_verifier(self, request: pb.GetTokenVerifierRequest) -> pb.GetTokenVerifierReply:
-        with self._mysql() as mysql:
-            return pb.GetTokenVerifierReply(verifier=await mysql.token_verifier())
+        with self._gateway_support() as support:
+            return pb.GetTokenVerifierReply(verifier=await support.token_verifier())
 
     async def admit_token(self, request: pb.AdmitTokenRequest) -> pb.AdmitTokenReply:
-        with self._mysql() as mysql:
-            return pb.AdmitTokenReply(password=await mysql.admit_token(request.user, request.token))
+        with self._gateway_support() as support:
+            return pb.AdmitTokenReply(password=await support.admit_token(request.user, request.token))
 
     @contextmanager
-    def _mysql(self) -> Iterator[MysqlGatewaySupport]:
+    def _gateway_support(self) -> Iterator[GatewaySupport]:
         role = self._instance.life
-        if role is None or not isinstance(role.engine, SupportsMysqlGateways):
-            raise VolumeBusy(f"{self._instance.config.id} runs no MySQL now")
+        if role is None or not isinstance(role.engine, HasGatewaySupport):
+            raise VolumeBusy(
+                f"{self._instance.config.id} is not running an engine that can answer this request"
+            )
         try:
-            yield role.engine.for_gateways
+            yield role.engine.gateway_support
         except EngineError as error:
             raise VolumeBusy(str(error)) from error
 

@@ -176,20 +176,25 @@ def buffer_mib(memory_bytes: int) -> int:
     return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
 
 
-class MysqlGatewaySupport(Protocol):
-    """`mysql.gateways.GatewaySupport` describes the methods."""
+class GatewaySupport(Protocol):
+    """Lookups that a gateway cannot make with a client's own privileges. All methods may raise EngineError."""
 
-    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionDetails: ...
+    async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionDetails:
+        """Return the state of the client session with this connection id, or only that of its transaction."""
 
-    async def token_verifier(self) -> str: ...
+    async def token_verifier(self) -> str:
+        """Return the password verifier that marks an account as one that authenticates with IAM tokens."""
 
-    async def admit_token(self, user: str, token: str) -> str: ...
+    async def admit_token(self, user: str, token: str) -> str:
+        """Check an IAM token. Return the password with which the gateway logs the user in; empty if it is refused."""
 
 
 @runtime_checkable
-class SupportsMysqlGateways(Protocol):
+class HasGatewaySupport(Protocol):
+    """An engine whose gateway needs the instance to inspect sessions and to check IAM tokens."""
+
     @property
-    def for_gateways(self) -> MysqlGatewaySupport: ...
+    def gateway_support(self) -> GatewaySupport: ...
 
 
 @runtime_checkable

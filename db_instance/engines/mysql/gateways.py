@@ -54,7 +54,7 @@ SELECT isolation_level AS level, access_mode AS mode FROM performance_schema.eve
 """
 
 
-class GatewaySupport:
+class MysqlGatewaySupport:
     """Methods raise EngineError."""
 
     def __init__(self, session: SqlSession, data: MysqlData, tokens: TokenCheck) -> None:

@@ -27,7 +27,7 @@ from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.conflicts import ApplierWatch
 from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
-from db_instance.engines.mysql.gateways import GatewaySupport
+from db_instance.engines.mysql.gateways import MysqlGatewaySupport
 from db_instance.engines.mysql.group_requirements import incompatible_tables
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
@@ -88,10 +88,10 @@ class Mysql:
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
         self._options = MysqlParameters(self._server, self._sandbox.folder, self._chosen)
-        self.for_gateways: Final = GatewaySupport(
+        self.gateway_support: Final = MysqlGatewaySupport(
             root_session(self._sandbox.folder), self._data, TokenCheck(place.key_file, place.people)
         )
-        self.ended.add_done_callback(lambda _: self.for_gateways.close())
+        self.ended.add_done_callback(lambda _: self.gateway_support.close())
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._is_reader = self._has_new_history = self._refuses_replicas = False
@@ -110,10 +110,10 @@ class Mysql:
     async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
         self._options.prepare(desired)
-        self.for_gateways.take(desired)
+        self.gateway_support.take(desired)
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
-        self.for_gateways.take(desired)
+        self.gateway_support.take(desired)
         applied = await self._options.apply(
             desired, with_defaults({**of_machine(self._place), **self._of_copy})
         )
@@ -134,7 +134,7 @@ class Mysql:
         return await incompatible_tables(self._sandbox.folder)
 
     async def login_rules(self, user: str) -> LoginRules:
-        return await self.for_gateways.login_rules(has_own_certificate="ssl_cert" in self._settings)
+        return await self.gateway_support.login_rules(has_own_certificate="ssl_cert" in self._settings)
 
     async def initialise(self) -> None:
         if not await self._data.replica_password():
