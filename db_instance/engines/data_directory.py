@@ -1,7 +1,7 @@
-"""An engine's data directory, as its instance reads and changes it.
+"""Access to an engine's data directory from its instance.
 
-The directory is on a mount that the instance itself serves. If the instance opened a file there, it would wait for its own
-answer. So it reads files without the kernel, and lets other programs write them.
+The directory is on a mount that the instance itself serves, so the instance would deadlock if it opened a file
+there. It therefore reads files without the kernel, and runs other programs to write them.
 """
 
 import asyncio
@@ -15,18 +15,18 @@ from db_instance.engines.engine import EngineEnvironment, EngineError
 
 
 class EngineDataDirectory:
-    """`path`: where the instance sees it. `read`: the content of a file on the volume (engine.Place)."""
+    """An engine's data directory at `path`, as the instance sees it. `read` is `EngineEnvironment.read`."""
 
     def __init__(self, path: Path, read: Callable[[str], Awaitable[bytes | None]]) -> None:
         self.path = path
         self._read = read
 
     async def read(self, name: str) -> bytes:
-        """The content of a file; empty if there is none."""
+        """Return the content of a file; empty if it does not exist."""
         return await self._read(f"{self.path.name}/{name}") or b""
 
     async def note(self, name: str) -> str:
-        """One of our own files beside the directory; empty if there is none."""
+        """Return the text of one of Sixfold's marker files beside the data directory; empty if it does not exist."""
         return (await self._read(name) or b"").decode().strip()
 
     async def write_note(self, name: str, text: str) -> None:
@@ -36,18 +36,19 @@ class EngineDataDirectory:
 
     async def run(self, script: str) -> None:
         """Run a shell script in the directory. One script is faster than several programs, and clients wait for it."""
-        # The script may contain a password. So it is neither on the command line nor in the error.
+        # The script may contain a password, so it appears neither on the command line nor in the error.
         if await output_of("sh", text=f"cd {shlex.quote(str(self.path))} && {script}") is None:
             raise EngineError(f"the files in {self.path} cannot be changed")
 
 
 async def move_to_volume(place: EngineEnvironment, made: Path) -> None:
-    """Turn a new database on local disk into the volume's data directory.
+    """Move a new database from local disk to the volume, as its data directory.
 
-    On the volume, the folder has the name `new` until it is complete. So an interrupted attempt does not look like a database.
+    The directory is named `new` until it is complete, so an interrupted attempt does not look like a database.
     """
     await output_of("chown", ":".join(map(str, place.owner)), place.volume)
-    # `new*`, not `new`: the kernel would remember that `new` does not exist, and not see the folder copied there.
+    # `new*`, not `new`: the kernel would cache that `new` does not exist, and miss the directory that is copied
+    # there.
     await output_of("sh", text=f"rm -rf {shlex.quote(str(place.volume))}/new*")
     await place.copy_in(made, "new")
     await asyncio.to_thread(shutil.rmtree, made)
@@ -57,7 +58,7 @@ async def move_to_volume(place: EngineEnvironment, made: Path) -> None:
 
 
 async def output_of(*command: str | Path, text: str = "") -> str | None:
-    """What a program prints, or None if it fails. `text`: its input."""
+    """Run a program with `text` as its input. Return its output, or None if it fails."""
     program = await asyncio.create_subprocess_exec(
         *command,
         env={"PATH": os.defpath, "LC_ALL": "C"},

@@ -1,4 +1,7 @@
-"""All that an instance knows about a database engine. A new engine implements `Engine`, and adds its `EngineKind` to kinds.py."""
+"""The interface between an instance and a database engine.
+
+A new engine implements `Engine`, and adds its `EngineKind` to kinds.py.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -33,14 +36,14 @@ class EngineKilled(EngineError):
 
 
 class NotYet(EngineError):
-    """A reader cannot start on this view of the volume, but on a later one."""
+    """The operation cannot succeed yet and should be retried. A reader's start needs a later read snapshot for that."""
 
 
 class EngineExit(NamedTuple):
-    """Why no process of the engine runs any more."""
+    """Why the engine's processes have exited."""
 
     status: int
-    """Exit status; 128 + N if signal N ended the engine."""
+    """Exit status; 128 + N if signal N killed the engine."""
     reason: str
 
 
@@ -58,47 +61,47 @@ class DisabledLink(NamedTuple):
 
 
 class Activity(NamedTuple):
-    """What `status` shows about an engine."""
+    """An engine's load and replication state, as `status` shows them."""
 
     connections: int
     redo_bytes: int
-    """The log that the next start must repeat after a crash."""
+    """The amount of log that crash recovery would have to replay."""
     lag_bytes: int = 0
-    """Of a reader: the writer's log that the reader has not repeated yet."""
+    """Reader only: the amount of the writer's log that it has not replayed yet."""
     lag_s: float = 0.0
-    """Of a reader: the age of the last commit that it has repeated; 0 if the writer has no newer one."""
+    """Reader only: the age of the last commit that it has replayed; 0 if the writer has no newer one."""
     history: int = 0
-    """Of a writer: a number that must be higher after each backtrack. For PostgreSQL it is the WAL timeline."""
+    """Writer only: a number that must be higher after each backtrack. For PostgreSQL it is the WAL timeline."""
     position: int = 0
-    """Of a writer: the end of its durable log."""
+    """Writer only: the end of its durable log."""
     login: Login = Login()
     refuses_readers: str = ""
-    """Of a writer: the setting that lets no reader follow."""
+    """Writer only: the setting that makes replication to readers impossible."""
     stale_indexes: tuple[StaleIndex, ...] = ()
     silent_s: float = 0.0
-    """Of a reader: for how long it has received nothing from the writer."""
+    """Reader only: the time since it last received anything from the writer."""
     silence_reason: str = ""
-    """Of a reader that receives nothing: the last error in its log."""
+    """Reader only: the last error in its log, while it receives nothing."""
     trouble: str = ""
-    """Of a reader: why it will never follow the writer again."""
+    """Reader only: why its replication has failed permanently."""
     transactions: int = 0
-    """Grows with each transaction, from any starting point."""
+    """A counter of transactions, with an arbitrary starting value."""
     received_bytes: int = 0
-    """Of a reader or a follower: grows with the log that it receives, from any starting point."""
+    """Reader or secondary region only: a counter of the log received, with an arbitrary starting value."""
     busy_with: str = ""
-    """What a pause would interrupt, besides `connections`."""
+    """The work that an auto-pause would interrupt, besides `connections`."""
     disabled: tuple[DisabledLink, ...] = ()
-    """Of a writer. The list does not change when a user enables something again."""
+    """Writer only. The list does not change when a user re-enables something."""
     conflict_disconnects: int = 0
-    """The client sessions that the instance has disconnected in this run, because they held up replication."""
+    """The client sessions that the instance has disconnected in this run, because they blocked replication."""
     sessions: int = 0
-    """Of a reader: grows with each session of a client, from any starting point."""
+    """Reader only: a counter of client sessions, with an arbitrary starting value."""
     forbids_skipping: bool = False
     """A writer's commits may wait for a reader, or a reader's replay is delayed on purpose. See load_skipping.py."""
 
 
 class Upstream(NamedTuple):
-    """What a reader's engine knows about the writer's engine."""
+    """The server that a reader or a secondary region replicates from."""
 
     address: str
     login: Login = Login()
@@ -106,7 +109,7 @@ class Upstream(NamedTuple):
 
 
 class DesiredParameters(NamedTuple):
-    """The cluster's options, and what an engine must know about its cluster to apply them."""
+    """The cluster's parameters, and what an engine must know about its cluster to apply them."""
 
     options: ClusterParameters = NO_OPTIONS
     own: str = ""
@@ -116,13 +119,13 @@ class DesiredParameters(NamedTuple):
     reached_at: tuple[str, ...] = ()
     """HOST:PORT of the cluster's endpoints and instances."""
     makes_accounts: bool = False
-    """Else they arrive with the writer's log."""
+    """True if this instance creates the accounts. Otherwise they arrive through replication."""
     awaits_accounts: bool = True
-    """False in a following region: it has the accounts of the primary, whatever its own options say."""
+    """False in a secondary region, which has the primary's accounts regardless of its own parameters."""
 
 
 class AppliedParameters(NamedTuple):
-    """Clients can rely on the options of this version, but for those named here."""
+    """The version of the parameters that is in effect for clients, except for the settings that are named here."""
 
     version: int = 0
     needs_restart: tuple[str, ...] = ()
@@ -131,48 +134,52 @@ class AppliedParameters(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class EngineEnvironment:
-    """Where an engine runs."""
+    """The files, addresses and credentials that an instance provides to its engine."""
 
     volume: Path
-    """The folder where the volume is mounted. Only the engine uses it."""
+    """The volume's mount point. Only the engine uses it."""
     read: Callable[[str], Awaitable[bytes | None]]
-    """The content of a file, by its path on the volume; None if there is no such file. The instance must not open the
-    volume's files: it would wait for its own answer."""
+    """Returns a file's content by its path on the volume, or None if it does not exist. The instance must not open
+    files on the mount: it serves the mount itself, and would deadlock."""
     copy_in: Callable[[Path, str], Awaitable[None]]
-    """Copy a local folder to the volume, under this name."""
+    """Copies a local directory to the volume, under the given name."""
     make_durable: Callable[[], Awaitable[None]]
     """Returns once everything that was written to the volume is durable."""
     local: Path
-    """A folder on local disk, for the log, the socket and temporary files. It may be lost."""
+    """A directory on local disk for the server log, the socket and temporary files. Its content may be lost."""
     lease: LeaseFile
     addresses: tuple[str, ...]
     """IP addresses to listen on."""
     port: int
     owner: Owner
     password: str = ""
-    """The first password of the engine's user. Instances on other machines use it, too."""
+    """The initial password of the engine's user. Instances on other machines use it, too."""
     locale: str = ""
-    """How a new database sorts text; empty for the engine's default."""
+    """The collation of a new database; empty for the engine's default."""
     device: int = -1
-    """The open /dev/fuse of the volume's mount; -1 if the volume is a folder on disk."""
+    """The /dev/fuse descriptor of the volume's mount; -1 if the volume is a directory on disk."""
     abort_mount: Callable[[], None] = lambda: None
-    """Let all requests that wait for the mount fail, as soon as the kernel has killed the engine."""
+    """Fails all pending requests to the mount. It is called as soon as the kernel has killed the engine."""
     key_file: Path | None = None
-    """The key pair that signs IAM tokens."""
+    """The file with the access key that signs IAM tokens."""
     people: AccessClient | None = None
-    """Their key pairs sign IAM tokens, too."""
+    """Looks up the access keys of users, which can also sign IAM tokens."""
     identity: Identity | None = None
-    """Without it, the engine signs its certificate itself."""
+    """The engine's certificate from the deployment's CA. If None, the engine uses a self-signed one."""
     scratch: Path | None = None
-    """An encrypted folder for all temporary files, instead of one in `local`. The instance must not look into it."""
+    """An encrypted directory for all temporary files, instead of one in `local`. The instance must not access it."""
     keeps_password: bool = False
-    """A writer gives `password` to the user at each start. The database may come from loopback, or from a backup."""
+    """If true, a writer resets the user's password to `password` at each start. The database may come from a
+    loopback deployment or from a backup."""
     memory_bytes: int = field(default_factory=usable_bytes)
     """The engine sizes its buffers by this."""
 
 
 def buffer_mib(memory_bytes: int) -> int:
-    """An engine's buffers take an eighth of the memory. Its makers advise more, but a machine may run several instances."""
+    """Return the size of an engine's buffers: an eighth of the memory.
+
+    The engines' manuals advise more, but a machine may run several instances.
+    """
     return min(max(memory_bytes // 8, 128 * MIB), 8 * GIB) // MIB
 
 
@@ -206,107 +213,126 @@ class ReportsIdleness(Protocol):
 
 
 class LogShipping(Protocol):
-    """The engine's log between regions. cluster/regions.py explains the words. All methods may raise EngineError."""
+    """Replication of the engine's log between regions.
+
+    cluster/regions.py defines the terms. All methods may raise EngineError.
+    """
 
     # Before the server starts
 
     async def mark(self) -> str:
-        """The volume's mark; empty if it has none."""
+        """Return the volume's mark (`GlobalTopology.mark`); empty if it has none."""
 
     async def set_mark(self, mark: str, *, parts: bool, loses_commits: bool = False) -> None:
-        """`parts`: the region becomes the primary, so `progress` must tell the parting, the same one after each crash.
+        """Store the volume's mark.
 
-        `loses_commits`: it may lack the last commits of the former primary.
+        `parts`: the region becomes the primary, so `progress` must report the divergence point, and the same one
+        after each crash. `loses_commits`: the region may lack the last commits of the former primary.
         """
 
     async def can_follow(self, partings: Sequence[str]) -> bool:
-        """False if the volume has log beyond one of the partings, or if only an earlier moment of it can follow."""
+        """Return False if the volume has log beyond one of these divergence points, or if only an earlier point in
+        time of it can replicate the primary."""
 
     async def final_position(self) -> str:
-        """The end of the log if the last server has ended cleanly; else empty."""
+        """Return the end of the log if the last server has shut down cleanly; otherwise an empty string."""
 
     async def hold_commits(self, regions: Sequence[str]) -> None:
-        """Let each commit wait until one of these regions has it, if any are named. Also works while the server runs."""
+        """Make each commit wait until one of these regions has it, if any are named. Also works while the server runs."""
 
     # While the server runs
 
     async def keep_log(self, positions: Mapping[str, str]) -> None:
-        """Keep the log that these regions would need to follow this one. An unknown position is empty."""
+        """Retain the log that these regions would need to replicate this one. An unknown position is empty."""
 
     async def progress(self, awaits: str) -> Progress:
-        """`awaits`: the position for `reached`, or empty."""
+        """Return the replication state. `awaits` is the position that `Progress.reached` refers to, or empty."""
 
     async def is_delivered(self, position: str) -> bool:
-        """Has any follower stored the log up to here?"""
+        """Return True if any secondary region has stored the log up to this position."""
 
 
 class Engine(Protocol):
-    """One run of a server. A writer calls initialise, take_over, start and ready; a reader calls start_reader and ready."""
+    """One run of a database server.
+
+    A writer calls initialise, take_over, start and ready. A reader calls start_reader and ready.
+    """
 
     ended: asyncio.Future[EngineExit]
-    """Done once every process of the server has ended. A process that waits for the volume's mount ends only after the
-    mount has answered or was closed."""
+    """Done once every process of the server has exited. A process that is blocked on the volume's mount exits only
+    after the mount has answered or was closed."""
 
     @property
     def shipping(self) -> LogShipping: ...
 
     async def prepare(self, desired: DesiredParameters) -> None:
-        """First of all: the options that the server starts with. `EngineKind.check_settings` has passed their settings."""
+        """Set the parameters that the server starts with. Call this first, with settings that have passed
+        `EngineKind.check_settings`."""
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
-        """Once the server is ready. Raises NotYet or another EngineError: then call it again."""
+        """Apply parameters to a server that is ready. Retry if this raises NotYet or another EngineError."""
 
     async def initialise(self) -> None:
         """Create the database if the volume is empty. After an interruption, call it again."""
 
     async def take_over(self, owner: int, histories_used: int, alone: Alone) -> None:
-        """If the volume is a copy, and no server of this cluster has run on it yet, make the database this cluster's own.
-        start() and ready() complete that. After an interruption, call this again.
+        """Detach the database from its source, if the volume is a copy on which this cluster has not run a server
+        yet. start() and ready() complete that. After an interruption, call this again.
 
-        `owner`, `histories_used`: see cluster/engine.py. `alone`: awaited before anything is changed.
+        cluster/engine.py describes `owner` and `histories_used`. `alone` is awaited before anything is changed.
         """
 
     async def start(self, alone: Alone) -> None:
-        """Start the server. It may recover at once; it lets clients in only after `alone` has returned."""
+        """Start the server as the writer. It may begin recovery at once, but admits clients only after `alone` has
+        returned."""
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
-        """Start on a view of the writer's volume, as a server that repeats the writer's log and answers reads.
+        """Start a read-only server that replays the writer's log, on a read snapshot of the writer's volume.
 
-        `name`: the name of this reader at the writer. Raises NotYet if a reader cannot start on this view.
+        `name` identifies this reader at the writer. Raises NotYet if a reader cannot start on this snapshot.
         """
 
     async def start_secondary(self, primary: Upstream, region: str) -> None:
-        """Start on the volume of this region, as a server that durably repeats the primary's log, answers reads, and lets
-        readers follow. It gets ready even if the primary is away. A later `start` on this volume accepts writes."""
+        """Start the server of a secondary region, on that region's volume.
+
+        It durably replays the primary's log, serves reads, and feeds its own readers. It becomes ready even if the
+        primary is unreachable. A later `start` on this volume accepts writes.
+        """
 
     async def follow(self, writer: Upstream, name: str) -> None:
-        """Take note of the writer's news. If the writer is another one, repeat its log from now on."""
+        """Update what the reader knows about the writer. If the writer has changed, replicate from the new one."""
 
     async def announce(self) -> None:
-        """This reader is about to be killed, to start again as the writer. Tell that to drivers which look for the writer."""
+        """Tell drivers that search for the writer that this reader is about to be killed and restarted as the writer."""
 
     async def ready(self) -> None:
-        """Return once clients are served on every address. Raises EngineError if the server ends before, or refuses its
-        instance."""
+        """Return once the server accepts clients on every address.
+
+        Raises EngineError if the server exits first, or refuses the instance's login.
+        """
 
     async def activity(self) -> Activity:
-        """Raises EngineError if the server does not answer."""
+        """Query the server's activity. Raises EngineError if it does not answer."""
 
     async def checkpoint(self) -> None:
-        """Write a checkpoint, so that the next start has little log to repeat."""
+        """Write a checkpoint, so that the next start has little log to replay."""
 
     async def start_files(self) -> dict[str, bytes]:
-        """What another instance needs to try these settings (`EngineKind.try_start`). Empty if the volume holds no settings: then
-        a planned failover does not wait for this server's clean end, either."""
+        """Return the files that another instance needs for a trial start with these settings
+        (`EngineKind.try_start`).
+
+        The result is empty if the volume holds no settings. A switchover then does not wait for this server's clean
+        shutdown either.
+        """
 
     async def stop(self, *, within_s: float) -> None:
-        """End the server cleanly. If that takes longer, kill it."""
+        """Shut the server down cleanly. Kill it if that takes longer than `within_s`."""
 
     async def dismiss(self, *, within_s: float) -> None:
-        """End every session with a message to the client, then kill the server. Nothing that it would write is needed."""
+        """Close every session with a message to the client, then kill the server. Nothing that it would write is needed."""
 
     def kill(self) -> None:
-        """Kill every process of the server. Returns at once; `ended` is done when they have ended."""
+        """Kill every process of the server. This returns at once; `ended` is done when they have exited."""
 
 
 @runtime_checkable
@@ -314,7 +340,7 @@ class AdmitsGateways(Protocol):
     """An engine whose gateway checks passwords itself."""
 
     async def login_rules(self, user: str) -> LoginRules:
-        """Raises EngineError."""
+        """Return what a gateway needs to authenticate this user. Raises EngineError."""
 
 
 @runtime_checkable
@@ -324,7 +350,10 @@ class UpgradesData(Protocol):
     async def pending_upgrade(
         self, owner: int, histories_used: int, *, follows: bool
     ) -> EngineUpgrade | None:
-        """Call this before any server runs on the volume. Raises EngineError if the data is of a newer version."""
+        """Return the upgrade that the next start would perform, if any.
+
+        Call this before any server runs on the volume. Raises EngineError if the data is of a newer version.
+        """
 
     async def note_upgrade(self, upgrade: EngineUpgrade) -> None:
         """Record on the volume that the upgrade begins. From then on it needs no further snapshot."""
@@ -332,61 +361,66 @@ class UpgradesData(Protocol):
 
 @runtime_checkable
 class ChecksTables(Protocol):
-    """An engine whose cluster can become a writer group."""
+    """An engine whose cluster can be converted to multi-writer."""
 
     async def incompatible_tables(self) -> list[str]:
-        """The tables that a writer group could not change, each with the reason. Raises EngineError."""
+        """List the tables that a multi-writer cluster could not change, each with the reason. Raises EngineError."""
 
 
 class GroupView(NamedTuple):
-    """A writer group, as one member's engine sees it."""
+    """The replication group of a multi-writer cluster, as one member's engine sees it."""
 
     state: MemberState
     sees: tuple[str, ...] = ()
     """The members that are in the group now, even if they do not answer."""
     reachable: int = 0
-    """How many of them answer."""
+    """The number of those members that answer."""
     queued: int = 0
     """Transactions of other members that are not applied yet."""
     conflicts: int = 0
-    """Commits of this run that have lost against another member."""
+    """Commits in this run that have lost a conflict with another member."""
 
 
 class MemberEngine(Engine, Protocol):
-    """One of several writers (cluster/writer_group.py). It starts read-only. All methods may raise EngineError."""
+    """The engine of a member of a multi-writer cluster (cluster/writer_group.py).
+
+    It starts read-only. All methods may raise EngineError.
+    """
 
     async def position(self) -> tuple[str, int]:
-        """The transactions that the volume has, and their number."""
+        """Return the set of transactions that the volume has, and their number."""
 
     async def found(self, positions: Mapping[str, str]) -> None:
-        """Fetch these transactions from the members that have them, and then begin the group."""
+        """Fetch these transactions from the members that have them, and then bootstrap the group."""
 
     async def join(self) -> None:
-        """Enter the group. The engine then fetches what it has missed."""
+        """Join the group. The engine then fetches the transactions that it has missed."""
 
     async def view(self) -> GroupView:
-        """Raises EngineError once the engine is out of the group."""
+        """Return this member's view of the group. Raises EngineError once the engine has left the group."""
 
     async def allow_writes(self, allowed: bool) -> None:
-        """Only for an engine that is online."""
+        """Allow or forbid writes. The member must be online."""
 
     async def catch_up(self) -> None:
-        """Return once all that any member has acknowledged so far is durable here."""
+        """Return once every transaction that any member has acknowledged so far is durable here."""
 
 
 class EngineKind(NamedTuple, Generic[Programs]):
-    """A kind of engine. The functions get the user's settings as a mapping, and raise EngineError."""
+    """The factories and checks of one engine. The functions take the user's settings as a mapping, and raise
+    EngineError."""
 
     name: str
     files: FileNames
     find_programs: Callable[[Path | None], Programs]
-    """In the folder that the user has named, else those that come with Sixfold."""
+    """Finds the programs in the directory that the user has named, or else those that come with Sixfold."""
     check_settings: Callable[[Programs, Mapping[str, str]], None]
     try_start: Callable[[Programs, Mapping[str, str], Mapping[str, bytes], Path], Awaitable[None]] | None
-    """Prove in a local folder that a writer would start with these `start_files`. None if there are no such files."""
+    """Checks in a local directory that a writer would start with these `start_files`. None if the engine has no
+    such files."""
     new: Callable[[EngineEnvironment, Programs, Mapping[str, str], Clock], Engine]
     new_member: (
         Callable[[EngineEnvironment, Programs, Mapping[str, str], Clock, GroupAssignment, str], MemberEngine]
         | None
     ) = None
-    """The last argument is the member's name. None if the engine has only one writer."""
+    """The last argument is the member's name. None if the engine does not support multi-writer."""

@@ -1,4 +1,4 @@
-"""The engine's certificate from the cluster's authority. Its key is the instance's own, and new at each start."""
+"""The engine's TLS certificate from the deployment's CA. Each instance generates a new private key at each start."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -10,7 +10,7 @@ from runtime.tls.directory import Tls
 AUTHORITY: Final = f"{LOCAL}/authority.crt"
 
 Write = Callable[[str, bytes], object]
-"""Writes a file of this name into the engine's local folder."""
+"""Writes a file of this name into the engine's local directory."""
 
 
 class Identity(SqlCertificate):
@@ -23,7 +23,8 @@ class Identity(SqlCertificate):
 
     @property
     def peers_have_one(self) -> bool:
-        """While the cluster accepts plain connections, a writer may still have signed its certificate itself."""
+        """False while the deployment accepts plaintext connections, because a writer may then still have a
+        self-signed certificate."""
         return not self._tls.policy.accepts_plain
 
     def write(self, write: Write) -> None:
@@ -37,7 +38,7 @@ class Identity(SqlCertificate):
         self._written = self.certificate
 
     async def keep_written(self, write: Write, reload: Callable[[], Awaitable[None]]) -> None:
-        """Until cancelled: give a running engine each new certificate."""
+        """Install each renewed certificate in the running engine, until cancelled."""
         while True:
             self._renewed.clear()
             if self._written != self.certificate:

@@ -13,7 +13,7 @@ from db_instance.engines.postgres.trial_start import try_start
 def kind_of(engine: EngineName) -> EngineKind[Any]:
     if engine is EngineName.POSTGRES:
         return EngineKind(engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
-    # Imported only here: clusters of PostgreSQL need not load MySQL's driver.
+    # Imported only here, so that PostgreSQL clusters do not load MySQL's driver.
     from db_instance.engines.mysql import binaries, file_names, group, server
 
     return EngineKind(

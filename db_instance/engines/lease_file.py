@@ -17,8 +17,10 @@ _FORMAT: Final = struct.Struct("<d")
 
 
 class LeaseFile:
+    """The memory-mapped file through which an instance passes its lease's expiry time to the watchdog."""
+
     def __init__(self, path: Path) -> None:
-        """Open the file, or make a new one with a lease that is over."""
+        """Open the file, or create one with an expired lease."""
         self.path = path
         with path.open("a+b") as file:
             file.truncate(_FORMAT.size)

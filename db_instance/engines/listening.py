@@ -1,4 +1,7 @@
-"""Which process listens on an address. This must be checked: PostgreSQL starts even if it gets only one of its addresses."""
+"""Finds out which process listens on an address.
+
+The instance must check that, because PostgreSQL starts even if it can bind only one of its addresses.
+"""
 
 import os
 import socket
@@ -13,12 +16,12 @@ from runtime.clock import Clock
 _LISTEN: Final = "0A"
 _PEER: Final = struct.Struct("3i")
 _ADDRESS_S: Final = 10.0
-"""How long another program may hold an address: an old writer on the same machine does so until its lease ends."""
+"""How long another program may hold an address. An old writer on the same machine holds it until its lease expires."""
 _POLL_S: Final = 0.02
 
 
 def ip_addresses_of(hosts: tuple[str, ...]) -> tuple[str, ...]:
-    """An engine listens at IP addresses, but a machine may be known by its name. Raises EngineError."""
+    """Resolve host names, because an engine listens on IP addresses. Raises EngineError."""
     return tuple(map(_ip_address_of, hosts))
 
 
@@ -31,7 +34,7 @@ def _ip_address_of(host: str) -> str:
 
 
 async def until_free(addresses: tuple[str, ...], port: int, clock: Clock) -> None:
-    """Raises EngineError if another program keeps one of the addresses."""
+    """Wait until the port is free on all addresses. Raises EngineError if another program keeps one."""
     deadline_s = clock.monotonic() + _ADDRESS_S
     for address in addresses:
         while not is_free(address, port):
@@ -53,7 +56,7 @@ def is_free(address: str, port: int) -> bool:
 
 
 def peer_process(connection: int) -> int:
-    """Process id of the server behind a connected UNIX socket."""
+    """Return the process id of the server behind a connected UNIX socket."""
     with socket.socket(fileno=os.dup(connection)) as connected:
         credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
     process, _, _ = _PEER.unpack(credentials)
@@ -61,20 +64,21 @@ def peer_process(connection: int) -> int:
 
 
 def listens(process: int, address: str, port: int) -> bool:
-    """Does this process, and not another one, hold the listening socket?"""
+    """Return True if this process, and not another one, holds the listening socket."""
     listeners = _listeners(address, port)
     try:
         sockets = {os.readlink(file) for file in Path(f"/proc/{process}/fd").iterdir()}
     except PermissionError:
-        # In a container, root may not look at other users' processes. There is only one instance, so the listener is ours.
+        # In a container, root may not inspect other users' processes. There is only one instance, so the listener
+        # is ours.
         return bool(listeners)
     except FileNotFoundError:
-        return False  # the process, or one of its sockets, has just ended
+        return False  # the process has just exited, or has closed a socket
     return any(f"socket:[{inode}]" in sockets for inode in listeners)
 
 
 def _listeners(address: str, port: int) -> list[str]:
-    """Inodes of the sockets that listen there. /proc shows addresses as 32-bit words in the machine's byte order."""
+    """Return the inodes of the sockets that listen there. /proc shows addresses as 32-bit words in native byte order."""
     packed = ip_address(address).packed
     words = struct.unpack(f"={len(packed) // 4}I", packed)
     wanted = "".join(f"{word:08X}" for word in words) + f":{port:04X}"

@@ -1,4 +1,4 @@
-"""An instance's folder on local disk for its engine: the socket, temporary files, and copies of the user's files.
+"""The engine's directory on local disk: its socket, temporary files, and copies of the user's files.
 
 The engine's user owns it and sees it as /sixfold/local.
 """
@@ -16,13 +16,15 @@ from volume.errors import InvalidRequest
 
 
 class LocalDirectory:
+    """The engine's directory on local disk, which the engine's user owns."""
+
     def __init__(self, path: Path, owner: Owner) -> None:
         self.path = path
         self._owner = owner
         self.temporary = path / "tmp"
         for folder in (path, self._sockets, self.temporary):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # The folder may have served a volume with another owner.
+        # The directory may have been used with a volume that had another owner.
         for each in (path, *path.iterdir(), *self._sockets.iterdir()):
             os.chown(each, *owner, follow_symlinks=False)
 
@@ -32,7 +34,7 @@ class LocalDirectory:
 
     @contextmanager
     def sockets(self) -> Iterator[str]:
-        """A short path for the socket's folder. The full path may be longer than a UNIX address, which has 107 bytes."""
+        """Yield a short path to the socket directory. The full path may exceed the 107 bytes of a UNIX socket address."""
         folder = os.open(self._sockets, os.O_PATH | os.O_DIRECTORY)
         try:
             yield f"/proc/self/fd/{folder}"
@@ -40,7 +42,10 @@ class LocalDirectory:
             os.close(folder)
 
     def copy(self, setting: str, file: str) -> str:
-        """Copy the file that a setting names: the engine's user may not enter its folder. Returns the setting's new value."""
+        """Copy the file that a setting names, and return the setting's new value.
+
+        The engine's user may lack access to the file's own directory.
+        """
         try:
             self.write(setting, b"".join(UserFile([Path(file).read_bytes()], "the file")))
         except OSError as error:
@@ -50,7 +55,7 @@ class LocalDirectory:
         return f"{LOCAL}/{setting}"
 
     def write(self, name: str, content: bytes) -> Path:
-        """A running server sees the old content or the new one."""
+        """Replace a file atomically, so that a running server sees either the old content or the new."""
         draft = self.path / "draft"
         draft.unlink(missing_ok=True)
         draft.touch(mode=0o600)

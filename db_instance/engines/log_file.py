@@ -1,4 +1,4 @@
-"""The engine's log: a file of limited size to which the engine appends."""
+"""The engine's server log."""
 
 import shutil
 from pathlib import Path
@@ -12,6 +12,8 @@ _LINE_BYTES_MAX: Final = 1000
 
 
 class EngineLog:
+    """A log file of limited size, to which the engine appends."""
+
     def __init__(self, path: Path) -> None:
         self.path = path
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -19,13 +21,13 @@ class EngineLog:
         self._start = 0
 
     def mark(self) -> None:
-        """A new run of the engine begins."""
+        """Mark the start of a new run of the engine."""
         self._start = self.path.stat().st_size
 
     def limit(self) -> None:
-        """If the file is long, move its content to *.1.
+        """Rotate the log to *.1 if it is too large.
 
-        The engine keeps the file open, so it is emptied and not replaced. A line that is written meanwhile may be lost.
+        The engine keeps the file open, so it is copied and truncated. A line that is written meanwhile may be lost.
         """
         if self.path.stat().st_size > _BYTES_MAX:
             shutil.copyfile(self.path, f"{self.path}.1")
@@ -34,7 +36,7 @@ class EngineLog:
             self._start = 0
 
     def last_lines(self) -> list[str]:
-        """The last lines that were written since the last mark."""
+        """Return the last lines that were written since the last mark."""
         with self.path.open("rb") as log:
             size = log.seek(0, 2)
             log.seek(max(min(self._start, size), size - _LINES_SHOWN * _LINE_BYTES_MAX))

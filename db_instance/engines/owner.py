@@ -8,12 +8,14 @@ _OWN_ID: Final = 61_000
 
 
 class Owner(NamedTuple):
+    """A user id and a group id."""
+
     uid: int
     gid: int
 
 
 def engine_user(of_files: Owner | None = None) -> Owner:
-    """The user of this process, unless that is root. Then the owner of the volume's files, if the volume has files."""
+    """Return the user of this process, unless that is root. For root, return the owner of the volume's files, if any."""
     if os.geteuid() != 0:
         return Owner(os.geteuid(), os.getegid())
     return of_files or Owner(_OWN_ID, _OWN_ID)

@@ -5,4 +5,4 @@ from typing import Final
 VOLUME: Final = "/sixfold/volume"
 DATA: Final = f"{VOLUME}/data"
 LOCAL: Final = "/sixfold/local"
-"""This instance's folder on local disk (local_directory.py)."""
+"""This instance's directory on local disk (local_directory.py)."""

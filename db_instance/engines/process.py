@@ -1,4 +1,4 @@
-"""An engine's processes, as their instance sees them: one watchdog, and a future that is done when all have ended."""
+"""An engine's processes, as their instance sees them: one watchdog, and a future that is done when all have exited."""
 
 import asyncio
 import os
@@ -15,14 +15,15 @@ class EngineProcess:
     def __init__(self, watchdog: asyncio.subprocess.Process, running: int) -> None:
         self._watchdog = watchdog
         self.ended: asyncio.Future[int] = asyncio.ensure_future(self._wait(running))
-        """Done once every process inside the namespace has ended. The program's exit status, or -9 if the watchdog was
-        killed."""
+        """Done once every process in the namespace has exited. Its result is the program's exit status, or -9 if
+        the watchdog was killed."""
         self.watchdog_ended: asyncio.Future[int] = asyncio.ensure_future(watchdog.wait())
-        """The kernel then kills the namespace. A thread that waits for the mount ends only with the mount's answer."""
+        """Done when the watchdog has exited. The kernel then kills the namespace, but a thread that is blocked on
+        the mount exits only when the mount answers."""
 
     @classmethod
     async def start(cls, launch: Launch, log: Path) -> "EngineProcess":
-        """Run a program. Append everything that it prints to this log."""
+        """Run a program, and append its output to this log."""
         running, held = os.pipe()
         try:
             with log.open("ab") as output:
@@ -43,16 +44,16 @@ class EngineProcess:
         return cls(watchdog, running)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the program, unless it has ended."""
+        """Send a signal to the program, unless it has exited."""
         if self._watchdog.returncode is None:
             self._watchdog.send_signal(number)
 
     def kill(self) -> None:
-        """The kernel kills everything in the namespace, even stopped processes."""
+        """Kill the watchdog. The kernel then kills everything in the namespace, even stopped processes."""
         self.signal(signal.SIGKILL)
 
     async def _wait(self, running: int) -> int:
-        """All processes inherit one end of a pipe. Once the last process has ended, the other end reads as closed."""
+        """Wait for all processes. They inherit the write end of a pipe, which reports EOF when the last one has exited."""
         loop, gone = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(running, gone.set)
         try:

@@ -1,13 +1,14 @@
-"""Where the engines' programs are, and how they are fetched from conda-forge, which needs neither root nor a package manager.
+"""Locates the engines' programs, and downloads them from conda-forge, which needs neither root nor a package
+manager.
 
     python -P programs.py FOLDER    fetches them into this folder, unless they are there; --engine chooses which
     python -P programs.py           fetches PostgreSQL into the folder `postgresql` of this Python's environment
     python -P programs.py --link    makes that folder a link to the programs that all clusters of the user share
 
-If conda-forge cannot be reached, the environment's folder becomes a link to Debian's PostgreSQL. The shared folder never
-does: one failed download would choose the version of all later clusters.
+If conda-forge is unreachable, the environment's folder becomes a link to Debian's PostgreSQL. The shared folder
+never does, because one failed download would then determine the version of all later clusters.
 
-The image runs this file before it has any other, so this file imports nothing of ours.
+The container image runs this file before it has any other, so this file imports nothing from Sixfold.
 """
 
 import argparse
@@ -23,7 +24,7 @@ from typing import Final, NamedTuple
 
 _OF_DEBIAN: Final = Path("/usr/lib/postgresql")
 _DATA_OF_ROOT: Final = Path("/usr/local/share")
-"""Root runs an engine as another user, who may not enter root's home."""
+"""Root runs an engine as another user, who has no access to root's home directory."""
 
 _FETCH_S_MAX: Final = 1800
 
@@ -61,17 +62,17 @@ class Package(NamedTuple):
 
     @property
     def installed(self) -> Path:
-        """The programs are in its folder bin, or will be after the first start."""
+        """The directory whose `bin` has the programs, or will have them after the first start."""
         return self.of_environment if self.is_in(self.of_environment) else self.shared
 
 
 POSTGRES: Final = Package("PostgreSQL", "17", "postgres", ("postgresql >=17.10,<18", "pgvector >=0.8,<1"))
 MYSQL: Final = Package("MySQL", "8.4", "mysqld", ("mysql-server >=8.4,<8.5", "mysql-client >=8.4,<8.5"))
 PACKAGES: Final = {"postgres": POSTGRES, "mysql": MYSQL}
-"""By the engine's name (cluster/engine.py)."""
+"""The packages by engine name (cluster/engine.py)."""
 
 ETCD: Final = Package("etcd", "3.4", "etcd", ("etcd >=3.4.16,<3.5",))
-"""No engine, but fetched like one. It holds the metadata of a cluster on three machines or more."""
+"""etcd is not an engine, but is downloaded like one. It holds the metadata of a deployment on three machines or more."""
 
 
 def _say(line: str) -> None:
@@ -79,7 +80,8 @@ def _say(line: str) -> None:
 
 
 def _fetch(package: Package, folder: Path) -> None:
-    """The folder appears whole or not at all. Of several processes, one downloads and the others wait."""
+    """Download a package, and make its directory appear atomically. Of several processes, one downloads and the
+    others wait."""
     if package.is_in(folder):
         return
     folder = folder.resolve()
@@ -113,12 +115,12 @@ async def _download(package: Package, unfinished: Path, folder: Path) -> None:
         ["conda-forge"], package.wanted, platforms=platforms, virtual_packages=VirtualPackage.detect()
     )
     _say(f"  {len(packages)} packages, {sum(each.size or 0 for each in packages) / 1e6:.0f} MB")
-    # The programs contain the path of their final folder.
+    # The programs embed the path of their final directory.
     await install(packages, unfinished, alternative_target_prefix=folder, show_progress=sys.stderr.isatty())
 
 
 def _debians() -> Path:
-    """The newest PostgreSQL of Debian. Root installs one if there is none."""
+    """Return the directory of Debian's newest PostgreSQL. Root installs one if there is none."""
     servers = "*/bin/postgres"
     if not any(_OF_DEBIAN.glob(servers)) and os.geteuid() == 0 and shutil.which("apt-get"):
         subprocess.run("apt-get update -qq && apt-get install -y -qq postgresql >/dev/null", shell=True)
@@ -128,7 +130,10 @@ def _debians() -> Path:
 
 
 def _add_to_environment(folder: Path) -> None:
-    """Let this Python use the PostgreSQL in the folder. An environment that has one keeps it: its data needs it."""
+    """Make this Python environment use the PostgreSQL in the directory.
+
+    An environment that already has one keeps it, because existing data needs that version.
+    """
     link = POSTGRES.of_environment
     if POSTGRES.is_in(link):
         return
@@ -167,6 +172,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    # The library's threads may still run. They would crash an interpreter that ends normally
+    # The library's threads may still be running. They would crash an interpreter that exits normally
     # (https://github.com/PyO3/pyo3-async-runtimes/issues/40).
     os._exit(main())

@@ -21,11 +21,15 @@ _LOG_CHECK_S: Final = 60.0
 
 
 class Sandbox:
-    """`programs`: their folder `bin`. `folder`: the engine's LocalDirectory. The other arguments are those of engine.Place."""
+    """Runs an engine's programs below a watchdog. Each engine has a subclass.
+
+    `programs` is their `bin` directory, and `folder` the path of the engine's LocalDirectory. EngineEnvironment
+    describes the other arguments.
+    """
 
     name: ClassVar[str]
     errors: ClassVar[re.Pattern[str]]
-    """Finds a line of the log that tells a cause."""
+    """Matches a log line that states the cause of a failure."""
 
     def __init__(
         self,
@@ -47,7 +51,7 @@ class Sandbox:
         self._device = device
 
     async def run(self, script: str) -> None:
-        """Run a shell script to its end. Raises EngineError."""
+        """Run a shell script and wait for it to exit. Raises EngineError."""
         process = await self.launch(script, {})
         try:
             status = await asyncio.shield(process.ended)
@@ -75,22 +79,22 @@ class Sandbox:
         return await EngineProcess.start(launch, self.log.path)
 
     async def limit_log(self, clock: Clock) -> None:
-        """Until cancelled."""
+        """Rotate the log periodically, until cancelled."""
         while True:
             await clock.sleep(_LOG_CHECK_S)
             await asyncio.to_thread(self.log.limit)
 
     def last_error(self) -> str:
-        """The last error in the log of the newest program; empty if there is none."""
+        """Return the last error that the most recent program has logged; empty if there is none."""
         errors = self.errors.findall("\n".join(self.log.last_lines()))
         return " ".join(errors[-1].split()) if errors else ""
 
     def last_words(self) -> str:
-        """The line of the log that tells best why the newest program has ended."""
+        """Return the log line that best explains why the most recent program has exited."""
         return self.last_error() or " ".join(self.log.last_lines()[-2:])
 
     def why_ended(self, status: int) -> EngineExit:
-        """`status`: the result of `EngineProcess.ended`."""
+        """Describe an exit. `status` is the result of `EngineProcess.ended`."""
         if status == -signal.SIGKILL:
             return EngineExit(128 - status, "its lease ended, or its instance killed it")
         return EngineExit(status, f"{self.last_words()} (exit status {status})")

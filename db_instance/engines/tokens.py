@@ -1,7 +1,7 @@
-"""Checks IAM tokens, whatever the engine is.
+"""Checks IAM tokens for any engine.
 
-It needs only the key file, so logins work while the api process and the control plane are down. A person's key pair is known
-only to the control plane.
+A token that the deployment's access key has signed needs only the key file, so logins work while the API process
+and the control plane are down. Only the control plane knows the access keys of individual users.
 """
 
 import asyncio
@@ -16,14 +16,16 @@ from volume.errors import VolumeError
 
 
 class TokenCheck:
+    """Verifies the signature and the address of IAM tokens."""
+
     def __init__(self, key_file: Path | None, access_client: AccessClient | None = None) -> None:
         self.reached_at: Collection[str] = ()
-        """A token must name one of these: the clusters of one machine share their key pair."""
+        """A token must name one of these addresses, because the clusters of a deployment share one access key."""
         self._key_file = key_file
         self._access_client = access_client
 
     async def refusal(self, user: str, token: str) -> str:
-        """Empty if the user may log in."""
+        """Return why the token is refused; empty if the user may log in."""
         if self._access_client and (key_id := key_id_in(token)):
             return await self._refusal_of_user(self._access_client, key_id, user, token)
         if self._key_file is None:

@@ -1,4 +1,4 @@
-"""Runs an engine in namespaces of its own, and ends all of it before the instance's lease ends.
+"""Runs an engine in namespaces of its own, and kills all its processes before the instance's lease expires.
 
     db_instance
       └─ watchdog          outside; a kernel timer kills it 0.1 s before the lease ends
@@ -6,10 +6,10 @@
                 └─ engine
                      └─ its backends
 
-Each process dies with its parent. So the engine also ends when the instance is killed. It even ends when one of these
-processes is stopped (SIGSTOP): then nothing moves the timer, and SIGKILL works on stopped processes.
+Each process dies with its parent, so the engine is also killed when the instance is. That works even if one of
+these processes is stopped (SIGSTOP): nothing then resets the timer, and SIGKILL works on stopped processes.
 
-The watchdog is a new program, not a fork: the instance has threads, and a forked copy of them could deadlock.
+The watchdog is a new program, not a fork, because the instance has threads, and a forked copy could deadlock.
 """
 
 import json
@@ -38,7 +38,10 @@ _IGNORED_BY_PYTHON: Final = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
 class Launch(NamedTuple):
-    """What to run, as whom, and what it sees. No dataclass: that import would delay each start of an engine."""
+    """The command to run, its user, and its view of the file system.
+
+    This is not a dataclass, because that import would delay each start of an engine.
+    """
 
     command: tuple[str, ...]
     environment: Mapping[str, str]
@@ -47,12 +50,12 @@ class Launch(NamedTuple):
     user: str
     """The user's name, if the host has none for this user id."""
     folders: Mapping[str, str]
-    """Folders and files of the host, by the path at which the engine sees them. The engine's user owns them."""
+    """The host's directories and files, by the path at which the engine sees them. The engine's user owns them."""
     root: str
-    """An empty folder, where the engine's root directory is built."""
+    """An empty directory, in which the engine's root directory is built."""
     lease: str
     device: int
-    """The open /dev/fuse of the mount below the volume, or -1."""
+    """The /dev/fuse descriptor of the volume's mount, or -1."""
     parent: int
     """Process id of the instance."""
 
@@ -66,12 +69,12 @@ def main() -> NoReturn:
     lease, deadline = LeaseFile(Path(launch.lease)), linux.Deadline()
 
     def renew() -> float:
-        """Move the timer to the present end of the lease. Returns the seconds until the next call."""
+        """Reset the timer to the lease's current expiry. Return the seconds until the next call."""
         end_s = lease.until_s - MARGIN_S
         deadline.set(end_s)
         left_s = end_s - time.clock_gettime(time.CLOCK_BOOTTIME)
         if left_s < _LAST_S and _is_stopped(launch.parent):
-            # The engine's processes may wait for an answer of the instance's mount. Then they cannot end.
+            # The engine's processes may be blocked on the instance's mount, and then could not exit.
             os.kill(launch.parent, signal.SIGKILL)
         return max(0.0, left_s) / 2
 
@@ -82,20 +85,20 @@ def main() -> NoReturn:
     linux.unshare(linux.NEW_MOUNTS | linux.NEW_IPC | linux.NEW_PIDS)
     linux.exit_with_parent()
     if os.getppid() != launch.parent:
-        os._exit(1)  # the instance ended before the kernel was told to watch it
+        os._exit(1)  # the instance exited before the parent-death signal was set
     watched, held = os.pipe()
     init = os.fork()
     if init == 0:
         os.close(held)
         linux.exit_with_parent()
         if select.select([watched], [], [], 0)[0]:
-            os._exit(1)  # the watchdog ended before the kernel was told to watch it
+            os._exit(1)  # the watchdog exited before the parent-death signal was set
         _init(launch)
     os._exit(_attend(init, renew))
 
 
 def _is_stopped(process: int) -> bool:
-    """Was the process stopped by SIGSTOP? A debugger does not count."""
+    """Return True if SIGSTOP has stopped the process. A debugger does not count."""
     # The state follows the program's name, which is in parentheses.
     return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
@@ -105,18 +108,20 @@ def _init(launch: Launch) -> NoReturn:
         _keep_open(launch.device)
     engine = os.fork()
     if engine == 0:
-        # Not in this process: init could not end while it waits for the mount, and the device would stay open for ever.
+        # Not in init, which could not exit while it is blocked on the mount. The device would then stay open
+        # forever.
         _make_root(launch)
         _become_engine(launch)
     os._exit(_attend(engine, lambda: None))
 
 
 def _keep_open(device: int) -> None:
-    """Hold the mount's device in a process that does nothing else.
+    """Hold the mount's device open in a process that does nothing else.
 
-    When the instance is killed, the kernel closes the instance's files before it ends the engine. If nothing else held the
-    device, the engine's requests would fail, and the engine could tell a client so in its last millisecond. With this
-    process, the requests wait: the kernel kills everything in the namespace before it closes the device.
+    When the instance is killed, the kernel closes its files before it kills the engine. If nothing else held the
+    device, the engine's requests would fail, and the engine could report that to a client in its last millisecond.
+    With this process the requests block, because the kernel kills everything in the namespace before it closes the
+    device.
     """
     if os.fork() == 0:
         while True:
@@ -125,7 +130,7 @@ def _keep_open(device: int) -> None:
 
 
 def _attend(child: int, renew: Callable[[], float | None]) -> int:
-    """Pass signals on to the child until it ends. Returns its exit status."""
+    """Forward signals to the child until it exits. Return its exit status."""
     _run_before_others()
     while True:
         wait_s = renew()
@@ -143,7 +148,7 @@ def _attend(child: int, renew: Callable[[], float | None]) -> int:
 
 
 def _run_before_others() -> None:
-    """On a busy machine, the kernel would otherwise let this process wait. It needs almost no processor time."""
+    """Get real-time priority, so that a busy machine does not delay this process. It needs almost no CPU time."""
     try:
         os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
     except PermissionError:
@@ -151,7 +156,7 @@ def _run_before_others() -> None:
 
 
 def _make_root(launch: Launch) -> None:
-    """The engine sees the host's directories, and its own folders at the paths that `launch.folders` gives them."""
+    """Build the engine's root directory: the host's directories, and `launch.folders` at their given paths."""
     linux.follow_mounts_of_host()
     linux.mount("tmpfs", launch.root, "mode=755")
     for entry in os.scandir("/"):
@@ -178,7 +183,7 @@ def _make_root(launch: Launch) -> None:
 
 
 def _open_way(launch: Launch, target: str) -> None:
-    """If the engine's user may not enter a directory above the target, put an empty directory in its place."""
+    """If the engine's user may not enter an ancestor directory of the target, mount an empty directory over it."""
     for above in reversed(Path(target).relative_to(launch.root).parents):
         path = Path(launch.root, above)
         if not path.exists():
@@ -190,7 +195,7 @@ def _open_way(launch: Launch, target: str) -> None:
 
 
 def _name_user(launch: Launch) -> None:
-    """PostgreSQL needs its user's name. So /etc/passwd gets one more line, which only the engine sees."""
+    """Add the engine's user to a private copy of /etc/passwd, because PostgreSQL needs its user's name."""
     known = os.fsdecode(Path("/etc/passwd").read_bytes())
     if any(line.split(":")[2:3] == [str(launch.uid)] for line in known.splitlines()):
         return
