@@ -1,4 +1,4 @@
-"""`python -m db_instance`: one db instance as a process."""
+"""The entry point of an instance's process: `python -m db_instance`."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""What the control plane orders an instance to do."""
+"""The role and configuration that the control plane assigns to an instance."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -11,40 +11,44 @@ from db_instance.engines.engine import DesiredParameters
 
 
 class Role(StrEnum):
+    """The role of an instance. A member of a multi-writer cluster counts as a writer."""
+
     NONE = ""
-    """No orders have come yet."""
+    """No assignment has arrived yet."""
     WRITER = "writer"
     READER = "reader"
 
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """One instance writes, and all others read what it writes."""
+    """The desired state of an instance. It names the cluster's writer; every other instance is a reader."""
 
     term: int = 0
-    """Grows with each new writer."""
+    """The writer term. It increases with each new writer."""
     writer: str = ""
-    """The name of the instance that writes; empty before the first orders."""
+    """The name of the writer; empty before the first assignment."""
     writer_address: str = ""
-    """Where other instances ask the writer."""
+    """The writer's RPC address."""
     writer_sql: str = ""
     """Where the writer's engine listens."""
     alone: bool = False
-    """No engine of an older writer runs any more. So the new writer need not wait until the old lease is over."""
+    """True if no engine of an older writer is running any more. The new writer then need not wait for the old lease
+    to expire."""
     renews: str = ""
-    """The reader whose turn it is to begin again on a new view."""
+    """The reader whose turn it is to restart on a new read snapshot."""
     database: Database = NO_DATABASE
     group: GroupAssignment | None = None
-    """Set if the instance is one of several writers. Then `writer` is the instance itself."""
+    """Set in a multi-writer cluster. `writer` is then the instance itself."""
     options: ClusterParameters = NO_OPTIONS
     restarts: int = 0
-    """When this grows, the engine starts again."""
+    """A counter. The engine restarts when it increases."""
     siblings: tuple[Sibling, ...] = ()
     reached_at: tuple[str, ...] = ()
     capacity: Capacity = NO_CAPACITY
 
     def desired_parameters(self, instance: str) -> DesiredParameters:
-        # Of several writers only one makes accounts: the same statement on two members would conflict.
+        # In a multi-writer cluster only one member creates accounts, because the same statement on two would
+        # conflict.
         maker = self.group.peers[0].id if self.group and self.group.peers else self.writer
         return DesiredParameters(
             self.options,

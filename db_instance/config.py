@@ -19,6 +19,8 @@ from volume.limits import LOCAL_CACHE_BYTES, LOCAL_CACHE_BYTES_MAX, MIB
 
 @dataclass(frozen=True, slots=True)
 class InstanceConfig:
+    """The configuration of an instance, from its command line."""
+
     id: str
     az: str
     dir: Path
@@ -27,14 +29,14 @@ class InstanceConfig:
     metrics: str
     sql: str
     endpoint: str | None
-    """The cluster endpoint, where the writer listens, too. None if it is not on this machine."""
+    """The cluster endpoint, on which the writer also listens. None if it is not on this machine."""
     volume: str
     """The name of the cluster's volume."""
     postgres: Path | None
     settings: Mapping[str, str]
     cache_bytes: int
     password: str
-    """The first password of the engine's user `sixfold`. Empty if only clients on this machine may connect."""
+    """The initial password of the engine's user `sixfold`. Empty if only clients on this machine may connect."""
     locale: str = ""
     local_cache_bytes: int = LOCAL_CACHE_BYTES
     engine: EngineName = EngineName.POSTGRES
@@ -168,7 +170,7 @@ def _password(file: str) -> str:
 
 
 def setting_of(text: str) -> tuple[str, str]:
-    """Name and value. The value may stand in single quotes, as in postgresql.conf."""
+    """Parse NAME=VALUE. The value may be in single quotes, as in postgresql.conf."""
     name, equals, value = text.partition("=")
     if not equals or not name.strip():
         raise argparse.ArgumentTypeError(f"{text!r} is not NAME=VALUE")

@@ -1,9 +1,11 @@
-"""Grants and books the writer's fast path (runtime/fast_path.py).
+"""Prepares grants for the writer's fast path, and applies its reports (runtime/fast_path.py).
 
-The grant has a window into each of the engine's log files: the pages from its present position on. A run serves writes and
-reads within the windows. At an fdatasync, it commits what was written to that file and to the windows before it, sends the
-frame to four storage nodes, and answers when all four have acknowledged it. Only one commit is under way at a time.
-Requests that do not fit end the run. The general path serves them, and completes a commit that is under way.
+A grant has a window into each of the engine's log files: the pages from the current write position on. A run of the
+fast path serves writes and reads within the windows. At an fdatasync, it commits what was written to that file and
+to the windows before it, sends the frame to four storage nodes, and answers when all four have acknowledged it.
+Only one commit is in flight at a time.
+
+A request that does not fit stops the run. The general path serves it, and completes a commit that is in flight.
 """
 
 from contextlib import suppress
@@ -21,7 +23,7 @@ from volume_client.writing.fast_log import FastLog, LogGrant, LogReport
 _WINDOW_PAGES: Final = 64
 _WINDOW_PAGES_MIN: Final = 16
 _PREALLOCATED_PAGES: Final = 128
-"""A run cannot allocate pages. So a hole this near to a log's position gets this many pages in advance."""
+"""A run cannot allocate pages, so this many are preallocated when a log's write position approaches a hole."""
 
 _COMMIT_PAGES_MAX: Final = 15
 """A frame with more pages may be too large for the storage nodes' fast path."""
@@ -32,19 +34,23 @@ _LOGS: Final = (Purpose.LOG, Purpose.SECOND_LOG)
 
 
 class KnownPage(NamedTuple):
+    """A page whose committed and uncommitted content is handed to the fast path."""
+
     page: PageNumber
     lsn: Lsn
-    """Of the committed content; 0 if the next record must hold the whole page."""
+    """The LSN of the committed content; 0 if the next record must hold the whole page."""
     committed: bytes | None
     written: bytes | None
     """Content that no commit contains yet."""
 
 
 class Window(NamedTuple):
+    """The part of a log file that the fast path may read and write."""
+
     ino: int
     offset: int
     pages: list[PageNumber]
-    """They hold the file from `offset` on."""
+    """The pages that hold the file from `offset` on."""
     known: list[KnownPage]
     """Those of `pages` whose content is known, and the inode's page. Pages beyond the file's end are zeros."""
     size: int
@@ -54,6 +60,8 @@ class Window(NamedTuple):
 
 
 class CommitGrant(NamedTuple):
+    """Everything that one run of the fast path may use, and its limits."""
+
     log: LogGrant
     windows: list[Window]
     commit_alignment: int
@@ -61,19 +69,23 @@ class CommitGrant(NamedTuple):
     fdatasync. 0: only an fdatasync commits."""
     commit_pages_max: int
     log_bytes_max: int
-    """No commit begins once the run has made this much log."""
+    """No commit begins once the run has produced this much log."""
 
 
 class WindowReport(NamedTuple):
+    """What a run of the fast path has changed in one window."""
+
     written: list[tuple[PageNumber, bytes]]
-    """All content that no commit contains."""
+    """All content that is not committed yet."""
     size: int
     committed_size: int
     write_end: int
-    """Where the last write ended; 0 if there was none."""
+    """The end offset of the last write; 0 if there was none."""
 
 
 class FastCommit:
+    """Builds grants from the state of the file system and the log, and updates both with the result of each run."""
+
     def __init__(self, tree: FileSystem, log: FastLog) -> None:
         self._tree = tree
         self._log = log
@@ -82,11 +94,12 @@ class FastCommit:
         """For each kind of log: the file that was written last, and the offset of the last byte written."""
 
     def on_written(self, ino: int, end: int) -> None:
-        """A write to a log file has ended here."""
+        """Record that a write to a log file has ended at this offset."""
         self._positions[self._tree.purpose_of(ino)] = ino, end - 1
 
     def grant(self, ino: int, offset: int | None) -> CommitGrant | None:
-        """For a write to this log file, or, without an offset, for its fdatasync."""
+        """Return a grant for a write to this log file or, without an offset, for its fdatasync. None if the general
+        path must serve the request."""
         if not self._log.is_open:
             return None
         positions = dict(self._positions)
@@ -112,7 +125,8 @@ class FastCommit:
         return CommitGrant(log, windows, alignment, _COMMIT_PAGES_MAX, _RUN_BYTES_MAX)
 
     def holds(self, grant: CommitGrant) -> bool:
-        """May the run go on, after the general path has served a read or write of a file that is no log?"""
+        """Return True if the run may continue after the general path has served a read or write of a file that is
+        not a log."""
         return self._tree.syncs_need_only([window.ino for window in grant.windows])
 
     def _window(self, ino: int, position: int, group: GroupId | None) -> Window | None:
@@ -139,7 +153,7 @@ class FastCommit:
         )
 
     def _pages(self, inode: Inode, file: RegularFile, first: int) -> list[PageNumber]:
-        """The pages of a window. None of them if the general path must first allocate or move pages."""
+        """Return the pages of a window; none if the general path must first allocate or move pages."""
         pages, space = file.pages_from(first, _WINDOW_PAGES), self._tree.space
         end = first + _PREALLOCATED_PAGES
         if inode.purpose is not Purpose.SECOND_LOG:  # only MySQL's binary log grows while it is used

@@ -1,11 +1,13 @@
-"""One db instance: the engine on a volume, in the role that the control plane gives it.
+"""A db instance: runs the engine on a volume, in the role that the control plane assigns.
 
-    no orders yet ──> writer   db_instance/roles/writer.py: opens the volume; clients may read and write
-                 └──> reader   db_instance/roles/reader.py: follows the writer; clients may read
-                 └──> member   db_instance/roles/member.py: one of several writers, each with a volume of its own
+The instance waits for its first assignment, and then runs one of three roles:
 
-A *life* is the time that the instance spends in one role. If new orders ask for another role or another volume, the life
-ends, and the next one begins in the same process.
+- writer (roles/writer.py): opens the volume; clients may read and write.
+- reader (roles/reader.py): replicates the writer; clients may read.
+- member (roles/member.py): a writer in a multi-writer cluster, with a volume of its own.
+
+If a new assignment names another role or another volume, the current role stops, and the next one starts in the
+same process.
 """
 
 import asyncio
@@ -38,6 +40,8 @@ from volume_client.local.files import CacheFiles
 
 
 class DbInstance:
+    """Holds the latest assignment, and runs the role that it names."""
+
     def __init__(
         self,
         config: InstanceConfig,
@@ -54,13 +58,13 @@ class DbInstance:
         self.governor = CapacityController(str(config.dir))
         self.usage_counters = UsageCounters(clock, cpu_s)
         self.assignment = Assignment()
-        """The newest ones."""
+        """The latest assignment."""
         self.life: InstanceRole | None = None
         self.version = 1
-        """Grows whenever the role, the phase or the applied options change."""
+        """Increases whenever the role, the phase or the applied parameters change."""
         self._failure_file = config.dir / "failure"
         self.failure = self._failure_file.read_text() if self._failure_file.exists() else ""
-        """Why the engine did not start, which has ended this instance's last process. Empty once the engine serves."""
+        """The start failure that made this instance's previous process exit. Empty once the engine serves."""
         self._changed = asyncio.Event()
         self._ordered = asyncio.Event()
         programs = kind.find_programs(config.bindir)
@@ -97,7 +101,7 @@ class DbInstance:
 
     @property
     def serves(self) -> bool:
-        """Does this instance answer clients, from the volume that its newest orders name?"""
+        """True if this instance serves clients from the volume that its latest assignment names."""
         role, wanted = self.life, self.assignment.database
         if isinstance(role, Writer) and role.database.standing.course != wanted.standing.course:
             return False
@@ -106,7 +110,7 @@ class DbInstance:
         return role is not None and role.serves and role.database.volume == wanted.volume
 
     def take(self, assignment: Assignment) -> None:
-        """Accept orders. Nothing changes if they are of an older term or standing, or the same as before."""
+        """Accept an assignment, unless it is unchanged, or has an older term or region state."""
         if assignment.database.standing.serial < self.assignment.database.standing.serial:
             return
         if assignment.term >= self.assignment.term and assignment != self.assignment:
@@ -126,7 +130,7 @@ class DbInstance:
             return
 
     async def run(self, stopping: asyncio.Event) -> None:
-        """Serve until told to stop. Raises EngineError, CannotMount or OSError if this process cannot go on."""
+        """Serve until `stopping` is set. Raises EngineError, CannotMount or OSError if this process cannot continue."""
         context, identity = self._context, self._context.identity
         chores = (
             [identity.renew_loop(context.transport, self.config.control, context.clock)] if identity else []
@@ -140,12 +144,13 @@ class DbInstance:
         await self.local_cache.close()
 
     async def try_start(self, files: Mapping[str, bytes]) -> None:
-        """Raise EngineError if this instance could not start a writer. `files`: from the present writer's engine."""
+        """Raise EngineError if this instance could not start as the writer. `files` come from the current writer's
+        engine."""
         if try_start := self._context.kind.try_start:
             await try_start(self._context.programs, self.config.settings, files, self.config.dir)
 
     async def _live(self) -> None:
-        """Live one life after another, as ordered."""
+        """Run one role after another, as assigned."""
         await self._ordered.wait()
         if self._context.identity is not None:
             await self._context.identity.is_ready.wait()
@@ -167,7 +172,7 @@ class DbInstance:
         return Writer if assignment.writer == self.config.id else Reader
 
     async def _until_refused(self, role: InstanceRole) -> None:
-        """Pass new orders on to the life. Return when they ask for another life."""
+        """Pass new assignments to the role. Return when one of them requires a new role."""
         while role.accept(self.assignment) and type(role) is self._role_in(self.assignment):
             self._ordered.clear()
             await self._ordered.wait()

@@ -24,11 +24,11 @@ _BUSY_RECORDS_PER_S: Final = 1000
 
 
 class WriterRate:
-    """Tells from the volume's LSN whether the writer changes many pages."""
+    """Detects from the volume's LSN whether the writer is changing many pages."""
 
     def __init__(self) -> None:
         self.is_busy = False
-        """Between the last two observations."""
+        """True if the writer was busy between the last two observations."""
         self._last: tuple[float, Lsn] | None = None
 
     def observe(self, now_s: float, lsn: Lsn) -> None:
@@ -46,7 +46,10 @@ class LoadSkipping:
         self._received = deque([(now_s, activity.received_bytes)])
 
     def should_skip(self, now_s: float, activity: Activity, *, writer_is_busy: bool) -> bool:
-        """Call this about once a second. A load that has ended and is replayed already needs no skipping."""
+        """Return True if the reader should skip a load now. Call this about once a second.
+
+        A load that has finished and is already replayed needs no skipping.
+        """
         received = self._received
         received.append((now_s, activity.received_bytes))
         while now_s - received[0][0] > _LOAD_S:
@@ -56,7 +59,7 @@ class LoadSkipping:
         return self.is_unused(now_s, activity) and is_load and more_follows
 
     def is_unused(self, now_s: float, activity: Activity) -> bool:
-        """Note the clients in this activity, and tell whether there has been none for UNUSED_S."""
+        """Record the clients in this activity, and return True if there has been none for UNUSED_S."""
         is_needed = activity.connections or activity.busy_with or activity.forbids_skipping
         if is_needed or activity.sessions != self._sessions:
             self._used_s, self._sessions = now_s, activity.sessions

@@ -1,7 +1,6 @@
-"""A reader's own changes, on this machine's disk, on top of a view of the writer's volume.
+"""A reader's local overlay: its own changes, on this machine's disk, on top of a read snapshot of the volume.
 
-VolumeFiles uses it in place of a Volume. Every commit counts as durable at once, because nothing here outlives the
-reader's process.
+Every commit counts as durable at once, because nothing here outlives the reader's process.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,6 +14,8 @@ from volume_client.view import ReadSnapshot
 
 
 class LocalOverlay:
+    """A copy-on-write PageStore over a read snapshot. VolumeFiles uses it in place of a Volume."""
+
     def __init__(self, view: ReadSnapshot, folder: Path, *, sealed: bool = False) -> None:
         self.size_pages = view.size_pages
         self.lacks_room = False
@@ -67,7 +68,7 @@ class LocalOverlay:
         return run[-1] <= self._view.size_pages and self._places.keys().isdisjoint(run)
 
     def _newest(self, page: PageNumber, viewed: Mapping[PageNumber, bytes]) -> bytes:
-        """Looks for a local copy again: the page may have been written while other pages were read from the view."""
+        """Prefer the local copy, because the page may have been written while other pages were read from the snapshot."""
         place = self._places.get(page)
         return viewed.get(page, ZERO_PAGE) if place is None else self._local.get(place)
 
@@ -78,7 +79,7 @@ class LocalOverlay:
         return self.vdl
 
     async def room(self) -> None:
-        """There is always room: the instance ends this layer when it has become large."""
+        """Return at once. The reader discards the overlay when it has become large."""
 
     async def durable(self, lsn: Lsn) -> None:
         """Every commit is durable at once."""

@@ -1,4 +1,4 @@
-"""Shows the engine's log files to operators, a portion at a time. These functions wait for the disk."""
+"""Lists and reads the engine's log files for operators, a portion at a time. These functions block on the disk."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -15,12 +15,16 @@ _FILES: Final = (
 
 
 class ListedLog(NamedTuple):
+    """The name, size and modification time of a log file."""
+
     name: str
     size_bytes: int
     written_s: float
 
 
 class LogPortion(NamedTuple):
+    """Some lines of a log file, and the offset at which to continue."""
+
     text: str
     next_offset: int
     has_more: bool
@@ -36,7 +40,10 @@ def list_logs(local: Path) -> list[ListedLog]:
 
 
 def read_log(local: Path, name: str, offset: int | None, lines_max: int) -> LogPortion:
-    """Without `offset`, the last lines. `lines_max`: 0 for as many as fit. Raises InvalidRequest."""
+    """Read lines from `offset` on, or the last lines if it is None.
+
+    `lines_max` is 0 for as many as fit into a portion. Raises InvalidRequest.
+    """
     for path in (local / each for each in _FILES):
         if path.name == name:
             with suppress(FileNotFoundError):
@@ -52,17 +59,17 @@ def _last_lines(path: Path, lines_max: int) -> LogPortion:
 
 
 def _lines_at(path: Path, offset: int, lines_max: int) -> LogPortion:
-    start = offset if offset <= path.stat().st_size else 0  # the file was emptied meanwhile
+    start = offset if offset <= path.stat().st_size else 0  # the file was truncated meanwhile
     data, size = _read(path, start)
     lines = data.splitlines(keepends=True)
     if start + len(data) < size and len(lines) > 1:
-        lines.pop()  # it may be cut
+        lines.pop()  # it may be incomplete
     data = b"".join(lines[: lines_max or None])
     return LogPortion(data.decode(errors="replace"), start + len(data), start + len(data) < size)
 
 
 def _read(path: Path, start: int) -> tuple[bytes, int]:
-    """A portion, and the size of the file."""
+    """Return one portion from `start` on, and the size of the file."""
     with path.open("rb") as file:
         file.seek(start)
         return file.read(_PORTION_BYTES_MAX), file.seek(0, 2)

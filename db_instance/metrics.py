@@ -15,6 +15,8 @@ from volume_client.local.cache import LocalCache
 
 
 class _InstanceCollector:
+    """A Prometheus collector that reads the instance's state at each scrape."""
+
     def __init__(self, instance: DbInstance) -> None:
         self._instance = instance
 

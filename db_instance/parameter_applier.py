@@ -1,7 +1,7 @@
-"""Keeps the engine in line with the cluster's options (cluster/parameters.py), and restarts it on order.
+"""Applies the cluster's parameters (cluster/parameters.py) to the engine, and restarts it on request.
 
-A bad setting never keeps the engine from starting. The engine's own check sorts out most of them. If a start fails all the
-same, the next one uses the settings of the last good start, and after that none.
+A bad setting never keeps the engine from starting. The engine's own check filters out most of them. If a start
+fails anyway, the next one uses the settings of the last successful start, and the one after that uses none.
 """
 
 import asyncio
@@ -24,19 +24,21 @@ events = get_logger("instance")
 
 Settings = tuple[tuple[str, str], ...]
 Check = Callable[[Mapping[str, str]], None]
-"""Raises EngineError if the engine refuses these settings. It waits for a program."""
+"""Raises EngineError if the engine refuses these settings. It blocks while it runs a program."""
 
 _RETRY_S: Final = (0.05, 2.0)
 _APPLY_S: Final = 60.0
 _KILLS_MAX: Final = 3
-"""A start may be killed on a busy machine. If that happens again and again, the settings may ask for too much memory."""
+"""A start may be killed on a busy machine. If that happens repeatedly, the settings may ask for too much memory."""
 
 
 class ParameterApplier:
+    """Reconciles an engine with the desired parameters, across all its runs in one instance."""
+
     def __init__(self, check: Check, clock: Clock, on_change: Callable[[], None]) -> None:
         self.applied = AppliedParameters()
         self.restarts = 0
-        """The counter of the orders under which the engine has started."""
+        """The value of `Assignment.restarts` with which the engine was started."""
         self._check = check
         self._clock = clock
         self._on_change = on_change
@@ -45,7 +47,7 @@ class ParameterApplier:
         self._news = asyncio.Event()
         self._restart = asyncio.Event()
         self._sorted: tuple[Settings, Settings, list[str]] = (), (), []
-        """The settings that were checked last, the good ones among them, and what is wrong with the others."""
+        """The settings that were checked last, the valid ones among them, and why the others are refused."""
         self._starting: Settings = ()
         self._last_good: Settings = ()
         self._failed: dict[Settings, str] = {}
@@ -58,13 +60,13 @@ class ParameterApplier:
         if restarts > self._ordered_restarts:
             self._restart.set()
         if desired.options.version != self.desired.options.version:
-            self._report(self.applied._replace(problem=""))  # the new options may solve it
+            self._report(self.applied._replace(problem=""))  # the new parameters may solve it
         if desired != self.desired:
             self._news.set()
         self.desired, self._ordered_restarts = desired, restarts
 
     async def prepare(self, engine: Engine) -> None:
-        """Before each start."""
+        """Choose the settings for a start, and pass them to the engine. Call this before each start."""
         self._restart.clear()
         self._starting_restarts, desired = self._ordered_restarts, self.desired
         good, _ = await self._sort_out(desired.options.settings)
@@ -73,7 +75,7 @@ class ParameterApplier:
         await engine.prepare(_with_settings(desired, self._starting))
 
     def gives_way(self, error: EngineError) -> bool:
-        """The start has failed. Returns True if the next start has other settings."""
+        """Record a failed start. Return True if the next start will use other settings."""
         if not self._starting or isinstance(error, NotYet):
             return False
         if isinstance(error, EngineKilled):
@@ -92,7 +94,7 @@ class ParameterApplier:
         await self._restart.wait()
 
     async def keep_applied(self, engine: Engine) -> None:
-        """Until cancelled. The engine is ready."""
+        """Apply each change of the parameters to an engine that is ready, until cancelled."""
         delay_s = _RETRY_S[0]
         while True:
             self._news.clear()
@@ -135,7 +137,7 @@ class ParameterApplier:
 
 
 def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Settings, list[str]]:
-    """`good` with the settings that the engine takes in addition, and why it refuses the others."""
+    """Return `good` plus the settings that the engine accepts in addition, and the reasons why it refuses the others."""
     try:
         check(dict(good + settings))
     except EngineError as error:

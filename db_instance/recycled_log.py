@@ -1,8 +1,8 @@
 """Frees the pages of log files that the engine keeps only to reuse them.
 
-After a load, PostgreSQL keeps up to `max_wal_size` of old WAL files under future names. It never reads their content again,
-but six storage nodes would store it as live data. So an idle writer turns such files into holes, like new WAL files. A busy
-writer leaves them alone, because the engine is about to overwrite them.
+After a load, PostgreSQL keeps up to `max_wal_size` of old WAL files under future names. It never reads their
+content again, but six storage nodes would store it as live data. So an idle writer turns such files into holes,
+like new WAL files. A busy writer leaves them alone, because the engine is about to overwrite them.
 """
 
 from contextlib import suppress
@@ -15,7 +15,7 @@ from runtime.clock import Clock
 
 _LOOK_S: Final = 20.0
 _IDLE_RECORDS: Final = 1000
-"""The writer counts as idle if it has logged fewer records than this since the last look."""
+"""The writer counts as idle if it has logged fewer records than this since the last check."""
 
 
 class RecycledLog:
@@ -47,7 +47,7 @@ class RecycledLog:
         return ino
 
     def _names(self) -> list[bytes]:
-        with suppress(OSError):  # the folder may be a symbolic link
+        with suppress(OSError):  # the directory may be a symbolic link
             return [entry.name for entry in self._files.tree.names.entries(self._folder())]
         return []
 

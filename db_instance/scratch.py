@@ -1,6 +1,8 @@
-"""An encrypted folder for the engine's temporary files and relay logs: a second mount, which never touches the volume.
+"""An encrypted directory for the engine's temporary files and relay logs: a second mount, which never touches the
+volume.
 
-Names and attributes stay in memory. All content goes to LocalPages, under a key that ends with the mount.
+Names and attributes stay in memory. All content goes to LocalPages, encrypted with a key that is discarded with the
+mount.
 """
 
 from collections.abc import Callable, Mapping, Sequence

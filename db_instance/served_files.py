@@ -1,4 +1,4 @@
-"""Mounts a volume's files at a folder of this machine while an engine uses them."""
+"""Mounts a volume's files on this machine while an engine uses them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -18,13 +18,16 @@ NewMount = Callable[[Path, VolumeFiles, Clock, int, bool], Mount]
 
 
 class ServedFiles(NamedTuple):
+    """A mounted file system, with its background flush and the user that the engine runs as."""
+
     mount: Mount
     files: VolumeFiles
     flushing: asyncio.Future[Any]
-    """Commits what no program syncs. It ends only with an error, and then this life of the instance must end."""
+    """The background flush, which commits what no program syncs. It finishes only with an error, and the instance's
+    role must then stop."""
     owner: Owner
     scratch: Path | None = None
-    """In an encrypted cluster: the folder for the engine's temporary files (scratch.py)."""
+    """In an encrypted deployment: the directory for the engine's temporary files (scratch.py)."""
 
 
 @asynccontextmanager
@@ -39,12 +42,13 @@ async def served_files(
     sealed: bool = False,
     write_back: bool = False,
 ) -> AsyncIterator[ServedFiles]:
-    """Mount the store's files below this folder. Every program that uses them must have ended before the exit.
+    """Mount the store's files below this directory. Every program that uses them must have exited before the block
+    is left.
 
-    `write_back`: see Mount.
+    Mount describes `write_back`.
     """
     if write_back:
-        # The kernel's writes end anywhere, so a commit must not wait for the rest of a block.
+        # Write-back does not respect block boundaries, so a commit must not wait for the rest of a block.
         file_names = file_names._replace(ends_whole=lambda offset, data: True)
 
     @asynccontextmanager

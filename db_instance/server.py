@@ -1,4 +1,4 @@
-"""The gRPC edge of a db instance: what the control plane and other instances ask of it."""
+"""The RPC handlers of a db instance, which the control plane, gateways and other instances call."""
 
 import asyncio
 from collections.abc import Iterator
@@ -37,6 +37,8 @@ from volume_client.local.cache import LocalCache
 
 
 class InstanceService:
+    """Implements the service of proto/instance.proto, and translates between its messages and the instance's types."""
+
     def __init__(self, instance: DbInstance) -> None:
         self._instance = instance
         self._cpus = usable_cpus()

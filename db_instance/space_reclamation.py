@@ -1,7 +1,7 @@
 """Frees the space that deleted files still take on the storage nodes.
 
-Storage nodes know pages, not files, and keep a page until it is empty. So the writer overwrites the pages of deleted files
-with zeros, in commits so small that they do not slow clients down.
+Storage nodes know pages, not files, and keep a page until it is empty. So the writer overwrites the pages of
+deleted files with zeros, in commits that are too small to slow clients down.
 """
 
 from typing import Final
@@ -14,11 +14,11 @@ from volume_client.volume import Volume
 _LOOK_S: Final = 2.0
 _REST_S: Final = 0.05
 _PORTION_PAGES: Final = 256
-"""With a rest of _REST_S after each portion, this is 20 MiB a second. It costs 5% of a core and 400 KiB/s of log."""
+"""With a pause of _REST_S after each portion, this is 20 MiB a second. It costs 5% of a core and 400 KiB/s of log."""
 
 
 async def empty_free_pages(volume: Volume, files: VolumeFiles, clock: Clock) -> None:
-    """Runs until it is cancelled or the volume is lost."""
+    """Zero the pages of deleted files, until cancelled or until the volume is lost."""
     space, recycled = files.tree.space, RecycledLog(files, clock)
     while True:
         await recycled.discard_if_idle()

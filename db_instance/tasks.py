@@ -1,4 +1,4 @@
-"""Tasks that never outlive the block that began them."""
+"""Tasks that never outlive the block that started them."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -7,14 +7,14 @@ from typing import Any
 
 
 def start(stack: AsyncExitStack, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-    """Begin a task, which the stack cancels."""
+    """Start a task, which the stack cancels on exit."""
     task = asyncio.create_task(work)
     stack.push_async_callback(_cancel, task)
     return task
 
 
 async def until_first_ends(*works: Coroutine[Any, Any, Any]) -> None:
-    """Run these at the same time until one of them ends, then cancel the others. Raises the error that ended it."""
+    """Run these concurrently until one of them finishes, then cancel the others. Raises that one's error, if any."""
     tasks = [asyncio.create_task(work) for work in works]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -25,7 +25,7 @@ async def until_first_ends(*works: Coroutine[Any, Any, Any]) -> None:
 
 
 async def _cancel(*tasks: asyncio.Task[Any]) -> None:
-    """None of the tasks runs any more when this returns."""
+    """Cancel the tasks, and wait until all have finished."""
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

@@ -19,7 +19,7 @@ _NAME_MAX: Final = 63
 
 
 def snapshot_name(volume: str, upgrade: EngineUpgrade, now_s: float) -> str:
-    """The time makes the name unique: after a backtrack, a cluster may go through the same upgrade again."""
+    """Return the snapshot's name. It contains the time, because a cluster may repeat an upgrade after a backtrack."""
     suffix = (
         f"-before-{upgrade.to_version.replace('.', '-')}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(now_s))}"
     )

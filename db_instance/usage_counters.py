@@ -1,4 +1,4 @@
-"""Keeps an instance's counts rising, although each volume, view and engine counts by itself."""
+"""Keeps an instance's usage counts monotonic, although each volume, read snapshot and engine run counts separately."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -17,6 +17,8 @@ _IDLE_EVERY_S: Final = 10.0
 
 
 class UsageCounters:
+    """Accumulates the UsageCounts of one instance's process."""
+
     def __init__(self, clock: Clock, cpu_s: Callable[[], float]) -> None:
         self.counts = UsageCounts(clock.now())
         """As of the last call of `take`."""
@@ -24,7 +26,7 @@ class UsageCounters:
         self._cpu_s = cpu_s
         self._started_s = clock.monotonic()
         self._closed = (0, 0, 0)
-        """Of the volumes and views that are closed."""
+        """The totals of the volumes and read snapshots that are closed."""
         self._open: _Read | None = None
         self._engine: object = None
         self._activity = Activity(0, 0)
@@ -33,7 +35,7 @@ class UsageCounters:
 
     @contextmanager
     def counting(self, read: _Read) -> Iterator[None]:
-        """Count a volume or a view while it is open."""
+        """Count the traffic of a volume or a read snapshot while it is open."""
         self._open = read
         try:
             yield
@@ -41,12 +43,13 @@ class UsageCounters:
             self._closed, self._open = self.storage(), None
 
     def storage(self) -> tuple[int, int, int]:
-        """The pages read, the writes and the bytes of log so far."""
+        """Return the pages read, the writes and the bytes of log so far."""
         pages, writes, log_bytes = self._open() if self._open else (0, 0, 0)
         return self._closed[0] + pages, self._closed[1] + writes, self._closed[2] + log_bytes
 
     def take(self, engine: object, activity: Activity, *, follows: bool, acus: float = 0.0) -> None:
-        """An engine may keep its statistics from its last run, so its first `activity` is only the starting point."""
+        """Update `counts`. An engine may keep statistics from its previous run, so its first `activity` is only the
+        baseline."""
         before, old = self._activity if engine is self._engine else activity, self.counts
         self._engine, self._activity = engine, activity
         age_s = self._clock.monotonic() - self._started_s

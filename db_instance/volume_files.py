@@ -1,12 +1,12 @@
-"""Files on a volume: the file system of `files/`, which never waits, joined to a volume, which does.
+"""Connects the file system of `files/`, which never blocks, to a volume, whose reads and commits are asynchronous.
 
     files = VolumeFiles(volume, clock, LocalPages(folder), file_names)
     await files.open(uid, gid)
     ino = await files.call(files.tree.names.lookup, ROOT, b"hello")      # reads the pages that this needs
     await files.sync(ino)                                          # returns when it is durable
 
-`run` commits, about once a second, the data that no program syncs. Waits for storage have no time limit: they end with a
-VolumeError only when another writer has opened the volume.
+`run` commits, about once a second, the data that no program syncs. Waits for storage have no timeout: they fail
+with a VolumeError only when another writer has opened the volume.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ _T = TypeVar("_T")
 
 
 def _tree_on_disk(folder: Path) -> list[tuple[Path, os.stat_result, bytes]]:
-    """A folder and everything below it. Parents come first."""
+    """Read a directory and everything below it. Parents come first."""
     found = [(folder, folder.stat(), b"")]
     for path in sorted(folder.rglob("*")):
         found.append((path, path.stat(), b"" if path.is_dir() else path.read_bytes()))
@@ -54,7 +54,8 @@ def _tree_on_disk(folder: Path) -> list[tuple[Path, os.stat_result, bytes]]:
 
 
 def _attempt(operation: Callable[[int, int, int], _T], ino: int, offset: int, size: int) -> _T | None:
-    """None if pages are missing, or if the operation fails. A callback must not raise, and `read` meets the same error."""
+    """Run an operation; return None if pages are missing or it fails. A callback must not raise, and `read` reports
+    the error."""
     try:
         return operation(ino, offset, size)
     except Exception:
@@ -62,7 +63,8 @@ def _attempt(operation: Callable[[int, int, int], _T], ino: int, offset: int, si
 
 
 class LocalPages:
-    """Numbered pages in an unnamed file on this machine's disk. `sealed`: encrypted with a key that only this object has."""
+    """Numbered pages in an unnamed file on local disk. With `sealed`, they are encrypted with a key that only this
+    object has."""
 
     def __init__(self, folder: Path, *, sealed: bool = False) -> None:
         self._folder = folder
@@ -103,7 +105,7 @@ class PageRuns(Protocol):
 
 
 class PageStore(Protocol):
-    """Where files are kept: a Volume, or a reader's own changes on top of a view."""
+    """The pages below a file system: a Volume, or a reader's local overlay on a read snapshot."""
 
     @property
     def size_pages(self) -> int: ...
@@ -113,11 +115,11 @@ class PageStore(Protocol):
     def runs(self) -> PageRuns: ...
     @property
     def lacks_room(self) -> bool:
-        """Are the storage nodes' disks nearly full?"""
+        """True if the storage nodes' disks are nearly full."""
 
     @property
     def is_lost(self) -> bool:
-        """Does the store refuse all further commits?"""
+        """True if the store refuses all further commits."""
 
     def get(self, page: PageNumber) -> bytes | None: ...
     async def read(self, pages: Sequence[PageNumber]) -> list[bytes]: ...
@@ -135,7 +137,7 @@ class _Pages:
         self._get = volume.get
         self._local = local
         self.fetched: Mapping[PageNumber, bytes] = {}
-        """Pages that were read for the present operation. The volume's cache may be too small for all of them."""
+        """Pages that were read for the current operation. The volume's cache may be too small for all of them."""
 
     def get(self, page: PageNumber) -> bytes | None:
         if page >= TEMPORARY_FIRST:
@@ -148,6 +150,8 @@ class _Pages:
 
 
 class VolumeFiles:
+    """A file system on a PageStore. It fetches the pages that operations need, and commits their changes."""
+
     def __init__(self, volume: PageStore, clock: Clock, local: LocalPages, file_names: FileNames) -> None:
         self.volume: Final = volume
         self._pages = _Pages(volume, local)
@@ -162,7 +166,7 @@ class VolumeFiles:
         """Why a commit has failed. Its pages no longer count as changed, so a later sync would find nothing to wait for."""
 
     async def open(self, uid: int, gid: int) -> None:
-        """Make an empty tree on a new volume. On an existing one, delete the files that were open but had no name."""
+        """Format a new volume. On an existing one, delete the orphans: files that were unlinked while they were open."""
         # After this, files may use the pages that the last writer's commits have freed.
         await self._all_durable()
         if not await self.call(self.tree.is_formatted):
@@ -171,14 +175,16 @@ class VolumeFiles:
         await self.flush()
 
     async def call(self, operation: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        """Run an operation of the tree. While it lacks pages or room, provide them and repeat it."""
+        """Run an operation of the file system. If it lacks pages or space, read the pages or grow the volume, and
+        retry it."""
         fetched: dict[PageNumber, bytes] = {}
         while True:
             self._pages.fetched = fetched
             try:
                 return operation(*args, **kwargs)
             except PagesMissing as missing:
-                # A search for room may go through all bitmaps of a large volume. It needs each of them only once.
+                # A search for free space may go through all bitmaps of a large volume. It needs each of them only
+                # once.
                 again = (page for page in fetched if not self.tree.space.is_loaded_bitmap(page))
                 wanted = sorted({*again, *missing.pages})
             except VolumeTooSmall as small:
@@ -187,11 +193,11 @@ class VolumeFiles:
                 self.tree.space.size_pages = self.volume.size_pages
             finally:
                 self._pages.fetched = {}
-            # No other task runs between this read's end and the next try, so these pages are still the newest.
+            # No other task runs between the end of this read and the retry, so these pages are still current.
             fetched = dict(zip(wanted, await self.volume.read(wanted), strict=True))
 
     def read_now(self, ino: int, offset: int, size: int) -> list[Content] | None:
-        """A part of a file in pieces, if it can be read without waiting."""
+        """Return a part of a file in pieces, or None if it cannot be read without waiting."""
         try:
             if not (runs := self.tree.runs_of(ino, offset, size)):
                 return [self.tree.read(ino, offset, size)]
@@ -205,7 +211,8 @@ class VolumeFiles:
         return pieces
 
     async def read(self, ino: int, offset: int, size: int) -> bytes:
-        """A part of a file, as it is at the moment of return. Unlike `begin_read`, this holds each page until all are there."""
+        """Return a part of a file, as of the time of return. Unlike `begin_read`, this holds each page until all
+        have arrived."""
         return await self.call(self.tree.read, ino, offset, size)
 
     def begin_read(
@@ -241,7 +248,7 @@ class VolumeFiles:
         return _attempt(self.tree.runs_in, ino, offset, size) or []
 
     async def read_file(self, path: str) -> bytes | None:
-        """The whole content of a small file; None if there is none."""
+        """Return the whole content of a small file; None if it does not exist."""
         ino: int = ROOT
         try:
             for name in path.split("/"):
@@ -252,10 +259,10 @@ class VolumeFiles:
             return None
 
     async def copy_in(self, folder: Path, name: str) -> None:
-        """Copy a small folder of this machine's disk to the root, with its owners and modes. Zeros become holes.
+        """Copy a small local directory into the root directory, with its owners and modes. Zeros become holes.
 
-        This avoids the kernel, which would need several requests for each file. No program may have looked for the new name
-        before: the kernel remembers that the name does not exist.
+        This bypasses the kernel, which would need several requests for each file. No program may have looked up the
+        new name before, because the kernel caches that the name does not exist.
         """
         made: dict[Path, int] = {folder.parent: ROOT}
         for path, about, content in await asyncio.to_thread(_tree_on_disk, folder):
@@ -273,14 +280,14 @@ class VolumeFiles:
             if content:
                 await self.call(self.tree.truncate, ino, len(content))
 
-    # Making durable
+    # Durability
 
     async def sync(self, ino: int, *, data_only: bool = False) -> None:
         """fsync: return when the file or directory is durable, with the names that lead to it."""
         await self.finish(self.begin_sync(ino, data_only=data_only))
 
     def begin_sync(self, ino: int, *, data_only: bool) -> Sync:
-        """What a program's fsync must commit. Pass it to `commit_small` or `finish`."""
+        """Return what a program's fsync must commit. Pass it to `commit_small` or `finish`."""
         if self.tree.written_files >= _MANY_FILES and self.tree.purpose_of(ino) is Purpose.TABLE:
             self._hurry.set()
         return self.tree.sync(ino, own=True, data_only=data_only)
@@ -359,7 +366,7 @@ class VolumeFiles:
 
     @property
     def is_full(self) -> bool:
-        """Too much data is not committed yet. Await `until_not_full` before the next write."""
+        """True if too much data is uncommitted. Await `until_not_full` before the next write."""
         return self.tree.dirty_bytes > _DIRTY_BYTES_MAX
 
     async def until_not_full(self) -> None:

@@ -1,1 +1,1 @@
-"""Gives the engine as much processor time and memory as its load needs, between a minimum and a maximum."""
+"""Scales the engine's CPU and memory limits with its load, between a minimum and a maximum."""

@@ -1,6 +1,6 @@
 """A cgroup for one instance's engine, below the cgroup that Sixfold was started in (parent_cgroup.py).
 
-All methods may wait for the kernel, and the kernel may wait for the instance's mount. So call them in a thread.
+Call all methods in a thread: they may block in the kernel, and the kernel may wait for the instance's mount.
 """
 
 import errno
@@ -19,21 +19,25 @@ _NEARLY_FULL: Final = 0.95
 _CLEANER: Final = """trap "" HUP INT TERM; read -r line; group=$1; shift
 while [ $# -gt 0 ]; do echo "$2" > "$group/$1"; shift 2; done
 tries=0; until rmdir "$group" || [ ! -d "$group" ] || [ $((tries += 1)) -gt 600 ]; do sleep 0.1; done"""
-"""Waits for the end of its input, and so of the instance. Then it lifts the limits, so that the engine ends quickly, and
-removes the cgroup."""
+"""A script that waits for EOF on its input, which means that the instance has exited. It then lifts the limits, so
+that the engine exits quickly, and removes the cgroup."""
 
 
 class Pressure(NamedTuple):
+    """A cgroup's counters of CPU throttling and memory pressure."""
+
     throttled_periods: int = 0
     refaults: int = 0
-    """Pages that were dropped and read again. Both counts only grow."""
+    """Pages that were evicted and read again. This count and the one above only increase."""
     fixed_bytes: int = 0
     is_full: bool = False
 
 
 class Cgroup:
+    """The cgroup of one engine, with a process that cleans it up after the instance has exited."""
+
     def __init__(self, home: ParentCgroup, name: str) -> None:
-        """Make the cgroup, without limits. `name`: the same for each process of one instance. Raises OSError."""
+        """Create the cgroup, without limits. `name` is the same for each process of one instance. Raises OSError."""
         self.home: Final = home
         self.folder: Final = home.folder / f"{name}-{os.getpid()}"
         for left in home.folder.glob(f"{name}-*"):  # their cleaners were killed, too
@@ -55,22 +59,22 @@ class Cgroup:
             raise
 
     def admit(self, processes: Iterable[int]) -> None:
-        """Their later children are in the cgroup, too."""
+        """Move processes into the cgroup. Their later children inherit it."""
         kind = self.folder / "cgroup.type"
         if self.home.version == 2 and kind.read_text().strip() == "domain invalid":
-            self._write(kind.name, "threaded")  # the only kind below a cgroup that has processes itself
+            self._write(kind.name, "threaded")  # the only type allowed below a cgroup with processes
         for process in processes:
             with suppress(ProcessLookupError):
                 self._write("cgroup.procs", str(process))
 
     def limit(self, acus: float | None) -> None:
-        """None lifts the limits."""
+        """Set the limits for this capacity. None lifts them."""
         for name, value in self._limits(acus).items():
             self._write(name, value)
 
     def _limits(self, acus: float | None) -> dict[str, str]:
         quota_us = round(acus * CORES_PER_ACU * PERIOD_US) if acus else None
-        if self.home.version == 1:  # its limit of memory would kill the engine instead of slowing it down
+        if self.home.version == 1:  # its memory limit would kill the engine instead of slowing it down
             return {"cpu.cfs_quota_us": str(quota_us or -1)}
         memory = {"memory.high": str(round(acus * BYTES_PER_ACU)) if acus else "max"}
         return {"cpu.max": f"{quota_us or 'max'} {PERIOD_US}", **(memory if self.home.has_memory else {})}
@@ -88,7 +92,7 @@ class Cgroup:
         )
 
     def close(self) -> None:
-        """Let the cleaner remove the cgroup, as soon as the engine has ended."""
+        """Let the cleaner remove the cgroup as soon as the engine has exited."""
         assert self._cleaner.stdin is not None
         self._cleaner.stdin.close()
         with suppress(subprocess.TimeoutExpired):
@@ -99,12 +103,12 @@ class Cgroup:
         return {key: int(value) for key, value in map(str.split, lines)}
 
     def _write(self, name: str, value: str) -> None:
-        # With O_NONBLOCK, newer kernels let the engine itself give back the memory above a lower limit.
+        # With O_NONBLOCK, newer kernels leave it to the engine to reclaim the memory above a lowered limit.
         file = os.open(self.folder / name, os.O_WRONLY | os.O_TRUNC | os.O_NONBLOCK)
         try:
             os.write(file, value.encode())
         except OSError as error:
-            # Version 1 refuses a quota above that of a cgroup further up, which then is the limit.
+            # cgroup v1 refuses a quota above that of an ancestor, whose quota is then the limit.
             if name != "cpu.cfs_quota_us" or error.errno != errno.EINVAL:
                 raise
             os.write(file, b"-1")

@@ -1,7 +1,7 @@
-"""Measures the engine once a second, and sets its limits by the rule.
+"""Measures the engine once a second, and sets its limits as the policy in rule.py decides.
 
-Only the engine is limited, and only while it serves clients. So its start, its recovery and its end run at full speed. The
-instance with its mount and its lease, and the watchdog, stay outside the cgroup.
+Only the engine is limited, and only while it serves clients, so its start, recovery and shutdown run at full speed.
+The instance, with its mount and its lease, and the watchdog stay outside the cgroup.
 """
 
 import asyncio
@@ -24,14 +24,16 @@ events = get_logger("instance")
 
 _LOOK_S: Final = 1.0
 _AGAIN_S: Final = 10.0
-"""How often an engine that is not limited is tried again. Another program may have left the cgroup."""
+"""How often the controller retries if it could not limit the engine. Another program may have left the cgroup meanwhile."""
 
 
 class CapacityController:
+    """The control loop that keeps an engine's cgroup limits at the capacity that its load needs."""
+
     def __init__(self, instance: str = "", find: Callable[[], ParentCgroup] = prepare_home) -> None:
-        """`instance`: a text that no other instance of this machine has."""
+        """`instance` is a string that is unique among the instances on this machine."""
         self.limited = ""
-        """ "cpu and memory", "cpu", or empty."""
+        """The resources that are limited: "cpu and memory", "cpu", or empty."""
         self.why_not = ""
         """Why the engine, or only its memory, is not limited."""
         self._name = f"sixfold-{hashlib.sha256(instance.encode(errors='replace')).hexdigest()[:12]}"
@@ -47,7 +49,7 @@ class CapacityController:
 
     @property
     def acus(self) -> float:
-        """0 in a cluster without a maximum."""
+        """The current capacity; 0 in a cluster without a maximum."""
         return self._rule.acus if self._capacity.max_acu else 0.0
 
     @property
@@ -66,7 +68,7 @@ class CapacityController:
 
     @contextmanager
     def unlimited(self) -> Iterator[None]:
-        """For work that a failover waits for."""
+        """Lift the limits during work that a failover waits for."""
         self._exemptions += 1
         self._lift()
         try:
@@ -84,7 +86,8 @@ class CapacityController:
                 self._lift()
 
     async def _follow_load(self, serves: Callable[[], bool], clock: Clock) -> None:
-        """The first second has no limit. So a new writer begins with the capacity that its clients need."""
+        """Adjust the limits each second. The first second has none, so a new writer starts with the capacity that
+        its clients need."""
         in_thread, rule = asyncio.get_running_loop().run_in_executor, self._rule
         await in_thread(self._thread, self._enclose)
         then_s, (used_s, before) = clock.monotonic(), await in_thread(self._thread, self._measure)
@@ -109,7 +112,7 @@ class CapacityController:
         if self._cgroup is not None:
             await asyncio.get_running_loop().run_in_executor(self._thread, self._cgroup.close)
 
-    # In the thread
+    # These methods run in the cgroup thread.
 
     def _enclose(self) -> None:
         try:
@@ -128,7 +131,7 @@ class CapacityController:
         if self._cgroup is not None and self.limited:
             try:
                 return engine_cpu_s(), self._cgroup.pressure(self._rule.acus)
-            except OSError as error:  # somebody has taken the controllers away
+            except OSError as error:  # somebody has disabled the controllers
                 self._give_up(error)
         return engine_cpu_s(), Pressure()
 

@@ -1,4 +1,4 @@
-"""Tells Sixfold's processes from those of other programs."""
+"""Distinguishes Sixfold's processes from those of other programs."""
 
 import os
 from itertools import dropwhile
@@ -13,7 +13,7 @@ _GENERATIONS_MAX: Final = 16
 
 
 def is_ours(pid: str) -> bool:
-    """Does this process or an ancestor run Sixfold, with our Python? False if we cannot see that."""
+    """Return True if this process or an ancestor runs Sixfold with our Python; False also if /proc does not show that."""
     for _ in range(_GENERATIONS_MAX):
         process = Path("/proc", pid)
         try:
@@ -27,7 +27,7 @@ def is_ours(pid: str) -> bool:
 
 
 def names_sixfold(arguments: list[str]) -> bool:
-    """`arguments`: those of Python itself."""
+    """Return True if these arguments of the Python interpreter run Sixfold."""
     match list(dropwhile(lambda word: word.startswith("-") and word not in ("-m", "-c"), arguments)):
         case ["-m", module, *_]:
             return module.partition(".")[0] in _PACKAGES
@@ -37,7 +37,7 @@ def names_sixfold(arguments: list[str]) -> bool:
 
 
 def name_of(pid: str) -> str:
-    """For messages. The command line might contain a secret."""
+    """Describe a process for messages, without its command line, which might contain a secret."""
     try:
         return f"{Path('/proc', pid, 'comm').read_text(errors='replace').strip()} (pid {pid})"
     except OSError:

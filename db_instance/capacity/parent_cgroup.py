@@ -1,12 +1,13 @@
-"""Finds the cgroup that Sixfold was started in, and lets it hand `cpu` and `memory` down to the engines' cgroups.
+"""Finds the cgroup that Sixfold was started in, and enables the controllers `cpu` and `memory` for its children.
 
-In version 2, only the root may hand `memory` down while it has processes itself. So Sixfold's processes move into a leaf:
+In cgroup v2, only the root may enable `memory` for its children while it has processes itself. So Sixfold's
+processes move into a leaf:
 
     home                     delegated to Sixfold; no processes
       ├─ sixfold-services    all of Sixfold but the engines that serve; no limits
       └─ sixfold-…           one for each engine (cgroup.py)
 
-A process of another program is never moved. While home has one, nothing is changed.
+A process of another program is never moved. While the parent cgroup (`home`) has one, nothing is changed.
 """
 
 import fcntl
@@ -21,7 +22,7 @@ from runtime.cgroups import find_cgroup
 SERVICES: Final = "sixfold-services"
 
 _SERVICES_WEIGHT: Final = 1000
-"""Ten times an engine's. Busy engines must not keep storage nodes and leases from the processor."""
+"""Ten times an engine's weight, so that busy engines do not starve storage nodes and lease renewals of CPU."""
 _ROUNDS: Final = 5
 """A process may fork just before it is moved. The next round moves its child."""
 _DELEGATION_MARKS: Final = {"trusted.delegate", "user.delegate"}
@@ -29,24 +30,29 @@ _ADVICE: Final = "start Sixfold in a systemd unit of its own with Delegate=yes"
 
 
 class NoCgroup(Exception):
-    """The message says why the engine cannot be limited."""
+    """The engine cannot be limited. The message says why."""
 
 
 class ParentCgroup(NamedTuple):
+    """The cgroup below which the engines' cgroups are created."""
+
     folder: Path
     version: int
     has_memory: bool = False
 
 
 def find_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
-    """Changes nothing. Raises NoCgroup, OSError."""
+    """Find the parent cgroup without changing anything. Raises NoCgroup or OSError."""
     if (found := find_cgroup("cpu", proc)) is None:
         raise NoCgroup("no cgroup with the controller `cpu` is mounted")
     return ParentCgroup(found.folder.parent if found.folder.name == SERVICES else found.folder, found.version)
 
 
 def prepare_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
-    """Safe to repeat, and to call from several instances at once. Raises NoCgroup, OSError."""
+    """Find the parent cgroup, and enable its controllers. Raises NoCgroup or OSError.
+
+    This is idempotent, and several instances may call it at once.
+    """
     folder, version, _ = find_home(proc)
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
         raise NoCgroup(f"{folder} is read-only; give the container writable cgroups")
@@ -79,7 +85,11 @@ def _hand_down(folder: Path) -> None:
 
 
 def _is_delegated(folder: Path) -> bool:
-    """Root could write to any unit's cgroup. But systemd would undo that, and could start no more commands in the unit."""
+    """Check that systemd has delegated the cgroup.
+
+    Root could write to any unit's cgroup, but systemd would undo that, and could start no more commands in the
+    unit.
+    """
     units = [each for each in (folder, *folder.parents) if each.suffix in (".service", ".scope")]
     return not units or any(it.stat().st_uid or _DELEGATION_MARKS & set(os.listxattr(it)) for it in units)
 

@@ -1,4 +1,4 @@
-"""How many ACUs an engine gets: more at once, fewer slowly. Pure."""
+"""Decides how many ACUs an engine gets: it scales up at once, and down slowly. Pure."""
 
 import math
 from collections import deque
@@ -7,24 +7,24 @@ from typing import Final, NamedTuple
 from cluster.capacity import ACU_STEP, BYTES_PER_ACU, CORES_PER_ACU
 
 _FULL: Final = 0.8
-"""An engine that uses a larger part of its capacity gets more."""
+"""An engine that uses more than this fraction of its capacity gets more."""
 _THROTTLED: Final = 0.1
 _MEMORY_S: Final = 30.0
-"""Capacity stays at the highest need of this time, or above."""
+"""Capacity does not fall below the highest demand within this time."""
 _DOWN_EVERY_S: Final = 5.0
 _DOWN_BY: Final = 0.1
 
 
 class Demand(NamedTuple):
-    """What the engine did since the last look."""
+    """The resources that the engine has used since the last measurement."""
 
     cores: float
     throttled: float = 0.0
-    """The part of the kernel's periods in which the engine has hit its limit."""
+    """The fraction of the scheduler's periods in which the engine was throttled."""
     fixed_bytes: int = 0
-    """Memory that the kernel cannot take back."""
+    """Memory that the kernel cannot reclaim."""
     lacks_cache: bool = False
-    """The memory is at its limit, and pages that the kernel has dropped were read again."""
+    """True if memory is at its limit, and evicted pages were read again."""
 
     @property
     def need(self) -> float:
@@ -32,10 +32,12 @@ class Demand(NamedTuple):
 
 
 class CapacityPolicy:
+    """Computes an engine's capacity in ACUs from its recent demand."""
+
     def __init__(self) -> None:
         self.acus = self._least = self._most = ACU_STEP
         self._needs: deque[tuple[float, float]] = deque()
-        """Times and needs."""
+        """Recent measurements: the time, and the ACUs needed."""
         self._changed_s = -math.inf
 
     def set_range(self, least: float, most: float) -> None:
@@ -43,9 +45,9 @@ class CapacityPolicy:
         self.acus = self._within(self.acus)
 
     def take(self, load: Demand, now_s: float) -> None:
-        """Call this about once a second."""
+        """Update `acus` with a measurement. Call this about once a second."""
         is_short = load.need > self.acus or load.throttled > _THROTTLED or load.lacks_cache
-        # An engine that is held back needs more than it uses.
+        # A throttled engine needs more than it uses.
         self._needs.append((now_s, max(load.need, self.acus + ACU_STEP) if is_short else load.need))
         while self._needs[0][0] <= now_s - _MEMORY_S:
             self._needs.popleft()

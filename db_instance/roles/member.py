@@ -1,7 +1,8 @@
-"""The life of an instance that is one of several writers (cluster/writer_group.py).
+"""The role of a member of a multi-writer cluster (cluster/writer_group.py).
 
-It owns its volume as any writer does. But each run of its engine begins read-only and waits for orders to found the group
-or to join it. If the run falls out of the group, the engine is killed and starts again.
+A member owns its volume as any writer does. But each run of its engine starts read-only, and waits for an
+assignment to bootstrap the group or to join it. If the run drops out of the group, the engine is killed and
+restarted.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from volume.errors import VolumeBusy
 
 _LOOK_S: Final = 1.0
 _LOOK_SOON_S: Final = 0.05
-"""How often a member that does not serve yet asks its engine about the group."""
+"""How often a member that does not serve yet polls its engine for the group's state."""
 
 _ANSWER_S: Final = 3.0
 
@@ -36,15 +37,17 @@ _PHASES: Final = {
 
 
 class MemberWriter(Writer):
+    """A writer that serves clients only while it is online in the replication group and reaches a majority."""
+
     def __init__(self, context: InstanceContext, assignment: Assignment) -> None:
         assert assignment.group is not None
         self.assignment = assignment.group
         self.view = _OUTSIDE
         self.run_id = ""
         self.position = "", 0
-        """As of the start of this run."""
+        """The volume's transactions and their number, as of the start of this run."""
         self.outdated = False
-        """In this generation, the last run could not fetch what the volume has missed."""
+        """True if, in this generation, the last run could not fetch the transactions that the volume has missed."""
         self.left_because = ""
         self._member: MemberEngine | None = None
         self._has_entered = False
@@ -67,7 +70,7 @@ class MemberWriter(Writer):
         return True
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
-        """The cluster endpoint belongs to the relay that leads to all members."""
+        """Create a run of the engine that does not listen on the cluster endpoint. A relay to all members listens there."""
         context, config = self.context, self.context.config
         if context.kind.new_member is None:
             raise EngineError(f"{context.kind.name} has only one writer")
@@ -79,7 +82,7 @@ class MemberWriter(Writer):
         return self.engine
 
     async def catch_up(self) -> None:
-        """Return once this volume has all that any member has acknowledged so far. Raises VolumeBusy."""
+        """Return once this volume has every transaction that any member has acknowledged so far. Raises VolumeBusy."""
         if self._member is None or self.view.state is not MemberState.ONLINE:
             raise VolumeBusy(f"{self.context.config.id} is not among the writers now")
         try:
@@ -121,7 +124,7 @@ class MemberWriter(Writer):
             await engine.join()
 
     async def _stay(self, engine: MemberEngine) -> None:
-        """Raises EngineError once the engine is out of the group."""
+        """Monitor the membership. Raises EngineError once the engine has left the group."""
         while True:
             view = self.view._replace(state=MemberState.UNKNOWN)
             try:
@@ -139,14 +142,12 @@ class MemberWriter(Writer):
         view = await engine.view()
         if view.state is MemberState.ONLINE:
             if self.view.state is MemberState.UNKNOWN:
-                await (
-                    engine.catch_up()
-                )  # an engine that was paused learns only seconds later that it is expelled
+                await engine.catch_up()  # a frozen engine learns of its expulsion only seconds later
             await engine.allow_writes(self._has_majority(view))
         return view
 
     def _has_majority(self, view: GroupView) -> bool:
-        """The engine itself counts only the members that are in the group now."""
+        """Check for a majority of all configured members. The engine itself counts only those that are in the group now."""
         return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.assignment.peers))
 
     def _show(self, view: GroupView) -> None:

@@ -1,9 +1,9 @@
-"""The life of an instance that reads: the engine as a hot standby, on a view of the writer's volume.
+"""The reader role: the engine runs as a hot standby, on a read snapshot of the writer's volume.
 
-A reader copies nothing, so it answers about a second after its start, whatever the size of the volume. Its own changes
-stay on this machine's disk. It begins again on a new view when its own changes have grown too large, when it does not
-follow the writer (replication_health.py), or when storage no longer keeps the view. Without clients, it also stops its engine
-during a bulk load, and then starts on a new view (db_instance/load_skipping.py).
+A reader copies nothing, so it serves about a second after its start, whatever the size of the volume. Its own
+changes stay in a local overlay. It restarts on a new snapshot when the overlay has grown too large, when its
+replication stalls (replication_health.py), or when storage no longer retains the snapshot. Without clients, it also
+stops its engine during a bulk load, and then starts on a new snapshot (db_instance/load_skipping.py).
 """
 
 import asyncio
@@ -27,11 +27,11 @@ from volume_client.control_client import VolumeControl
 from volume_client.view import ReadSnapshot
 
 PRIVATE_BYTES_MAX: Final = 1 * GIB
-"""When its own changes are larger than this, a reader asks for its turn to begin again. When they are twice as large, it
-begins again without its turn."""
+"""When its local overlay is larger than this, a reader asks for its turn to restart. At twice this size, it
+restarts without waiting for its turn."""
 
 READER_LEASE_S: Final = 10.0
-"""How long a reader answers clients while neither the writer nor storage answers the reader. Its data may be that old."""
+"""How long a reader serves clients while it reaches neither the writer nor storage. Its data may be that stale."""
 
 _RETRY_S: Final = 0.2
 _LOOK_S: Final = 1.0
@@ -39,13 +39,13 @@ _SKIP_POLL_S: Final = 0.4
 _CHECKPOINT_S: Final = 30.0
 
 _WITHDRAWAL_S: Final = 0.1
-"""After this time, the endpoints have usually heard that the reader takes no more clients."""
+"""After this time, the endpoints have usually learned that the reader accepts no more clients."""
 
 _SKIPS_LOAD: Final = "stands by: the writer is loading data"
 
 
 class _DoesNotFollow(Exception):
-    """The reader's answers would be old."""
+    """The reader's replication has stalled or failed, so its answers would be stale."""
 
 
 async def _kill_after(event: asyncio.Event, engine: Engine) -> None:
@@ -54,15 +54,18 @@ async def _kill_after(event: asyncio.Event, engine: Engine) -> None:
 
 
 class Reader(InstanceRole):
+    """Runs the engine as a read replica, on one read snapshot after another."""
+
     role = Role.READER
 
     def __init__(self, context: InstanceContext, assignment: Assignment) -> None:
         super().__init__(context, assignment, "opening: waiting for the writer")
         self._orders = assignment
         self.stands_by = False
-        """The writer's settings allow no readers, or the reader skips a bulk load. It can still take over."""
+        """True if the writer's settings allow no readers, or the reader is skipping a bulk load. It can still be
+        promoted."""
         self.fell_behind = ""
-        """Why the reader had to begin again the last time that it did not follow."""
+        """The most recent replication problem that made the reader restart."""
         self.times_behind = 0
         self._following = ReplicationWatch()
         self._writer_rate = WriterRate()
@@ -96,7 +99,7 @@ class Reader(InstanceRole):
 
     @property
     def is_large(self) -> bool:
-        """The reader has changed so much that it should begin again on a new view."""
+        """True if the local overlay is so large that the reader should restart on a new read snapshot."""
         return self.private_bytes > PRIVATE_BYTES_MAX
 
     async def run(self) -> None:
@@ -122,7 +125,7 @@ class Reader(InstanceRole):
                 await self.context.clock.sleep(_RETRY_S * self.context.rng.uniform(0.5, 1.0))
 
     async def _skip_load(self) -> None:
-        """Return when the load has ended, or after SKIP_S_MAX. Raises VolumeError if the writer does not answer."""
+        """Return when the load has finished, or after SKIP_S_MAX. Raises VolumeError if the writer does not answer."""
         clock = self.context.clock
         deadline_s = clock.monotonic() + SKIP_S_MAX
         try:
@@ -137,14 +140,14 @@ class Reader(InstanceRole):
             self.stands_by = False
 
     async def _shorten_recovery(self) -> None:
-        """The engine's start on a new view replays the log since the writer's last checkpoint, so ask for a checkpoint."""
+        """Ask the writer for a checkpoint, because a start on a new read snapshot replays the log since the last one."""
         try:
             await request_checkpoint(self.context.transport, self._orders.writer_address, _CHECKPOINT_S)
         except VolumeError as error:
             events.warning("reader.no_checkpoint", reason=str(error))
 
     async def _run_on_snapshot(self, point: ReadPoint) -> None:
-        """Return when the engine has ended, or when the reader needs a new view."""
+        """Run the engine on a read snapshot. Return when the engine has exited, or when the reader needs a new snapshot."""
         config, clock = self.context.config, self.context.clock
         async with ending_in_order() as stack:
             view = await self._open_read_snapshot(point)
@@ -159,7 +162,7 @@ class Reader(InstanceRole):
             self.context.lease.until_s = clock.monotonic() + READER_LEASE_S
             renewing = start(stack, self._renew(view))
             engine = self.new_engine(served, (config.sql,))
-            stack.callback(engine.kill)  # a reader's own changes are not needed any more
+            stack.callback(engine.kill)  # the local overlay is discarded anyway
             start(stack, _kill_after(served.mount.write_back_failed, engine))
             await self.context.parameter_applier.prepare(engine)
             await engine.start_reader(self._upstream, config.id)
@@ -213,14 +216,14 @@ class Reader(InstanceRole):
         return news
 
     async def _follow(self, engine: Engine) -> None:
-        """Tell the engine all news about the writer."""
+        """Pass each update of the writer's state to the engine."""
         while True:
             self._news.clear()
             await engine.follow(self._upstream, self.context.config.id)
             await self._news.wait()
 
     async def _until_its_turn(self) -> None:
-        """Return when this reader should begin again on a new view."""
+        """Return when this reader should restart to discard its local overlay."""
         while self.private_bytes <= 2 * PRIVATE_BYTES_MAX and not (
             self.is_large and self._orders.renews == self.context.config.id
         ):

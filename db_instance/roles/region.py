@@ -1,6 +1,6 @@
-"""What a writer does because its cluster is a region of a global database.
+"""The writer's duties in a region of a global database.
 
-In a following region the writer owns the volume as usual, but its engine only repeats the primary's log.
+In a secondary region the writer owns the volume as usual, but its engine only replays the primary's log.
 """
 
 import asyncio
@@ -20,10 +20,12 @@ _LAG_LOOK_S: Final = 0.25
 
 
 class RegionReplication:
+    """Prepares the writer's engine for its region's role, reports its progress, and enforces the limit on replica lag."""
+
     def __init__(self, region_state: RegionState, clock: Clock) -> None:
         self.standing = region_state
         self.halted: Progress | None = None
-        """Why the engine must not start in this life."""
+        """If set, the reason why the engine must not start until the instance restarts its role."""
         self._clock = clock
         self._holds_for: tuple[str, ...] = ()
         self._news = asyncio.Event()
@@ -57,16 +59,16 @@ class RegionReplication:
             self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")
 
     async def survey(self, shipping: LogShipping, positions: Mapping[str, str], awaits: str) -> Progress:
-        """Keep the log that the other regions need, and say how far this one is. Raises EngineError."""
+        """Retain the log that the other regions need, and return this region's progress. Raises EngineError."""
         await shipping.keep_log({each.name: positions.get(each.name, "") for each in self.standing.others})
         return (await shipping.progress(awaits))._replace(holds_commits=bool(self._holds_for))
 
     async def limit_lag(self, engine: Engine) -> None:
-        """Let commits wait while no follower has the log of `max_lag_s` ago. This needs no control plane."""
+        """Make commits wait while every secondary region lags by more than `max_lag_s`. This needs no control plane."""
         recent: deque[tuple[float, str]] = deque()
         while True:
             self._news.clear()
-            with suppress(EngineError):  # the engine is busy or ending
+            with suppress(EngineError):  # the engine is busy or shutting down
                 is_near = not self._guarantors() or await self._is_near(engine.shipping, recent)
                 wanted = () if is_near else self._guarantors()
                 if wanted != self._holds_for:
@@ -87,7 +89,7 @@ class RegionReplication:
         return await shipping.is_delivered(recent[0][1])
 
     def _guarantors(self) -> tuple[str, ...]:
-        """The regions of which one must be near. None if the lag has no limit."""
+        """Return the regions of which one must stay within the lag limit; empty if there is no limit."""
         region_state = self.standing
         is_limited = region_state.charter and region_state.charter.max_lag_s and not region_state.follows
         return tuple(each.name for each in region_state.others) if is_limited else ()

@@ -44,7 +44,7 @@ _IDLE_ACTIVITY_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class InstanceContext:
-    """What an instance keeps from one life to the next."""
+    """The state and dependencies that an instance keeps from one role to the next."""
 
     config: InstanceConfig
     transport: Transport
@@ -64,6 +64,8 @@ class InstanceContext:
 
 
 class InstanceRole(ABC):
+    """The base class of the roles. It mounts the volume, creates the engine, and monitors it."""
+
     role: Role
 
     def __init__(self, context: InstanceContext, assignment: Assignment, phase: str) -> None:
@@ -72,7 +74,7 @@ class InstanceRole(ABC):
         self.activity = Activity(0, 0)
         self.start_pages: Final = StartPages(context.config.dir)
         self.engine: Engine | None = None
-        """The newest run of the engine."""
+        """The most recent run of the engine."""
         self._phase = phase
         self._asking = asyncio.Lock()
         self._asked_s = 0.0
@@ -80,11 +82,11 @@ class InstanceRole(ABC):
 
     @abstractmethod
     async def run(self) -> None:
-        """Serve until cancelled. Raises what ends this life: VolumeError, EngineError, CannotMount."""
+        """Serve until cancelled. Raises VolumeError, EngineError or CannotMount if the role cannot continue."""
 
     @abstractmethod
     def accept(self, assignment: Assignment) -> bool:
-        """Follow new orders. Returns False if they ask for another life."""
+        """Adopt a new assignment. Return False if it requires a new role."""
 
     @property
     def serves(self) -> bool:
@@ -122,7 +124,7 @@ class InstanceRole(ABC):
         )
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
-        """A new run of the engine, which will listen on these addresses."""
+        """Create a new run of the engine, which will listen on these addresses."""
         context, place = self.context, self.place(served, addresses)
         self.engine = context.kind.new(place, context.programs, context.config.settings, context.clock)
         return self.engine
@@ -152,21 +154,22 @@ class InstanceRole(ABC):
         )
 
     async def until_engine_ended(self) -> None:
-        """Await this only after the files are unmounted: until then, a process that waits for a file cannot end."""
+        """Wait for the engine to exit. Call this only after the unmount: until then, a process that is blocked on a
+        file cannot exit."""
         if self.engine is not None:
             await self.engine.ended
 
     async def keep_parameters_applied(self, engine: Engine) -> None:
-        """Apply the options to an engine that is ready. Returns when the engine must start again."""
+        """Apply the parameters to an engine that is ready. Return when the engine must restart."""
         parameter_applier = self.context.parameter_applier
         await until_first_ends(parameter_applier.keep_applied(engine), parameter_applier.until_restart())
         events.info("instance.restarts")
         self.phase = f"restarting: {self.context.kind.name} ends"
 
     async def watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
-        """Return when the engine or one of `others` has ended. Raises the error that ended it."""
+        """Monitor the engine until it exits or one of `others` finishes. Raises that one's error, if any."""
         context = self.context
-        # Without a lease the engine is being killed, and a failover may wait for its end.
+        # Without a lease the engine is being killed, and a failover may be waiting for its exit.
         governing = context.governor.adjust_capacity(
             lambda: self.serves and context.lease.until_s > context.clock.monotonic(), context.clock
         )
@@ -192,7 +195,7 @@ class InstanceRole(ABC):
             events.error("engine.ended", **engine.ended.result()._asdict())
 
     def _is_activity_current(self, engine: ReportsIdleness) -> bool:
-        """Would a query find the same activity again? A background worker shows in the use of the volume."""
+        """Return True if a query would find the same activity again. A background worker shows in the volume's traffic."""
         is_recent = self.context.clock.monotonic() - self._asked_s < _IDLE_ACTIVITY_S
         return (
             is_recent
@@ -214,7 +217,7 @@ class InstanceRole(ABC):
         )
 
     async def refresh_activity(self, engine: Engine) -> bool:
-        """False if the engine is busy or ending."""
+        """Query the engine's activity. Return False if the engine is busy or shutting down."""
         try:
             async with self._asking, asyncio.timeout(_ACTIVITY_S):
                 self.activity = await engine.activity()
@@ -223,4 +226,4 @@ class InstanceRole(ABC):
         return True
 
     def check_activity(self, asked_s: float) -> None:  # noqa: B027
-        """Called with each new `activity`. An error ends `watch`."""
+        """Check each new `activity`. An error that is raised here stops `watch`."""

@@ -1,11 +1,11 @@
-"""The life of an instance that writes the volume.
+"""The writer role. It starts in three steps:
 
-    volume      is opened: this writer gets an epoch, the volume is recovered, and no older writer can commit
-    files       are mounted at a folder of this machine
-    engine      recovers, and lets clients in once every older writer's lease is over
+1. It opens the volume: it gets an epoch, recovers the volume, and fences older writers.
+2. It mounts the volume's files.
+3. The engine recovers, and admits clients once every older writer's lease has expired.
 
-If the engine crashes, the files are mounted anew and the engine starts again. If another writer opens the volume, this
-life ends.
+If the engine crashes, the writer remounts the files and restarts it. If another writer opens the volume, the role
+stops.
 """
 
 import asyncio
@@ -30,25 +30,27 @@ from volume_client.volume import Volume, VolumeSettings
 
 _OPEN_RETRY_S: Final = (0.1, 2.0)
 _STOP_S: Final = 6.0
-"""How long the engine may take to end cleanly. Then it is killed, and the next start has to repeat its log."""
+"""How long the engine may take to shut down cleanly. Then it is killed, and the next start runs crash recovery."""
 
 _FAREWELL_S: Final = 0.5
-"""How long the engine may take to end all sessions when the cluster goes on with another volume."""
+"""How long the engine may take to close all sessions when the cluster switches to another volume."""
 
 _LOOK_S: Final = 0.01
-"""How often a writer that starts checks whether it has a lease."""
+"""How often a starting writer checks whether it has a lease."""
 
 _KILLED_S: Final = 0.5
-"""The pause after the engine was killed during its start. The next start may end in the same way."""
+"""The delay after the engine was killed during its start. The next start may fail in the same way."""
 
 _SUCCESSOR_S: Final = 5.0
-"""How long a writer that has stepped down waits for new orders. Without them, it serves again."""
+"""How long a writer that has stepped down waits for a new assignment. Without one, it serves again."""
 
 _LAST_FLUSH_S: Final = 2.0
 """How long a stopping instance waits for storage. If that is too short, only data that no program has synced is lost."""
 
 
 class Writer(InstanceRole):
+    """Owns the cluster's volume, and runs the engine on it."""
+
     role = Role.WRITER
 
     def __init__(self, context: InstanceContext, assignment: Assignment) -> None:
@@ -94,7 +96,7 @@ class Writer(InstanceRole):
             stack.enter_context(self.context.usage_counters.counting(volume.traffic))
             stack.push_async_callback(volume.close)
             if volume.id != self.database.volume:
-                await self.context.clock.sleep(_OPEN_RETRY_S[0])  # new orders are on their way
+                await self.context.clock.sleep(_OPEN_RETRY_S[0])  # a new assignment is on its way
                 raise VolumeBusy(f"volume {volume.id} has taken the place of volume {self.database.volume}")
             volume.use(self.context.local_cache)
             renewing = start(stack, self._renew(volume))
@@ -110,7 +112,8 @@ class Writer(InstanceRole):
                 await self._until_leased(volume)
 
     async def step_down(self) -> None:
-        """End the engine cleanly before another instance takes over. Only then do its statistics and unlogged tables stay."""
+        """Shut the engine down cleanly before a switchover. Only a clean shutdown preserves statistics and unlogged
+        tables."""
         if self.serves:
             self.phase = "handing over to another instance"
             self._engine_ended.clear()
@@ -118,7 +121,7 @@ class Writer(InstanceRole):
             await self._engine_ended.wait()
 
     async def _open(self, name: str) -> Volume:
-        """Open a volume. Try again until storage and the control plane answer."""
+        """Open a volume. Retry until storage and the control plane answer."""
         context, config = self.context, self.context.config
         control = VolumeControl(context.transport, config.control, config.id, name)
         settings = VolumeSettings(az=config.az, cache_bytes=config.cache_bytes)
@@ -148,11 +151,11 @@ class Writer(InstanceRole):
         self.context.lease.until_s = volume.answers_until_s
 
     async def _serve(self, volume: Volume, renewing: asyncio.Future[Any]) -> None:
-        """Mount the volume's files and run the engine on them. Returns when the engine has crashed; raises if this life
-        cannot go on.
+        """Mount the volume's files and run the engine on them. Return when the engine must restart; raise if the
+        role cannot continue.
 
-        Each call mounts the files anew. So it drops everything that was not committed: a process that was killed in the
-        middle of a write may have left half a block.
+        Each call remounts the files, which drops all uncommitted data: a process that was killed in the middle of a
+        write may have left half a block.
         """
         config = self.context.config
         async with ending_in_order() as stack:
@@ -160,13 +163,13 @@ class Writer(InstanceRole):
             stack.push_async_callback(self.until_engine_ended)
             served = await stack.enter_async_context(self.mounted(volume))
             self.files = served.files
-            follows = self.database.standing.follows  # then the cluster endpoint leads to the primary
+            follows = self.database.standing.follows  # then the cluster endpoint routes to the primary
             endpoint = "" if follows or self._has_gateway else config.endpoint
             engine = self.new_engine(served, filter(None, (config.sql, endpoint)))
             stack.push_async_callback(self._end, engine, volume, served)
             if not await self._gets_ready(engine, volume):
                 return
-            served.mount.refuses_growth = not follows  # an error would end the replay
+            served.mount.refuses_growth = not follows  # an error would stop the replay
             await self.ask_activity(engine)
             self.start_pages.remember_first(volume.pages_in_memory())
             events.info("instance.ready", epoch=volume.epoch, sql=config.sql)
@@ -179,7 +182,7 @@ class Writer(InstanceRole):
             )
 
     async def _gets_ready(self, engine: Engine, volume: Volume) -> bool:
-        """False if the start has failed, and the next one may succeed."""
+        """Start the engine. Return False if the start has failed, but the next one may succeed."""
         parameter_applier = self.context.parameter_applier
         await parameter_applier.prepare(engine)
         try:
@@ -220,7 +223,7 @@ class Writer(InstanceRole):
         self.phase = f"upgrading: from {name} {upgrade.from_version} to {upgrade.to_version}"
 
     async def on_duty(self, engine: Engine) -> None:
-        """Runs once the engine is ready. If it returns, the engine starts again."""
+        """Do the writer's background work once the engine is ready. If this returns, the engine restarts."""
         self.phase = "ok"
         await self.region.limit_lag(engine)
 
@@ -232,7 +235,7 @@ class Writer(InstanceRole):
             await self.region.prepare(engine.shipping)
             if self.region.halted:
                 self.phase = self.region.halted.problem
-                raise await asyncio.shield(volume.fenced)  # usually new orders end this life before
+                raise await asyncio.shield(volume.fenced)  # usually a new assignment stops this role first
             if region_state.follows:
                 await engine.start_secondary(
                     Upstream(topology.primary.sql, Login(topology.user)), region_state.own
@@ -248,7 +251,8 @@ class Writer(InstanceRole):
             self.engine.kill()  # the next start takes the primary's new settings
 
     async def _until_alone(self, volume: Volume) -> None:
-        """Return when no older writer of this volume can answer clients: its lease is over, or its processes have ended."""
+        """Return when no older writer of this volume can answer clients: its lease has expired, or its processes
+        have exited."""
         await until_first_ends(volume.alone(), self._told_alone.wait())
 
     async def _until_left(self, volume: Volume) -> None:
@@ -259,14 +263,14 @@ class Writer(InstanceRole):
 
     async def _end_earlier_writers(self) -> None:
         for name in self.database.before:
-            before = await self._open(name)  # from now on, storage refuses the volume's older writer
+            before = await self._open(name)  # this fences the volume's older writer
             try:
                 await before.alone()
             finally:
                 await before.close()
 
     async def _end(self, engine: Engine, volume: Volume, served: ServedFiles) -> None:
-        """End the engine. If storage answers, do it cleanly and make everything durable that the engine wrote."""
+        """Stop the engine. If storage is available, shut it down cleanly and make all its writes durable."""
         if volume.fenced.done() or volume.waits_for or self._handed_over:
             engine.kill()
             return
@@ -275,7 +279,7 @@ class Writer(InstanceRole):
             return
         await engine.stop(within_s=_STOP_S)
         if not engine.ended.done() or engine.ended.result().status != 0:
-            return  # the next start repeats the log
+            return  # the next start runs crash recovery
         try:
             async with asyncio.timeout(_LAST_FLUSH_S):
                 await served.files.flush()
