@@ -133,7 +133,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
     for _ in range(2):  # until the node counts as gone
         await one_round(RepairTimeouts().unreachable_s / 2)
     rounds = []
-    while segments_by_node(await metadata.volumes())[LOST]:
+    while segments_by_node((await metadata.state()).volumes())[LOST]:
         rounds.append(await one_round(CLUSTER_EVERY_S))
     await metadata.close()
     idle = f"{1000 * idle_s:.0f} ms ({100 * idle_s / IDLE_EVERY_S:.1f} %)"

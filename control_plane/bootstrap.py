@@ -9,6 +9,7 @@ from control_plane.config import Config, instance_of
 from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
 from control_plane.metadata.metadata import Metadata
+from control_plane.state import rules
 from control_plane.state.cluster_specs import as_configured, move_to_port
 from control_plane.state.machine_model import Machine, SharedSettings
 from control_plane.state.model import Node, NodeId
@@ -74,8 +75,8 @@ async def _record_processes(
         if spec.is_group:
             await _record_group(folder, metadata)
     if config.reader_endpoint:
-        await metadata.put_endpoint(Endpoint(READER_ENDPOINT, config.reader_endpoint))
-    await metadata.put_nodes(nodes, [as_configured(state, each) for each in instances])
+        await metadata.change(rules.put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
+    await metadata.change(rules.put_nodes, nodes, [as_configured(state, each) for each in instances])
     return BootstrapInfo(name, segment_size, engine)
 
 

@@ -26,7 +26,7 @@ from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients, member_messages
 from control_plane.regions.rpc import RegionHandlers
-from control_plane.state import multi_writer
+from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import refuse_idle, why_idle
 from control_plane.state.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.state import State
@@ -104,7 +104,7 @@ class ControlServer:
         return await self._message_of(await self._volumes.add_group(name, group, Epoch(request.epoch)))
 
     async def _message_of(self, volume: PlacedVolume) -> pb.Volume:
-        nodes = {node.id: node for node in await self._metadata.nodes()}
+        nodes = {node.id: node for node in (await self._metadata.state()).nodes}
         return pb.Volume(
             volume=volume.id,
             name=volume.name,
@@ -135,7 +135,7 @@ class ControlServer:
         if not (request.node and request.az and request.address):
             raise InvalidRequest("cannot add a storage node without a name, a zone and an address")
         added = Node(NodeId(request.node), request.az, request.address)
-        for node in await self._metadata.nodes():
+        for node in (await self._metadata.state()).nodes:
             if node.id == added.id and (node.az, node.address) != (added.az, added.address):
                 raise InvalidRequest(
                     f"cannot add {added.id}: it already exists, in {node.az} at {node.address}"
@@ -146,7 +146,7 @@ class ControlServer:
                 return node
         if not self._machines.has("storage", added.id):
             await self._check_identity(added)
-        await self._metadata.put_nodes([added], [])
+        await self._metadata.change(rules.put_nodes, [added], [])
         return added
 
     async def _check_identity(self, added: Node) -> None:
@@ -175,7 +175,7 @@ class ControlServer:
                     start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
                 )
         elif added.id and added.az and added.address and added.sql:
-            await self._metadata.put_nodes([], [added])
+            await self._metadata.change(rules.put_nodes, [], [added])
         else:
             raise InvalidRequest("cannot add an instance without a name, a zone and two addresses")
         self._clusters.wake()
@@ -184,7 +184,7 @@ class ControlServer:
     async def remove_instance(self, request: pb.RemoveInstanceRequest) -> None:
         """Remove an instance. A retry completes a removal that was interrupted."""
         id = request.instance
-        found = next((each for each in await self._metadata.instances() if each.id == id), None)
+        found = next((each for each in (await self._metadata.state()).instances if each.id == id), None)
         if found is not None:
             refuse_idle(await self._metadata.state(), found.cluster)
             async with self._clusters.awake(found.cluster, f"the removal of {id}"):
@@ -249,7 +249,7 @@ class ControlServer:
         if request.remove:
             await directory.remove(wanted.name)
             return
-        known = {each.id for each in await self._metadata.instances()}
+        known = {each.id for each in (await self._metadata.state()).instances}
         if unknown := {*wanted.only, *wanted.besides} - known:
             raise InvalidRequest(f"endpoint {wanted.name}: no instance is named {', '.join(sorted(unknown))}")
         members = tuple(wanted.only), tuple(wanted.besides)
@@ -259,18 +259,19 @@ class ControlServer:
 
     async def drain(self, request: pb.DrainRequest) -> pb.DrainReply:
         node = NodeId(request.node)
-        await self._metadata.set_draining(node, not request.undo)
-        return pb.DrainReply(segments=segments_by_node(await self._metadata.volumes())[node])
+        await self._metadata.change(rules.set_draining, node, not request.undo)
+        return pb.DrainReply(segments=segments_by_node((await self._metadata.state()).volumes())[node])
 
     async def remove_node(self, request: pb.RemoveNodeRequest) -> None:
         """Remove a storage node. A retry completes a removal that was interrupted."""
-        known = {node.id for node in await self._metadata.nodes()}
+        known = {node.id for node in (await self._metadata.state()).nodes}
         if request.node in known or not self._machines.has("storage", request.node):
-            await self._metadata.remove_node(NodeId(request.node))
+            await self._metadata.change(rules.remove_node, NodeId(request.node))
         await self._machines.remove(request.node)
 
     async def scrub(self, request: pb.ScrubRequest) -> pb.ScrubReply:
-        nodes = [node for node in await self._metadata.nodes() if not request.node or node.id in request.node]
+        state = await self._metadata.state()
+        nodes = [node for node in state.nodes if not request.node or node.id in request.node]
         if unknown := set(request.node) - {node.id for node in nodes}:
             raise InvalidRequest(
                 f"cannot scrub {', '.join(sorted(unknown))}: there is no storage node of that name"
@@ -286,7 +287,9 @@ class ControlServer:
             return node.id, pb.NodeScrub(error=f"{type(error).__name__}: {error}")
 
     async def accept_loss(self, request: pb.AcceptLossRequest) -> None:
-        await self._metadata.set_loss_accepted(request.volume or MAIN_VOLUME, GroupId(request.group), True)
+        await self._metadata.change(
+            rules.set_loss_accepted, request.volume or MAIN_VOLUME, GroupId(request.group), True
+        )
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
         await self._observer.look(STATUS_LOOK_S)
@@ -328,8 +331,8 @@ class ControlServer:
         processes = [self._own, *self._machines.facts()]
         return StatusSources(
             cluster=self._cluster if cluster == MAIN_VOLUME else cluster,
-            volumes=await self._metadata.volumes(),
-            nodes=await self._metadata.nodes(),
+            volumes=(await self._metadata.state()).volumes(),
+            nodes=(await self._metadata.state()).nodes,
             instances=[each for each in instances if each.cluster == cluster],
             processes=[each for each in processes if each.id not in others],
             node_reports=self._observer.node_reports(),

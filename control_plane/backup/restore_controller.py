@@ -172,7 +172,7 @@ class RestoreController:
     async def _until_nodes_answer(self) -> None:
         while self._clock.monotonic() < self._started_s + _NODES_S:
             await self._observer.look(_LOOK_S)
-            if len(self._observer.answering()) >= max(COPIES, len(await self._metadata.nodes())):
+            if len(self._observer.answering()) >= max(COPIES, len((await self._metadata.state()).nodes)):
                 return
             await self._clock.sleep(_LOOK_S)
 
@@ -213,7 +213,7 @@ class RestoreController:
                 await self._record(spec, holder, restore_plan)
 
     async def _is_wanted(self, volume: PlacedVolume) -> bool:
-        return any(each.id == volume.id for each in await self._metadata.volumes())
+        return any(each.id == volume.id for each in (await self._metadata.state()).volumes())
 
     async def _make_segments(self, volume: PlacedVolume, restore_plan: RestorePlan) -> bool:
         """Create the segments from the backup. Returns False if the volume was deleted in the meantime."""
@@ -241,7 +241,7 @@ class RestoreController:
     ) -> bool | VolumeError:
         assert volume.restored is not None
         access = self._keyring.access(volume.restored.wish.url)
-        nodes = {node.id: node for node in await self._metadata.nodes()}
+        nodes = {node.id: node for node in (await self._metadata.state()).nodes}
         try:
             return await self._rpc_clients.restore_segment(volume, group, member, nodes, access, restore_plan)
         except VolumeError as error:

@@ -11,7 +11,7 @@ from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.interface import Machines
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
-from control_plane.state import cluster_specs
+from control_plane.state import cluster_specs, rules
 from control_plane.state.rules import change_profile
 from control_plane.state.state import Rule, State
 from launcher.data_directory import LocalClusterError
@@ -121,7 +121,7 @@ class ClusterController:
         for id in (each.id for each in instances if each.leaving):
             await self._machines.stop([id])
             await self._machines.remove(id)
-            await self._metadata.remove_instance(id)
+            await self._metadata.change(rules.remove_instance, id)
         if not profile.runs:
             await self._clusters.end(name)
             if profile.paused:  # the writer's clean shutdown waits for its readers

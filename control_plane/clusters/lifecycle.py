@@ -22,6 +22,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
+from control_plane.state import rules
 from control_plane.state.backups import needed_by_backups
 from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
 from control_plane.state.model import RESTORING, UNFINISHED, WriterTerm
@@ -203,7 +204,7 @@ class Clusters:
                 yield name + UNFINISHED
             except VolumeError:
                 with suppress(InvalidRequest):  # it was not created, or already has its final name
-                    await self._metadata.delete_volume(name + UNFINISHED)
+                    await self._metadata.change(rules.delete_volume, name + UNFINISHED)
                 raise
         self.directory.note_change()
         self.wake()
@@ -227,7 +228,7 @@ class Clusters:
     async def delete(self, name: str) -> None:
         """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry."""
         if (await self._metadata.state()).has_volume(name + RESTORING):
-            await self._metadata.delete_volume(name + RESTORING)
+            await self._metadata.change(rules.delete_volume, name + RESTORING)
             return
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
@@ -249,21 +250,21 @@ class Clusters:
 
         This is checked before any instance is removed.
         """
-        past = [each.volume for each in await self._metadata.past() if each.cluster == name]
-        volumes = await self._metadata.volumes()
+        past = [each.volume for each in (await self._metadata.state()).past() if each.cluster == name]
+        volumes = (await self._metadata.state()).volumes()
         sources = [volume for volume in volumes if volume.name in (*past, name)]
         for copy in volumes:
             if any(is_pending(copy, source) for source in sources):
                 raise InvalidRequest(f"cannot delete {name}: {copy.name} is still being created from it")
 
     async def _delete(self, name: str) -> None:
-        instances = [each.id for each in await self._metadata.instances() if each.cluster == name]
-        past = [each.volume for each in await self._metadata.past() if each.cluster == name]
+        instances = [each.id for each in (await self._metadata.state()).instances if each.cluster == name]
+        past = [each.volume for each in (await self._metadata.state()).past() if each.cluster == name]
         for id in instances:
             await self._machines.remove(id)
-            await self._metadata.remove_instance(id)
+            await self._metadata.change(rules.remove_instance, id)
         for volume in (*past, name):
-            await self._metadata.delete_volume(volume)
+            await self._metadata.change(rules.delete_volume, volume)
         self.directory.note_change()
         events.info("cluster.deleted", cluster=name, instances=" ".join(instances))
 
@@ -274,7 +275,7 @@ class Clusters:
         volume.
         """
         keeper = self._pruner_of(name)
-        history = await self._metadata.appointments(name)
+        history = (await self._metadata.state()).appointments(name)
         if not history:
             raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
         if time_us > 1e6 * self._clock.now():
@@ -285,12 +286,12 @@ class Clusters:
         old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
         restore_point = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
         try:
-            await self._metadata.replace_volume(name, fork, old_name, until_s)
+            await self._metadata.change(rules.replace_volume, name, fork, old_name, until_s)
         except VolumeError:
-            await self._metadata.delete_volume(fork)
+            await self._metadata.change(rules.delete_volume, fork)
             raise
         landed = landed_at(restore_point)
-        history = await self._metadata.appointments(name)
+        history = (await self._metadata.state()).appointments(name)
         writer_term = await keeper.promote(
             Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
         )
@@ -300,20 +301,20 @@ class Clusters:
 
     async def _delete_unfinished(self) -> None:
         """Delete the forks of clones and backtracks that were interrupted when a control plane stopped."""
-        for volume in await self._metadata.volumes():
+        for volume in (await self._metadata.state()).volumes():
             if UNFINISHED in volume.name:
-                await self._metadata.delete_volume(volume.name)
+                await self._metadata.change(rules.delete_volume, volume.name)
 
     async def _forget_past(self) -> None:
         """Delete the volumes left by backtracks, once they are past their retention window and backed up."""
         needed = needed_by_backups(await self._metadata.state())
-        for past in await self._metadata.past():
+        for past in (await self._metadata.state()).past():
             try:
-                volume = await self._metadata.volume(past.volume)
+                volume = (await self._metadata.state()).volume(past.volume)
                 history = self._observer.deployment_clock.history()
                 kept_s = volume.window_s + history.skipped_s(volume.window_s)
                 if past.until_s + kept_s < history.now_s and volume.id not in needed:
-                    await self._metadata.delete_volume(volume.name)
+                    await self._metadata.change(rules.delete_volume, volume.name)
             except VolumeError as error:
                 events.info("volume.stays", volume=past.volume, reason=str(error))
 

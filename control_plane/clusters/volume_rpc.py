@@ -7,6 +7,7 @@ from cluster.engine import engine_called
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
+from control_plane.state import rules
 from control_plane.state.cluster_specs import refuse_idle
 from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
 from control_plane.state.model import PlacedVolume, SegmentReport
@@ -43,7 +44,7 @@ class VolumeHandlers:
             instance = await uninterrupted(self._clusters.create_empty(fork.name, engine))
             return pb.CreateClusterReply(instance=instance)
         source, name, bound = _checked(fork)
-        if engine not in (None, found := (await self._metadata.volume(source)).engine):
+        if engine not in (None, found := (await self._metadata.state()).volume(source).engine):
             raise InvalidRequest(
                 f"cannot copy {source}: a copy must have the engine of its source, which is {found.label}"
             )
@@ -55,17 +56,18 @@ class VolumeHandlers:
         return pb.FindPointReply(landed=moment_of(restore_point))
 
     async def set_window(self, request: pb.SetWindowRequest) -> None:
-        await self._metadata.set_window(request.volume or MAIN_VOLUME, request.window_s)
+        await self._metadata.change(rules.set_window, request.volume or MAIN_VOLUME, request.window_s)
 
     async def get_clusters(self, request: pb.GetClustersRequest) -> pb.GetClustersReply:
-        volumes, instances = await self._metadata.volumes(), await self._metadata.instances()
-        past = {each.volume: each for each in await self._metadata.past()}
+        state = await self._metadata.state()
+        volumes, instances = state.volumes(), state.instances
+        past = {each.volume: each for each in state.past()}
         reports = [each for seen in self._observer.node_reports().values() for each in seen.report.segments]
         state = await self._metadata.state()
         members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
         for volume in volumes:
-            moments = await self._metadata.moments(volume.name)
+            moments = state.moments(volume.name)
             names = [each.id for each in instances if each.cluster == volume.name]
             facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
             facts.endpoint = await self._clusters.directory.writer_address(volume.name)

@@ -28,6 +28,7 @@ from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
+from control_plane.state import rules
 from control_plane.state.cluster_specs import change_instance, setup_of
 from control_plane.state.model import ClusterAssignment, Instance, WriterTerm
 from control_plane.state.state import State
@@ -122,13 +123,13 @@ class FailoverController:
     async def act(self) -> None:
         if self._machines.ending:
             return
-        if not any(volume.name == self._cluster for volume in await self._metadata.volumes()):
+        if not (await self._metadata.state()).has_volume(self._cluster):
             return
         state, was_idle = self._metadata.known, self._instance_health.are_all_idle()
         instances = await self._instances()
-        history = await self._metadata.appointments(self._cluster)
+        history = (await self._metadata.state()).appointments(self._cluster)
         candidates = await self._candidates(instances, history[0].writer if history else "")
-        if await self._metadata.appointments(self._cluster) != history:
+        if (await self._metadata.state()).appointments(self._cluster) != history:
             return  # an operator has just promoted a writer, and the next round starts at once
         match decide(history, candidates, self._clock.now()):
             case Promote() as decision:
@@ -214,13 +215,13 @@ class FailoverController:
         term = history[0].term + 1 if history else 1
         lost_at_s = self._clock.now() - decision.lost_s
         writer_term = WriterTerm(term, decision.writer, decision.reason, lost_at_s, planned=decision.planned)
-        await self._metadata.promote(self._cluster, writer_term)
+        await self._metadata.change(rules.promote, self._cluster, writer_term)
         events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
         return writer_term
 
     async def hand_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
         """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
-        history = await self._metadata.appointments(self._cluster)
+        history = (await self._metadata.state()).appointments(self._cluster)
         writer = history[0].writer if history else ""
         await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}
@@ -277,10 +278,10 @@ class FailoverController:
 
     async def forget(self, id: str) -> None:
         """Remove an instance from the cluster. Raises InvalidRequest for the writer."""
-        history = await self._metadata.appointments(self._cluster)
+        history = (await self._metadata.state()).appointments(self._cluster)
         if history and history[0].writer == id:
             raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
-        await self._metadata.remove_instance(id)
+        await self._metadata.change(rules.remove_instance, id)
         self._news.set()
 
     async def _tell(self, history: Sequence[WriterTerm], instances: Sequence[Instance], state: State) -> None:
@@ -308,7 +309,7 @@ class FailoverController:
         await self._note_history(newest.writer, database.volume)
         if newest.served_at_s is None:
             now_s = self._clock.now()
-            await self._metadata.note_served(self._cluster, newest.term, now_s)
+            await self._metadata.change(rules.note_served, self._cluster, newest.term, now_s)
             events.info("writer.serves", writer=newest.writer, after_s=round(now_s - newest.lost_at_s, 2))
 
     async def _note_history(self, writer: str, volume: VolumeId) -> None:
@@ -316,12 +317,12 @@ class FailoverController:
         report = self.instance_watch.seen[writer].report
         history = report.timeline if report is not None else 0
         if history and (volume, history) != self._noted_history:
-            await self._metadata.note_history(volume, history)
+            await self._metadata.change(rules.note_history, volume, history)
             self._noted_history = volume, history
 
     async def _instances(self) -> tuple[Instance, ...]:
         return tuple(
             each
-            for each in await self._metadata.instances()
+            for each in (await self._metadata.state()).instances
             if each.cluster == self._cluster and not each.leaving
         )

@@ -32,10 +32,10 @@ async def check_writer_lease(
     writer: str, name: str, metadata: Metadata, rpc_clients: RpcClients
 ) -> LeaseStatus:
     """Check whether this instance could be writing the named volume now."""
-    volume = await metadata.volume(name)
+    volume = (await metadata.state()).volume(name)
     if volume.writer != writer or not volume.groups:
         return LeaseStatus.LOST  # it has not opened the volume yet
-    addresses = {node.id: node.address for node in await metadata.nodes()}
+    addresses = {node.id: node.address for node in (await metadata.state()).nodes}
     answers = await gather_responses(
         rpc_clients.node_status(addresses[member.node], _ANSWER_S_MAX) for member in volume.groups[0].voters
     )

@@ -29,7 +29,7 @@ from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
-from control_plane.state import multi_writer
+from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import setup_of
 from control_plane.state.fork_points import Bound, RestorePoint
 from control_plane.state.model import UNFINISHED, ClusterAssignment, GroupMember, Instance, WriterTerm
@@ -160,7 +160,7 @@ class MultiWriterController:
                 partial(multi_writer.begin_term, member=member, reason="the first writer", since_s=now_s)
             )
         elif history[0].served_at_s is None and serves:
-            await self._metadata.note_served(member.volume, history[0].term, now_s)
+            await self._metadata.change(rules.note_served, member.volume, history[0].term, now_s)
             events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
         elif history[0].served_at_s is not None and not serves and seen.liveness is not Liveness.UNKNOWN:
             report = self._instance_health.answer_of(member.id)
@@ -169,7 +169,7 @@ class MultiWriterController:
                 partial(multi_writer.begin_term, member=member, reason=why, since_s=now_s - seen.lost_s)
             )
             events.warning("writer.left", writer=member.id, reason=why)
-        newest = (await self._metadata.appointments(member.volume))[0]
+        newest = (await self._metadata.state()).appointments(member.volume)[0]
         self.absent.pop(member.volume, None)
         if newest.served_at_s is None:
             self.absent[member.volume] = newest
@@ -218,7 +218,7 @@ class MultiWriterController:
     async def _delete_unused(self, forks: list[str]) -> None:
         for fork in forks:
             if (await self._metadata.state()).has_volume(fork):
-                await self._metadata.delete_volume(fork)
+                await self._metadata.change(rules.delete_volume, fork)
 
     async def _change(self, rule: Callable[[State], State]) -> State:
         state = await self._metadata.change(rule)

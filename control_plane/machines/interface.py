@@ -10,6 +10,7 @@ from cluster.endpoint import Endpoint
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.machines.placement_rules import next_node
 from control_plane.metadata.metadata import Metadata
+from control_plane.state import rules
 from control_plane.state.cluster_specs import check_instance_name, check_runs, check_tier
 from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance, Node
 from control_plane.state.rules import begin_cluster, put_nodes
@@ -146,7 +147,7 @@ async def start_node(metadata: Metadata, machines: Machines, az: str) -> Node:
     """Record a new storage node on one of the metadata's machines, which then starts it."""
     async with machines.placing:
         added = next_node(await metadata.state(), az)
-        await metadata.put_nodes([added], [])
+        await metadata.change(rules.put_nodes, [added], [])
         return added
 
 

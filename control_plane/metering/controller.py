@@ -81,7 +81,7 @@ class UsageMeter:
 
     async def _until_reported(self) -> None:
         deadline_s = self._clock.monotonic() + _FIRST_REPORTS_S
-        ids = {each.id for each in await self._metadata.instances()}
+        ids = {each.id for each in (await self._metadata.state()).instances}
         while ids - self._observer.instance_reports().keys() and self._clock.monotonic() < deadline_s:
             await self._clock.sleep(_LOOK_S)
 

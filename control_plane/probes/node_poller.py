@@ -51,13 +51,13 @@ class NodePoller:
 
         Returns when all have responded, or after `wait_s`; later responses still count.
         """
-        nodes, now = await self._metadata.nodes(), self._clock.monotonic()
+        nodes, now = (await self._metadata.state()).nodes, self._clock.monotonic()
         self._answered_s = {node.id: self._answered_s.get(node.id, now) for node in nodes}
         self._nodes = {id: report for id, report in self._nodes.items() if id in self._answered_s}
         self._asking = {
             id: task for id, task in self._asking.items() if id in self._answered_s or not task.done()
         }
-        instances = {each.id for each in await self._metadata.instances()}
+        instances = {each.id for each in (await self._metadata.state()).instances}
         self._instances = {
             id: (report, when)
             for id, (report, when) in self._instances.items()
@@ -102,7 +102,8 @@ class NodePoller:
 
     async def node_health(self) -> dict[NodeId, NodeHealth]:
         writers = [seen.report for seen in self.instance_reports().values() if answers(seen.ago_s)]
-        nodes, volumes = await self._metadata.nodes(), await self._metadata.volumes()
+        state = await self._metadata.state()
+        nodes, volumes = state.nodes, state.volumes()
         facts = node_facts(nodes, volumes, self._nodes, self.silent_s(), writers)
         return node_health(facts, self.gone_after_s)
 

@@ -162,7 +162,7 @@ class RegionController:
         """Ask this region's writer for its progress. The result is valid for the current region state."""
         async with self._surveying:
             try:
-                database, writer = await self._metadata.database(MAIN_VOLUME), await self.writer()
+                database, writer = (await self._metadata.state()).database(MAIN_VOLUME), await self.writer()
                 positions = {name: each.position for name, each in self._seen.items()}
                 progress = await survey(self._transport, writer.address, database, positions, awaits)
                 if await self.writer() != writer or database.standing != self.standing:
@@ -221,7 +221,7 @@ class RegionController:
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
             await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
         # If the database was idle, the oldest retained point in time may be early enough.
-        oldest = () if self._tries else (await self._metadata.moments(MAIN_VOLUME))[:2]
+        oldest = () if self._tries else (await self._metadata.state()).moments(MAIN_VOLUME)[:2]
         for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
             with suppress(LsnCollected):
                 await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * to_s))

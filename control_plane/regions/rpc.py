@@ -90,7 +90,7 @@ class RegionHandlers:
                 "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
                 " capacity --no-gateway --min 0.5` there first"
             )
-        writer, volume = await regions.writer(), await self._metadata.volume(MAIN_VOLUME)
+        writer, volume = await regions.writer(), (await self._metadata.state()).volume(MAIN_VOLUME)
         news = await ask_writer(self._transport, writer.address, volume.id)
         if news.refuses_readers:
             raise InvalidRequest(f"a primary with {news.refuses_readers} cannot have secondary regions")
@@ -204,7 +204,7 @@ class RegionHandlers:
     async def status(self) -> pb.GlobalStatus | None:
         if self._regions.standing.others:
             await self._regions.note_own_backup()
-        return global_status(self._regions, await self._metadata.volumes(), self._clock.now())
+        return global_status(self._regions, (await self._metadata.state()).volumes(), self._clock.now())
 
     def _region_state(self, database: str) -> RegionState:
         """Return the region state.

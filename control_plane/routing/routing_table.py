@@ -20,6 +20,7 @@ from cluster.regions import GlobalTopology
 from control_plane.machines.placement_rules import endpoint_at, port_of
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
+from control_plane.state import rules
 from control_plane.state.cluster_specs import why_idle
 from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
@@ -110,7 +111,7 @@ class RoutingTable:
 
     async def writer_address(self, cluster: str) -> str:
         """Return the cluster endpoint, or else the writer's own address; "" if there is no writer."""
-        for each in await self._metadata.endpoints():
+        for each in (await self._metadata.state()).endpoints:
             if (each.cluster, each.name) == (cluster, WRITER_ENDPOINT):
                 return each.address
         return next((each.sql for each in self._targets.get(cluster, ()) if each.writes), "")
@@ -126,7 +127,7 @@ class RoutingTable:
         self.note_change()
 
     async def remove(self, name: str) -> None:
-        await self._metadata.remove_endpoint(name)
+        await self._metadata.change(rules.remove_endpoint, name)
         self.note_change()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:

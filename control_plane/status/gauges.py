@@ -51,8 +51,8 @@ class Gauges:
             yield family
 
     async def update(self, observer: NodePoller, machines: Machines) -> None:
-        volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
         state = await self._metadata.state()
+        volumes, nodes = state.volumes(), state.nodes
         answering, heard, etcd_members = observer.answering(), machines.heard(), state.council.seats
         running = {each.id for each in machines.facts() if each.pid} if etcd_members else set()
         disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []

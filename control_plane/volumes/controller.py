@@ -13,6 +13,7 @@ from control_plane.metadata.batches import ChangeBatcher
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId, PlacedVolume, SlotHolder, segments_by_node
 from control_plane.state.retention import is_incomplete_fork
 from control_plane.state.rules import mark_created
@@ -76,26 +77,27 @@ class Volumes:
         """Grant a new epoch. Nothing is granted while a group has too few segments to be written."""
         if not instance:
             raise InvalidRequest(f"open volume {name}: the request names no instance")
-        volume = await self._metadata.volume(name)
+        volume = (await self._metadata.state()).volume(name)
         if not volume.groups:
             raise QuorumLost(f"open volume {name}: its first group has not been placed yet")
         for group in volume.groups:
             await self.ensure_created(name, group.id)
         # This is checked last: creating segments can take seconds, and another writer may be promoted in the
         # meantime.
-        promoted = await self._metadata.appointments(name)
+        promoted = (await self._metadata.state()).appointments(name)
         if promoted and promoted[0].writer != instance:
             raise StaleEpoch(f"open volume {name}: {promoted[0].writer} writes it, not {instance}")
-        granted = await self._metadata.grant_epoch(name, instance, int(1e6 * self.clock.now()))
+        state = await self._metadata.change(rules.grant_epoch, name, instance, int(1e6 * self.clock.now()))
+        granted = state.volume(name)
         events.info("epoch.granted", volume=name, epoch=granted.epoch, writer=instance)
         return granted
 
     async def confirm(self, name: str, epoch: Epoch) -> PlacedVolume:
         """Confirm that the writer's epoch is still the newest, which extends its lease."""
-        volume = await self._metadata.volume(name)
+        volume = (await self._metadata.state()).volume(name)
         if epoch and epoch < volume.epoch:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {volume.epoch} is granted to {volume.writer}")
-        promoted = await self._metadata.appointments(name)
+        promoted = (await self._metadata.state()).appointments(name)
         if epoch and promoted and promoted[0].writer != volume.writer:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {promoted[0].writer} is to write it now")
         if epoch:
@@ -108,7 +110,7 @@ class Volumes:
 
     async def add_group(self, name: str, group: GroupId, epoch: Epoch) -> PlacedVolume:
         """Add the group if the volume lacks it, and return once a write quorum of its segments exists."""
-        volume = await self._metadata.volume(name)
+        volume = (await self._metadata.state()).volume(name)
         if epoch < volume.epoch:
             raise StaleEpoch(f"add group {group} to {name} in epoch {epoch}: now in {volume.epoch}")
         if epoch > volume.epoch:
@@ -119,9 +121,13 @@ class Volumes:
 
     async def create_main(self, segment_size: int) -> None:
         """Create the volume of `main` once there are enough nodes for its first group."""
-        if any(volume.name == MAIN_VOLUME and volume.groups for volume in await self._metadata.volumes()):
+        state = await self._metadata.state()
+        if state.has_volume(MAIN_VOLUME) and state.volume(MAIN_VOLUME).groups:
             return
-        volume = await self._metadata.create_volume(MAIN_VOLUME, segment_size, self._first_engine)
+        state = await self._metadata.change(
+            rules.create_volume, MAIN_VOLUME, segment_size, self._first_engine
+        )
+        volume = state.volume(MAIN_VOLUME)
         soon = self.clock.monotonic() - self._started_s < FIRST_NODES_S
         if soon and len(self._observer.answering()) < COPIES:
             return
@@ -131,7 +137,7 @@ class Volumes:
 
     async def create_missing(self) -> None:
         """Ask reachable nodes to create every segment that they have not confirmed."""
-        volumes = await self._metadata.volumes()
+        volumes = (await self._metadata.state()).volumes()
         answering = self._observer.answering()
         at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
         await self._create(plan_segments(volumes, answering)[:at_once], enough=0)
@@ -139,7 +145,8 @@ class Volumes:
 
     async def are_settled(self) -> bool:
         """Are all segments created, is none being replaced, and are all nodes reachable?"""
-        volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
+        state = await self._metadata.state()
+        volumes, nodes = state.volumes(), state.nodes
         groups = [group for volume in volumes for group in volume.groups]
         settled = all(member.created and not member.filling for group in groups for member in group.members)
         return bool(groups) and settled and len(self._observer.answering()) == len(nodes)
@@ -152,7 +159,7 @@ class Volumes:
         for id, since_s in self._unmade_since_s.items():
             if now - since_s > UNMADE_S:
                 events.warning("fork.given_up", volume=unmade[id].name, after_s=round(now - since_s))
-                await self._metadata.delete_volume(unmade[id].name)
+                await self._metadata.change(rules.delete_volume, unmade[id].name)
 
     def is_asking(self, volume: VolumeId, group: GroupId, node: NodeId) -> bool:
         """Is a request to create this group's segment pending at the node?
@@ -162,9 +169,10 @@ class Volumes:
         return any((volume, group, node) == (v, g, member.node) for v, g, member in self._creating)
 
     async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
-        load = segments_by_node(await self._metadata.volumes())
-        members = place(await self._metadata.nodes(), load, self._observer.fit() - self._observer.refusing())
-        await self._metadata.add_group(volume.name, group, members)
+        state = await self._metadata.state()
+        load = segments_by_node(state.volumes())
+        members = place(state.nodes, load, self._observer.fit() - self._observer.refusing())
+        await self._metadata.change(rules.add_group, volume.name, group, members)
         events.info(
             "group.placed", volume=volume.name, group=group, nodes=" ".join(member.node for member in members)
         )
@@ -174,7 +182,7 @@ class Volumes:
 
         Raises QuorumLost if too few exist then.
         """
-        volume = await self._metadata.volume(name)
+        volume = (await self._metadata.state()).volume(name)
         if volume.is_being_prepared:
             raise InvalidRequest(f"open volume {name}: it is not restored yet")
         found = volume.groups[group]
@@ -183,7 +191,7 @@ class Volumes:
                 CreateSegment(volume, found, member) for member in found.voters if found.may_be_made(member)
             ]
             await self._create(missing, enough=WRITE_QUORUM - found.created_count)
-            volume = await self._metadata.volume(name)
+            volume = (await self._metadata.state()).volume(name)
         count = volume.groups[group].created_count
         if count < WRITE_QUORUM:
             raise QuorumLost(
@@ -198,7 +206,7 @@ class Volumes:
         """
         if not plan:
             return
-        nodes = {node.id: node for node in await self._metadata.nodes()}
+        nodes = {node.id: node for node in (await self._metadata.state()).nodes}
         waiting = {self._begin(wanted, nodes) for wanted in plan}
         made = 0
         while waiting:

@@ -38,8 +38,8 @@ class ExtendedLeases:
         """
         self._until_s[volume] = self._clock.monotonic() + LEASE_S
         if (await self._metadata.state()).council.in_etcd:
-            await self._metadata.change(
-                lambda state: with_extended(state, {*state.council.prolonged, volume}), always_write=True
+            await self._metadata.change_as_leader(
+                lambda state: with_extended(state, {*state.council.prolonged, volume})
             )
 
     async def drop_expired(self) -> None:

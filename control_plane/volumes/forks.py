@@ -15,6 +15,7 @@ from cluster.engine import EngineName
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state import rules
 from control_plane.state.fork_points import (
     ANY_TIME,
     Bound,
@@ -72,19 +73,22 @@ class Forks:
             Group(each.id, Epoch(1), members_of_fork(each), inherited_end=ends[each.id])
             for each in volume.groups
         ]
-        forked = await self._metadata.create_fork(name, volume, origin, groups, restore_point.time_us / 1e6)
+        time_s = restore_point.time_us / 1e6
+        state = await self._metadata.change(rules.create_fork, name, volume, origin, groups, time_s)
+        forked = state.volume(name)
         events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
         await self._make(forked)
         return restore_point
 
     async def make_empty(self, name: str, engine: EngineName) -> None:
         """Create an empty volume, with the segment size of the oldest volume. Raises QuorumLost."""
-        size = next((each.segment_size for each in await self._metadata.volumes()), SEGMENT_SIZE_BYTES)
-        volume = await self._metadata.create_volume(name, size, engine)
+        state = await self._metadata.state()
+        size = next((each.segment_size for each in state.volumes()), SEGMENT_SIZE_BYTES)
+        volume = (await self._metadata.change(rules.create_volume, name, size, engine)).volume(name)
         try:
             await self._volumes.add_group(name, GroupId(0), volume.epoch)
         except VolumeError:
-            await self._metadata.delete_volume(name)
+            await self._metadata.change(rules.delete_volume, name)
             raise
 
     async def _locate(self, source: str, bound: Bound | None) -> tuple[PlacedVolume, RestorePoint, LogEnd]:
@@ -128,7 +132,7 @@ class Forks:
             volume = state.volume(member.volume)
             with suppress(VolumeError):
                 await self._rpc_clients.catch_up(addresses[member.id], volume.id, _CATCH_UP_S)
-                return await self._metadata.volume(member.volume)
+                return (await self._metadata.state()).volume(member.volume)
         raise VolumeBusy(
             "no writer is known to have every commit now: see `sixfold status`, or use --at to copy an"
             " earlier point in time"
@@ -136,7 +140,7 @@ class Forks:
 
     async def _pin(self, volume: PlacedVolume, holder: str, restore_point: RestorePoint) -> None:
         """Pin the restore point at four of six segments of each group, until the fork is recorded."""
-        addresses = {node.id: node.address for node in await self._metadata.nodes()}
+        addresses = {node.id: node.address for node in (await self._metadata.state()).nodes}
         nodes = sorted({voter.node for group in volume.groups for voter in group.voters})
         lsn = restore_point.point.lsn
         answers = await gather_responses(
@@ -167,7 +171,7 @@ class Forks:
                         reason = error
                     await asyncio.sleep(_TRY_AGAIN_S)
         except TimeoutError:
-            await self._metadata.delete_volume(forked.name)
+            await self._metadata.change(rules.delete_volume, forked.name)
             raise reason from None
 
 

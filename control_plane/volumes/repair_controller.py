@@ -16,6 +16,7 @@ from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts, answers
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.reports import MembershipAck
 from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state import rules
 from control_plane.state.model import Group, Node, NodeId, PlacedVolume, SegmentReport, SlotHolder
 from control_plane.state.rules import begin_change, end_change
 from control_plane.state.state import State
@@ -79,10 +80,11 @@ class RepairController:
 
     async def act(self) -> None:
         """Run one round. Whatever fails is planned again in the next round."""
-        volumes, nodes = await self._metadata.volumes(), await self._metadata.nodes()
+        state = await self._metadata.state()
+        volumes, nodes = state.volumes(), state.nodes
         facts = self._facts(volumes, nodes)
         if await self._note_created(volumes, facts):
-            volumes = await self._metadata.volumes()
+            volumes = (await self._metadata.state()).volumes()
         steps = plan_membership(volumes, facts, self._patience)
         by_id = {node.id: node for node in nodes}
         at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
@@ -169,7 +171,7 @@ class RepairController:
             and report.id.slot == voter.slot
         ]
         for volume, group, voter in found:
-            await self._metadata.mark_created(volume.name, group.id, voter.slot, voter.node)
+            await self._metadata.change(rules.mark_created, volume.name, group.id, voter.slot, voter.node)
         return bool(found)
 
     async def _carry_out(self, step: Step, nodes: dict[NodeId, Node]) -> None:
@@ -186,7 +188,9 @@ class RepairController:
                 case Drop():
                     await self._rpc_clients.drop_segment(step.volume.id, step.group, nodes[step.node].address)
                 case EndLoss():
-                    await self._metadata.set_loss_accepted(step.volume.name, step.group.id, False)
+                    await self._metadata.change(
+                        rules.set_loss_accepted, step.volume.name, step.group.id, False
+                    )
                     events.info("group.read_quorum_again", volume=step.volume.name, group=step.group.id)
         except VolumeError as error:
             reason = f"{type(error).__name__}: {error}"

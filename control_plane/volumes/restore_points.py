@@ -151,7 +151,7 @@ class RestorePointFinder:
         self, volume: PlacedVolume, question: Callable[[GroupId, str], Coroutine[Any, Any, T]]
     ) -> list[tuple[GroupId, int, T]]:
         """Query every voting segment. Returns the group, slot and response of those that respond in time."""
-        addresses = {node.id: node.address for node in await self._metadata.nodes()}
+        addresses = {node.id: node.address for node in (await self._metadata.state()).nodes}
         voters = [(group.id, member) for group in volume.groups for member in group.voters]
         answers = await gather_responses(question(group, addresses[member.node]) for group, member in voters)
         return [

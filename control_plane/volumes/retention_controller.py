@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state import rules
 from control_plane.state.backups import needed_by_backups
 from control_plane.state.model import NodeId, PlacedVolume, SegmentReport
 from control_plane.state.retention import (
@@ -48,9 +49,10 @@ class RetentionController:
 
         An unreachable node keeps more history than necessary until a later round tells it.
         """
-        volumes = await self._metadata.volumes()
-        addresses = {node.id: node.address for node in await self._metadata.nodes()}
-        held, backed_up = self._segments(), needed_by_backups(await self._metadata.state())
+        state = await self._metadata.state()
+        volumes = state.volumes()
+        addresses = {node.id: node.address for node in state.nodes}
+        held, backed_up = self._segments(), needed_by_backups(state)
         live = {each.id for each in volumes}
         self.short_since_s = {id: since_s for id, since_s in self.short_since_s.items() if id in live}
         unmade = [each for each in volumes if is_incomplete_fork(each)]
@@ -91,10 +93,11 @@ class RetentionController:
         self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
     ) -> tuple[VdlSample, ...]:
         """Return the volume's VDL samples, after storing the current one if it is due."""
-        moments = await self._metadata.moments(volume.name)
+        moments = (await self._metadata.state()).moments(volume.name)
         if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):
             return moments
-        return await self._metadata.note_moment(volume.name, present, needed_since_s)
+        state = await self._metadata.change(rules.note_moment, volume.name, present, needed_since_s)
+        return state.moments(volume.name)
 
     async def _tell(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
         told = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)

@@ -14,6 +14,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_facts
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
@@ -106,8 +107,8 @@ class SmallStorage:
         """Without its supervisor: nothing is replaced that a test has cut off."""
         host = self._network.host("control", Process("control"))
         self._metadata = Metadata(SqliteStore(Path(":memory:")))
-        await self._metadata.put_nodes(
-            [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()], []
+        await self._metadata.change(
+            rules.put_nodes, [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()], []
         )
         rpc_clients = RpcClients(host)
         self._observer = NodePoller(rpc_clients, self._metadata, self.clock)

@@ -12,7 +12,6 @@ from control_plane.backup.restore_controller import RestoreController
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.backups import BackupSchedule
-from control_plane.state.model import Node
 from control_plane.state.state import State
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
@@ -54,10 +53,7 @@ class _MetadataView:
     async def state(self) -> State:
         return self._world.state
 
-    async def nodes(self) -> tuple[Node, ...]:
-        return self._world.state.nodes
-
-    async def change(self, rule: Callable[[State], State]) -> State:
+    async def change(self, rule, /, *args, **kwargs) -> State:
         return self._world.state
 
 

@@ -28,6 +28,7 @@ from backup.restore_plan import chunks_from, earliest_us, plan_restore
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from backup.verification import BackupVerifier
+from control_plane.state import rules
 from control_plane.state.backups import snapshots_to_archive
 from control_plane.state.fork_points import ANY_LSN, Bound
 from control_plane.state.model import RESTORING, RestoreSpec
@@ -126,7 +127,7 @@ class Users:
 
     async def delete(self, name: str) -> None:
         while self.world.state.has_volume(name):
-            await self.ask(lambda: self.world.control.metadata.delete_volume(name))
+            await self.ask(lambda: self.world.control.metadata.change(rules.delete_volume, name))
 
     async def backtrack(self) -> None:
         """As Clusters.backtrack does it."""
@@ -134,7 +135,9 @@ class Users:
         fork, old = self.name("main+"), f"main~{until_s}"
         if self.counts["backtracks"] >= 2 or (id := await self._fork(fork)) is None:
             return
-        await self.ask(lambda: world.control.metadata.replace_volume("main", fork, old, until_s))
+        await self.ask(
+            lambda: world.control.metadata.change(rules.replace_volume, "main", fork, old, until_s)
+        )
         if world.state.volume("main").id == id:
             self.ledger.used["main"].append((until_s * 10**6, id))
             self.counts["backtracks"] += 1

@@ -17,7 +17,8 @@ from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_facts
-from control_plane.state.model import Group, Instance, Node, NodeId, PlacedVolume
+from control_plane.state import rules
+from control_plane.state.model import Group, Instance, Node, NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from control_plane.volumes.controller import Volumes
@@ -39,10 +40,11 @@ class _Metadata(Metadata):
 
     newest_epoch = 0
 
-    async def grant_epoch(self, name: str, writer: str, now_us: int = 0) -> PlacedVolume:
-        volume = await super().grant_epoch(name, writer, now_us)
-        self.newest_epoch = volume.epoch
-        return volume
+    async def change(self, rule, /, *args, **kwargs):
+        state = await super().change(rule, *args, **kwargs)
+        if rule is rules.grant_epoch:
+            self.newest_epoch = state.volume(args[0]).epoch
+        return state
 
 
 class Control:
@@ -76,7 +78,7 @@ class Control:
         clock = SimClock()
         metadata = self._metadata = _Metadata(SqliteStore(Path(self._folder.name) / "metadata.db"))
         metadata.newest_epoch = self.epoch
-        await metadata.put_nodes(self._nodes, self.instances)
+        await metadata.change(rules.put_nodes, self._nodes, self.instances)
         rpc_clients = RpcClients(host)
         observer = NodePoller(rpc_clients, metadata, clock)
         volumes = Volumes(metadata, rpc_clients, observer, clock)

@@ -223,7 +223,7 @@ class FailoverWorld(UnwatchedWorld):
         if self.control.process is None or self.control._metadata is None:
             return False
         pasts = self.lineage.pasts
-        for volume in sorted(await self.control.metadata.volumes(), key=lambda volume: volume.id):
+        for volume in sorted((await self.control.metadata.state()).volumes(), key=lambda volume: volume.id):
             origin = volume.origin
             if volume.id not in pasts and (origin is None or origin.source in pasts):
                 pasts[volume.id] = Past() if origin is None else Past(pasts[origin.source], origin.lsn)
@@ -257,7 +257,7 @@ class FailoverWorld(UnwatchedWorld):
         writers = [server for server in servers if server is not None and server.writes]
         if None in servers or len(writers) != 1:
             return False
-        present = (await self.control.metadata.volume("main")).id
+        present = (await self.control.metadata.state()).volume("main").id
         if any(server is not None and server.volume != present for server in servers):
             return False
         with suppress(ServerGone):
@@ -430,7 +430,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     world.closed = True
     await asyncio.wait(clients)
     world.check_bugs()
-    terms = len(await world.control.metadata.appointments("main"))
+    terms = len((await world.control.metadata.state()).appointments("main"))
     for machine in list(world.writers):
         await world.stop_writer(machine)
     await world.control.stop()

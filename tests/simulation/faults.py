@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import permutations
 from typing import Final
 
+from control_plane.state import rules
 from control_plane.state.model import NodeId
 from tests.simulation.sim_disk import DiskFaults
 from tests.simulation.sim_transport import NetworkFaults
@@ -77,7 +78,7 @@ class FaultInjector:
         if world.control.process is None:
             await world.control.start()
         for name in world.nodes:
-            await world.control.metadata.set_draining(NodeId(name), False)
+            await world.control.metadata.change(rules.set_draining, NodeId(name), False)
         for name, node in world.nodes.items():
             node.disk.faults = DiskFaults()
             if name in self._needs_restart:
@@ -523,10 +524,10 @@ async def node_is_drained(m: FaultInjector) -> None:
     name = NodeId(m.some_node())
     if m.world.control.process is None:
         return
-    await m.world.control.metadata.set_draining(name, True)
+    await m.world.control.metadata.change(rules.set_draining, name, True)
     await m.for_a_while()
     if m.world.control.process is not None:
-        await m.world.control.metadata.set_draining(name, False)
+        await m.world.control.metadata.change(rules.set_draining, name, False)
 
 
 async def control_dies(m: FaultInjector) -> None:

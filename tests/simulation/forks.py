@@ -324,7 +324,7 @@ class ForkWorld(UnwatchedWorld):
         """Once the control plane answers: the volume, if there is one of that name."""
         while self.control.process is None or self.control._metadata is None:
             await asyncio.sleep(0.1)
-        found = [volume for volume in await self.control.metadata.volumes() if volume.name == name]
+        found = [volume for volume in (await self.control.metadata.state()).volumes() if volume.name == name]
         return found[0] if found else None
 
     async def look_at_a_snapshot(self) -> None:
@@ -535,7 +535,7 @@ class ForkWorld(UnwatchedWorld):
                 _check_images(segment)
 
     async def _is_whole(self) -> bool:
-        volumes = {volume.id: volume for volume in await self.control.metadata.volumes()}
+        volumes = {volume.id: volume for volume in (await self.control.metadata.state()).volumes()}
         held = {
             (key, name)
             for name, node in self.nodes.items()

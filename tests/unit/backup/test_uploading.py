@@ -10,6 +10,7 @@ from backup.chunk_builder import ChunkBuilder
 from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import LogPosition
 from backup.verification import BackupVerifier
+from control_plane.state import rules
 from control_plane.state.backups import BackupSchedule, volumes_to_archive
 from control_plane.state.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
@@ -122,7 +123,7 @@ async def test_bases_continue_when_their_node_is_replaced(it: BackedUp) -> None:
 async def _backtrack(it: BackedUp, time_us: int) -> None:
     await it.world.forks.fork("main", "main+", Bound(ANY_LSN, time_us))
     until_s = math.ceil(SimClock().now())
-    await it.world.metadata.replace_volume("main", "main+", f"main~{until_s}", until_s)
+    await it.world.metadata.change(rules.replace_volume, "main", "main+", f"main~{until_s}", until_s)
     await it.volume.close()
     await asyncio.sleep(1.1)
     it.ledger[int(1e6 * SimClock().now())] = it.pages = it.ledger[time_us]
@@ -147,7 +148,7 @@ async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: B
 
 
 async def _write_and_let_nodes_collect(it: BackedUp) -> None:
-    await it.world.metadata.set_window("main", 0)
+    await it.world.metadata.change(rules.set_window, "main", 0)
     await it.write(9, flush=True)
     await it.supervise(100)
 

@@ -13,6 +13,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_facts
+from control_plane.state import rules
 from control_plane.state.model import Instance, Node, NodeId, Reason
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
@@ -60,7 +61,7 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     )
     metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
     nodes = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", storage.address) for i in range(6)]
-    await metadata.put_nodes(nodes, [Instance("w1", "az1", "127.0.0.1:1")])
+    await metadata.change(rules.put_nodes, nodes, [Instance("w1", "az1", "127.0.0.1:1")])
     rpc_clients = RpcClients(transport)
     observer = NodePoller(rpc_clients, metadata, RealClock())
     volumes = Volumes(metadata, rpc_clients, observer, RealClock())
@@ -123,8 +124,10 @@ async def test_a_writer_is_confirmed_while_it_is_the_newest(control: Control) ->
 
 
 async def test_members_are_told_with_those_that_fill(control: Control) -> None:
-    await control.metadata.put_nodes([Node(NodeId("s7"), "az3", "h:7")], [])
-    await control.metadata.begin_change("main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.MOVE)
+    await control.metadata.change(rules.put_nodes, [Node(NodeId("s7"), "az3", "h:7")], [])
+    await control.metadata.change(
+        rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.MOVE
+    )
     volume = pb.Volume.FromString(await control.ask("GetVolume", b""))
     (group,) = volume.group
     assert group.membership_epoch == 2
@@ -138,14 +141,14 @@ async def test_members_are_told_with_those_that_fill(control: Control) -> None:
 async def test_a_node_is_drained_and_says_what_is_left_there(control: Control) -> None:
     drain = pb.DrainRequest(node="s6").SerializeToString()
     assert pb.DrainReply.FromString(await control.ask("Drain", drain)).segments == 1
-    assert [node.id for node in await control.metadata.nodes() if node.draining] == ["s6"]
+    assert [node.id for node in (await control.metadata.state()).nodes if node.draining] == ["s6"]
     await control.ask("Drain", pb.DrainRequest(node="s6", undo=True).SerializeToString())
-    assert not any(node.draining for node in await control.metadata.nodes())
+    assert not any(node.draining for node in (await control.metadata.state()).nodes)
 
 
 async def test_a_loss_is_accepted_of_one_group(control: Control) -> None:
     await control.ask("AcceptLoss", pb.AcceptLossRequest(group=0).SerializeToString())
-    assert (await control.metadata.volume("main")).groups[0].loss_accepted
+    assert (await control.metadata.state()).volume("main").groups[0].loss_accepted
 
 
 async def test_status_is_typed_and_also_json_for_older_clients(control: Control) -> None:

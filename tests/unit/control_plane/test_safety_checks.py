@@ -62,7 +62,9 @@ def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):
 
 async def test_encrypted_metadata_refuses_a_plaintext_value(tmp_path):
     path, key = tmp_path / "metadata.db", DataKey(bytes(32), tmp_path)
-    await (metadata := Metadata(SqliteStore(path), key=key)).put_nodes([Node("s1", "az1", "h:1")], [])
+    await (metadata := Metadata(SqliteStore(path), key=key)).change(
+        rules.put_nodes, [Node("s1", "az1", "h:1")], []
+    )
     await metadata.close()
     with closing(sqlite3.connect(path)) as db, db:
         db.execute("UPDATE record SET value = ? WHERE key = 'nodes'", (b"[]",))

@@ -8,6 +8,7 @@ import pytest
 from backup.restore_plan import plan_restore
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.rpc import clock_status
+from control_plane.state import rules
 from control_plane.state.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
 from control_plane.state.fork_points import ANY_LSN, Bound
 from control_plane.state.model import ClusterSpec
@@ -75,7 +76,7 @@ def test_a_backtrack_that_is_dated_in_the_future_does_not_hide_later_commits(set
         await it.write(2)
         await it.volume.close()
         await it.world.forks.fork("main", "fork", Bound(ANY_LSN, min(before)))
-        await it.world.metadata.replace_volume("main", "fork", "main~1", SimClock().now())
+        await it.world.metadata.change(rules.replace_volume, "main", "fork", "main~1", SimClock().now())
         it.volume = await it.world.open("w2")
         await it.write(2)
         await it.until_caught_up()
@@ -103,7 +104,7 @@ def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running
             segments = it.world.observer.node_reports()["a"].report.segments
             return segments[0].window_from, (await it.archive.index()).bases[0].lsn
 
-        await it.world.metadata.set_window("main", 200)
+        await it.world.metadata.change(rules.set_window, "main", 200)
         it.backups.parts = replace(it.backups.parts, pace=replace(it.backups.parts.pace, prune_s=10))
         await it.backups.turn_on("main", PLACE, keep_s=200)
         for _ in range(3):

@@ -9,6 +9,7 @@ from backup.encryption import stored_key
 from control_plane.backup.encryption import BackupEncryption
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId
 from launcher.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
@@ -105,12 +106,12 @@ async def test_the_metadata_opens_only_with_the_key(tmp_path, folder) -> None:
         cluster_key(folder.encryption_file),
         Node(NodeId("hidden"), "az1", "h:1"),
     )
-    await (metadata := Metadata(SqliteStore(path), key=key)).put_nodes([node], [])
+    await (metadata := Metadata(SqliteStore(path), key=key)).change(rules.put_nodes, [node], [])
     await metadata.close()
     assert b"hidden" not in path.read_bytes()
     with pytest.raises(InvalidRequest, match="encrypted"):
         await Metadata(store := SqliteStore(path)).state()
-    assert await Metadata(store, key=key).nodes() == (node,)
+    assert (await Metadata(store, key=key).state()).nodes == (node,)
     await store.close()
 
 

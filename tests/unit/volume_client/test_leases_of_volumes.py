@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from control_plane.state import rules
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume.quorum_model import quorum_set as members_of
 from tests.unit.volume_client.volume_world import GROUP, World, holds, in_world, members, soon
@@ -142,7 +143,7 @@ def test_a_writer_that_asks_the_control_plane_hears_that_a_newer_one_is_granted(
     async def story(world: World) -> None:
         old = await world.open("w")
         world.cut("w", *"abcdef")
-        await world.metadata.grant_epoch("main", "w2")
+        await world.metadata.change(rules.grant_epoch, "main", "w2")
         async with asyncio.timeout(5):
             assert isinstance(await old.fenced, StaleEpoch)
         await asyncio.sleep(2 * LEASE_S)

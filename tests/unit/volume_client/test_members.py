@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId, Reason
 from proto import control_pb2, storage_pb2
 from runtime.rpc.transport import Handlers
@@ -121,8 +122,8 @@ def test_a_node_that_has_moved_is_found_again() -> None:
             world.disks[name] = world.disks[name].durable_copy()
             await world.start_node(name, ZONES[name], host=f"{name}new")
         moved = {name: f"{name}new:1" if name in "abc" else f"{name}:1" for name in ZONES}
-        await world.metadata.put_nodes(
-            [Node(NodeId(name), ZONES[name], address) for name, address in moved.items()], []
+        await world.metadata.change(
+            rules.put_nodes, [Node(NodeId(name), ZONES[name], address) for name, address in moved.items()], []
         )
         await world.tell()
         await soon(lambda: members(volume).epoch > 1)
@@ -180,7 +181,7 @@ def test_a_replacement_that_was_given_up_does_not_stand_for_the_next_one_on_its_
         await soon(lambda: scl(volume).get("g") == volume.vdl)
         await world.end(5, keep_new=False)
         epoch = (await world.group()).membership_epoch
-        await world.metadata.begin_change("main", GROUP, epoch, 4, NodeId("g"), Reason.REPAIR)
+        await world.metadata.change(rules.begin_change, "main", GROUP, epoch, 4, NodeId("g"), Reason.REPAIR)
         await world.tell(*"abcdef")
         await soon(lambda: members(volume).epoch == 4)
         world.cut("w", "a", "b", "control")
@@ -429,7 +430,7 @@ def test_answers_of_a_dropped_segment_do_not_count_for_its_successor() -> None:
         world.network.faults.latency_s = usual
         await world.end(5, keep_new=False)
         epoch = (await world.group()).membership_epoch
-        await world.metadata.begin_change("main", GROUP, epoch, 4, NodeId("g"), Reason.REPAIR)
+        await world.metadata.change(rules.begin_change, "main", GROUP, epoch, 4, NodeId("g"), Reason.REPAIR)
         await world.tell("a")
         await soon(lambda: members(volume).epoch == 4, 0.5)
         assert scl(volume)["g"] == 0

@@ -14,6 +14,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_facts
+from control_plane.state import rules
 from control_plane.state.model import Group, Node, NodeId, Reason, SlotHolder
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
@@ -61,7 +62,7 @@ class World:
             await self.start_node(name, az)
         host = self.network.host("control", Process("control"))
         everybody = [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()]
-        await self.metadata.put_nodes(everybody[:6], [])
+        await self.metadata.change(rules.put_nodes, everybody[:6], [])
         self.rpc_clients = RpcClients(host)
         observer = self.observer = NodePoller(self.rpc_clients, self.metadata, SimClock())
         self.volumes = Volumes(self.metadata, self.rpc_clients, observer, SimClock())
@@ -84,7 +85,7 @@ class World:
         await host.serve(CONTROL, edge.handlers())
         await observer.look(1.0)
         await self.volumes.create_main(SEGMENT_BYTES)
-        await self.metadata.put_nodes(everybody, [])
+        await self.metadata.change(rules.put_nodes, everybody, [])
         await asyncio.sleep(2 * LEASE_S)  # what was granted before the start is over
         await observer.look(1.0)
 
@@ -148,23 +149,25 @@ class World:
     # Members
 
     async def group(self) -> Group:
-        return (await self.metadata.volume("main")).groups[0]
+        return (await self.metadata.state()).volume("main").groups[0]
 
     async def begin(self, slot: int, node: str) -> None:
         group = await self.group()
-        await self.metadata.begin_change(
-            "main", GROUP, group.membership_epoch, slot, NodeId(node), Reason.REPAIR
+        await self.metadata.change(
+            rules.begin_change, "main", GROUP, group.membership_epoch, slot, NodeId(node), Reason.REPAIR
         )
         await self.volumes.create_missing()
 
     async def end(self, slot: int, *, keep_new: bool = True) -> None:
         group = await self.group()
-        await self.metadata.end_change("main", GROUP, group.membership_epoch, slot, keep_new=keep_new)
+        await self.metadata.change(
+            rules.end_change, "main", GROUP, group.membership_epoch, slot, keep_new=keep_new
+        )
 
     async def tell(self, *names: str) -> None:
         """These members learn who the members are; without names all."""
-        volume, group = await self.metadata.volume("main"), await self.group()
-        by_id = {node.id: node for node in await self.metadata.nodes()}
+        volume, group = (await self.metadata.state()).volume("main"), await self.group()
+        by_id = {node.id: node for node in (await self.metadata.state()).nodes}
         asked = [member for member in group.members if not names or member.node in names]
         await asyncio.gather(*(self._tell(volume, group, member, by_id) for member in asked))
 

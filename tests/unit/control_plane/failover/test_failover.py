@@ -17,6 +17,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
+from control_plane.state import rules
 from control_plane.state.model import Instance, Node, NodeId, SlotHolder
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import instance_pb2, storage_pb2
@@ -135,7 +136,7 @@ class Cluster:
 
     async def add(self, id: str, tier: int = 1) -> FakeInstance:
         self.network.instances[id] = FakeInstance(id)
-        await self.metadata.put_nodes([], [Instance(id, "az1", id, f"{id}:sql", tier)])
+        await self.metadata.change(rules.put_nodes, [], [Instance(id, "az1", id, f"{id}:sql", tier)])
         return self.network.instances[id]
 
     async def restart_control_plane(self) -> None:
@@ -157,14 +158,14 @@ class Cluster:
         """It was told so, and the metadata know that it serves."""
         await self.until(lambda: self.network.instances[id].role == "writer")
         async with asyncio.timeout(30):
-            while (await self.metadata.appointments(MAIN_VOLUME))[0].served_at_s is None:
+            while (await self.metadata.state()).appointments(MAIN_VOLUME)[0].served_at_s is None:
                 await asyncio.sleep(0.01)
 
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     made = Cluster(tmp_path)
-    await made.metadata.create_volume(MAIN_VOLUME, 1 << 20)
+    await made.metadata.change(rules.create_volume, MAIN_VOLUME, 1 << 20)
     for id in ("db1", "db2", "db3"):
         await made.add(id)
     await made.restart_control_plane()
@@ -186,7 +187,7 @@ async def test_a_reader_takes_over_and_the_old_writer_comes_back_as_a_reader(clu
     assert not cluster.network.instances["db2"].alone, "db1 may be alive and cut off"
     old.alive = True
     await cluster.until(lambda: old.role == "reader" and cluster.network.instances["db2"].alone)
-    newest, first = await cluster.metadata.appointments(MAIN_VOLUME)
+    newest, first = (await cluster.metadata.state()).appointments(MAIN_VOLUME)
     assert (first.writer, newest.writer, newest.reason) == ("db1", "db2", "db1: it cannot be reached")
 
 
@@ -206,10 +207,10 @@ async def test_the_next_writer_gets_no_clients_while_it_still_serves_as_a_reader
 async def _add_storage(cluster: Cluster) -> None:
     """Six nodes that can say whether they hear db1, which has opened the volume."""
     nodes = [Node(NodeId(f"s{slot}"), f"az{slot // 2 + 1}", f"s{slot}") for slot in range(6)]
-    await cluster.metadata.put_nodes(nodes, [])
+    await cluster.metadata.change(rules.put_nodes, nodes, [])
     members = [SlotHolder(slot, node.id) for slot, node in enumerate(nodes)]
-    await cluster.metadata.add_group(MAIN_VOLUME, GroupId(0), members)
-    await cluster.metadata.grant_epoch(MAIN_VOLUME, "db1")
+    await cluster.metadata.change(rules.add_group, MAIN_VOLUME, GroupId(0), members)
+    await cluster.metadata.change(rules.grant_epoch, MAIN_VOLUME, "db1")
 
 
 async def test_a_silent_writer_is_replaced_once_storage_does_not_hear_it_either(cluster: Cluster) -> None:
@@ -217,7 +218,7 @@ async def test_a_silent_writer_is_replaced_once_storage_does_not_hear_it_either(
     cluster.network.hearing = {"s0", "s1", "s2", "s3"}
     cluster.network.silent = {"db1"}
     await cluster.until(lambda: cluster.network.asked_storage > 12)
-    assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
+    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
     cluster.network.hearing.remove("s0")  # three hear it, and that is not enough for a lease
     await cluster.until_writes("db2")
 
@@ -230,7 +231,9 @@ async def test_an_overdue_writer_on_a_silent_machine_is_replaced_before_its_leas
     cluster.network.hearing = {f"s{slot}" for slot in range(6)}
     cluster.network.overdue = {f"s{slot}" for slot in range(overdue)}
     await cluster.stop()
-    await cluster.metadata.put_nodes([], [replace((await cluster.metadata.instances())[0], machine=machine)])
+    await cluster.metadata.change(
+        rules.put_nodes, [], [replace((await cluster.metadata.state()).instances[0], machine=machine)]
+    )
     cluster.network.silent = {"db1"}
     await cluster.restart_control_plane()
     seen = cluster.failover.instance_watch.seen
@@ -238,7 +241,7 @@ async def test_an_overdue_writer_on_a_silent_machine_is_replaced_before_its_leas
     await cluster.stop()
     await cluster.failover.act()
     await cluster.failover.instance_watch.close()
-    assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == writers
+    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == writers
 
 
 async def test_an_idle_cluster_gets_a_round_when_an_answer_is_late_or_the_metadata_change(
@@ -246,7 +249,9 @@ async def test_an_idle_cluster_gets_a_round_when_an_answer_is_late_or_the_metada
 ) -> None:
     await _add_storage(cluster)
     await cluster.until(lambda: cluster.failover._settled_in is cluster.metadata.known)
-    await cluster.metadata.put_nodes([], [replace((await cluster.metadata.instances())[0], machine="m1")])
+    await cluster.metadata.change(
+        rules.put_nodes, [], [replace((await cluster.metadata.state()).instances[0], machine="m1")]
+    )
     await cluster.until(lambda: cluster.failover._settled_in is cluster.metadata.known)
 
     cluster.network.hearing = cluster.network.overdue = {f"s{slot}" for slot in range(6)}
@@ -259,7 +264,7 @@ async def test_a_control_plane_that_starts_again_leaves_a_writer_that_is_well(cl
     await cluster.until(lambda: cluster.failover.instance_watch.seen.keys() == {"db1", "db2", "db3"})
     await cluster.until(lambda: all(each.report for each in cluster.failover.instance_watch.seen.values()))
     await cluster.failover.act()
-    assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
+    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
 
 
 async def test_a_failover_continues_after_the_control_planes_restart(cluster: Cluster) -> None:
@@ -298,7 +303,10 @@ async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_
     await cluster.failover.hand_over("db3")
     cluster.network.storage_answers.set()
     await cluster.until_writes("db3")
-    assert [each.writer for each in await cluster.metadata.appointments(MAIN_VOLUME)] == ["db3", "db1"]
+    assert [each.writer for each in (await cluster.metadata.state()).appointments(MAIN_VOLUME)] == [
+        "db3",
+        "db1",
+    ]
 
 
 async def test_an_operators_failover_does_not_replace_a_writer_promoted_meanwhile(cluster: Cluster) -> None:
@@ -310,7 +318,7 @@ async def test_an_operators_failover_does_not_replace_a_writer_promoted_meanwhil
     cluster.network.checkpoints_end.set()
     with pytest.raises(StaleEpoch, match="term 2 has already begun"):
         await asked
-    assert (await cluster.metadata.appointments(MAIN_VOLUME))[0].writer == "db2"
+    assert (await cluster.metadata.state()).appointments(MAIN_VOLUME)[0].writer == "db2"
 
 
 async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_promoted(
@@ -324,7 +332,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_pr
     cluster.network.checkpoints_end.set()
     with pytest.raises(VolumeBusy, match="db3 is not responding"):
         await asked
-    assert len(await cluster.metadata.appointments(MAIN_VOLUME)) == 1
+    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
 
 
 async def test_it_continues_after_an_error(tmp_path: Path) -> None:
@@ -333,7 +341,7 @@ async def test_it_continues_after_an_error(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     folder.save(DeploymentSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
     cluster = Cluster(tmp_path, LoopbackMachine(folder, RealClock(), random.Random(1)))
-    await cluster.metadata.create_volume(MAIN_VOLUME, 1 << 20)
+    await cluster.metadata.change(rules.create_volume, MAIN_VOLUME, 1 << 20)
     await cluster.add("db1")
     missing = folder.spec_file.rename(tmp_path / "elsewhere")
     await cluster.restart_control_plane()

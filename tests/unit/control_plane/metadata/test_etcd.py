@@ -13,6 +13,7 @@ from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.store import Conflict
+from control_plane.state import rules
 from control_plane.state.model import Node
 from control_plane.volumes.extended_leases import ExtendedLeases
 from launcher.etcd_files import EtcdFiles
@@ -195,7 +196,7 @@ async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(etcd_m
         access := ObjectStoreAccess("s3://bucket", {"key": "secret"})
     )
     for number, (owner, method) in enumerate(steps):
-        await metadata.put_nodes([Node(f"s{number}", "az1", f"127.0.0.1:{number + 1}")], [])
+        await metadata.change(rules.put_nodes, [Node(f"s{number}", "az1", f"127.0.0.1:{number + 1}")], [])
         before, step = await metadata.state(), getattr(owner, method)
 
         def crash_after(*arguments, step=step):

@@ -11,6 +11,7 @@ from cluster.endpoint import Endpoint
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import FORMAT, SqliteStore
+from control_plane.state import rules
 from control_plane.state.model import (
     WINDOW_S,
     Group,
@@ -37,36 +38,38 @@ S6, S7, S8 = NodeId("s6"), NodeId("s7"), NodeId("s8")
 @pytest.fixture
 async def store(tmp_path: Path) -> AsyncIterator[Metadata]:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    await store.put_nodes(NODES, [Instance("w1", "az1", "127.0.0.1:5460")])
-    await store.create_volume("main", 1 << 20)
+    await store.change(rules.put_nodes, NODES, [Instance("w1", "az1", "127.0.0.1:5460")])
+    await store.change(rules.create_volume, "main", 1 << 20)
     yield store
     await store.close()
 
 
 async def test_each_writer_gets_the_next_epoch(store: Metadata) -> None:
-    assert (await store.grant_epoch("main", "w1")).epoch == 1
-    assert (await store.grant_epoch("main", "w2")).epoch == 2
-    volume = await store.volume("main")
+    assert (await store.change(rules.grant_epoch, "main", "w1")).volume("main").epoch == 1
+    assert (await store.change(rules.grant_epoch, "main", "w2")).volume("main").epoch == 2
+    volume = (await store.state()).volume("main")
     assert (volume.epoch, volume.writer) == (2, "w2")
 
 
 async def test_two_opens_at_once_get_epochs_of_their_own(store: Metadata) -> None:
-    both = await asyncio.gather(store.grant_epoch("main", "w1"), store.grant_epoch("main", "w2"))
-    assert sorted(volume.epoch for volume in both) == [1, 2]
+    both = await asyncio.gather(
+        store.change(rules.grant_epoch, "main", "w1"), store.change(rules.grant_epoch, "main", "w2")
+    )
+    assert sorted(state.volume("main").epoch for state in both) == [1, 2]
 
 
 async def test_everything_is_there_again_after_a_restart(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    await store.put_nodes(NODES, [])
-    await store.create_volume("main", 1 << 20)
-    await store.add_group("main", GroupId(0), SIX)
-    await store.mark_created("main", GroupId(0), 3, NodeId("s4"))
-    before = await store.grant_epoch("main", "w1")
+    await store.change(rules.put_nodes, NODES, [])
+    await store.change(rules.create_volume, "main", 1 << 20)
+    await store.change(rules.add_group, "main", GroupId(0), SIX)
+    await store.change(rules.mark_created, "main", GroupId(0), 3, NodeId("s4"))
+    before = (await store.change(rules.grant_epoch, "main", "w1")).volume("main")
     await store.close()
 
     again = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    assert await again.volume("main") == before
-    assert await again.nodes() == tuple(NODES)
+    assert (await again.state()).volume("main") == before
+    assert (await again.state()).nodes == tuple(NODES)
     assert [member.created for member in before.groups[0].members] == [
         False,
         False,
@@ -75,35 +78,35 @@ async def test_everything_is_there_again_after_a_restart(tmp_path: Path) -> None
         False,
         False,
     ]
-    assert (await again.grant_epoch("main", "w1")).epoch == before.epoch + 1
+    assert (await again.change(rules.grant_epoch, "main", "w1")).volume("main").epoch == before.epoch + 1
     await again.close()
 
 
 async def test_a_group_is_added_once_and_in_order(store: Metadata) -> None:
-    first = await store.add_group("main", GroupId(0), SIX)
+    first = (await store.change(rules.add_group, "main", GroupId(0), SIX)).volume("main")
     other = tuple(SlotHolder(5 - member.slot, member.node) for member in SIX)
-    assert await store.add_group("main", GroupId(0), other) == first
+    assert (await store.change(rules.add_group, "main", GroupId(0), other)).volume("main") == first
     with pytest.raises(InvalidRequest):
-        await store.add_group("main", GroupId(2), SIX)
-    assert len((await store.volume("main")).groups) == 1
+        await store.change(rules.add_group, "main", GroupId(2), SIX)
+    assert len((await store.state()).volume("main").groups) == 1
 
 
 async def test_a_group_that_cannot_be_stored_whole_is_not_stored_at_all(store: Metadata) -> None:
     with pytest.raises(InvalidRequest):
-        await store.add_group("main", GroupId(0), (*SIX[:5], SlotHolder(5, NodeId("s1"))))
-    assert (await store.volume("main")).groups == ()
+        await store.change(rules.add_group, "main", GroupId(0), (*SIX[:5], SlotHolder(5, NodeId("s1"))))
+    assert (await store.state()).volume("main").groups == ()
 
 
 async def test_a_node_keeps_its_name_and_may_move(store: Metadata) -> None:
-    await store.put_nodes([Node(NodeId("s1"), "az1", "127.0.0.1:9001")], [])
-    moved = {node.id: node.address for node in await store.nodes()}
+    await store.change(rules.put_nodes, [Node(NodeId("s1"), "az1", "127.0.0.1:9001")], [])
+    moved = {node.id: node.address for node in (await store.state()).nodes}
     assert len(moved) == 6
     assert moved[NodeId("s1")] == "127.0.0.1:9001"
 
 
 async def test_a_volume_nobody_made_is_not_found(store: Metadata) -> None:
     with pytest.raises(InvalidRequest):
-        await store.volume("other")
+        (await store.state()).volume("other")
 
 
 async def test_a_second_control_plane_is_kept_out(
@@ -118,11 +121,11 @@ async def test_a_full_disk_is_told_and_changes_nothing(store: Metadata) -> None:
     store._store._db.execute("PRAGMA max_page_count = 1")  # as many as there are: the disk is full
     more = [Node(NodeId(f"s{number}"), "az1", "h:1" * 99) for number in range(7, 99)]
     with pytest.raises(VolumeBusy, match="write the metadata: database or disk is full"):
-        await store.put_nodes(more, [])
-    assert await store.nodes() == tuple(NODES)
+        await store.change(rules.put_nodes, more, [])
+    assert (await store.state()).nodes == tuple(NODES)
     store._store._db.execute("PRAGMA max_page_count = 4294967294")
-    await store.put_nodes(more, [])
-    assert len(await store.nodes()) == 98
+    await store.change(rules.put_nodes, more, [])
+    assert len((await store.state()).nodes) == 98
 
 
 # Members that change
@@ -131,16 +134,16 @@ async def test_a_full_disk_is_told_and_changes_nothing(store: Metadata) -> None:
 @pytest.fixture
 async def placed(store: Metadata) -> Metadata:
     """A store with a group in epoch 1, all of whose segments are there, and two nodes to spare."""
-    await store.put_nodes(SPARE, [])
-    await store.add_group("main", GROUP, SIX)
+    await store.change(rules.put_nodes, SPARE, [])
+    await store.change(rules.add_group, "main", GROUP, SIX)
     for member in SIX:
-        await store.mark_created("main", GROUP, member.slot, member.node)
+        await store.change(rules.mark_created, "main", GROUP, member.slot, member.node)
     return store
 
 
 async def members(store: Metadata) -> str:
     """As in the tests of quorum_set; `*` after the epoch: a loss is accepted, `?`: not created yet."""
-    group = (await store.volume("main")).groups[0]
+    group = (await store.state()).volume("main").groups[0]
     words = []
     for slot in range(6):
         vote = [named(each) for each in group.voters if each.slot == slot]
@@ -154,22 +157,28 @@ def named(member: SlotHolder) -> str:
 
 
 async def begin(store: Metadata, node: NodeId, epoch: int, reason: Reason = Reason.REPAIR) -> Group:
-    volume = await store.begin_change("main", GROUP, Epoch(epoch), 5, node, reason)
+    volume = (await store.change(rules.begin_change, "main", GROUP, Epoch(epoch), 5, node, reason)).volume(
+        "main"
+    )
     return volume.groups[0]
 
 
 async def end(store: Metadata, epoch: int, *, keep_new: bool) -> Group:
-    return (await store.end_change("main", GROUP, Epoch(epoch), 5, keep_new=keep_new)).groups[0]
+    return (
+        (await store.change(rules.end_change, "main", GROUP, Epoch(epoch), 5, keep_new=keep_new))
+        .volume("main")
+        .groups[0]
+    )
 
 
 async def test_a_replacement_is_begun_made_and_votes(placed: Metadata) -> None:
     begun = await begin(placed, S7, 1)
-    assert begun == (await placed.volume("main")).groups[0]
+    assert begun == (await placed.state()).volume("main").groups[0]
     assert await members(placed) == "2: s1 s2 s3 s4 s5 s6+s7?"
-    await placed.mark_created("main", GROUP, 5, S7)
+    await placed.change(rules.mark_created, "main", GROUP, 5, S7)
     assert await members(placed) == "2: s1 s2 s3 s4 s5 s6+s7"
     ended = await end(placed, 2, keep_new=True)
-    assert ended == (await placed.volume("main")).groups[0]
+    assert ended == (await placed.state()).volume("main").groups[0]
     assert await members(placed) == "3: s1 s2 s3 s4 s5 s7"
 
 
@@ -199,11 +208,11 @@ async def test_what_is_gone_from_its_node_has_no_vote_while_it_is_filled_there(
 
 async def test_two_slots_change_by_themselves(placed: Metadata) -> None:
     await begin(placed, S7, 1)
-    await placed.begin_change("main", GROUP, Epoch(2), 0, S8, Reason.REPAIR)
+    await placed.change(rules.begin_change, "main", GROUP, Epoch(2), 0, S8, Reason.REPAIR)
     assert await members(placed) == "3: s1+s8? s2 s3 s4 s5 s6+s7?"
     await end(placed, 3, keep_new=True)
     assert await members(placed) == "4: s1+s8? s2 s3 s4 s5 s7?"
-    await placed.end_change("main", GROUP, Epoch(4), 0, keep_new=False)
+    await placed.change(rules.end_change, "main", GROUP, Epoch(4), 0, keep_new=False)
     assert await members(placed) == "5: s1 s2 s3 s4 s5 s7?"
 
 
@@ -235,83 +244,83 @@ async def test_a_node_that_holds_another_slot_takes_no_second_one(placed: Metada
 async def test_changes_of_a_group_that_is_not_there_are_refused(placed: Metadata) -> None:
     for group in (GroupId(1), GroupId(-1)):
         with pytest.raises(InvalidRequest):
-            await placed.begin_change("main", group, Epoch(1), 5, S7, Reason.REPAIR)
+            await placed.change(rules.begin_change, "main", group, Epoch(1), 5, S7, Reason.REPAIR)
         with pytest.raises(InvalidRequest):
-            await placed.end_change("main", group, Epoch(1), 5, keep_new=True)
+            await placed.change(rules.end_change, "main", group, Epoch(1), 5, keep_new=True)
         with pytest.raises(InvalidRequest):
-            await placed.set_loss_accepted("main", group, True)
+            await placed.change(rules.set_loss_accepted, "main", group, True)
         with pytest.raises(InvalidRequest):
-            await placed.set_loss_accepted("main", group, False)
+            await placed.change(rules.set_loss_accepted, "main", group, False)
 
 
 async def test_a_change_of_one_group_leaves_the_others(placed: Metadata) -> None:
-    before = (await placed.add_group("main", GroupId(1), SIX)).groups[1]
+    before = (await placed.change(rules.add_group, "main", GroupId(1), SIX)).volume("main").groups[1]
     await begin(placed, S7, 1)
     await end(placed, 2, keep_new=True)
-    await placed.set_loss_accepted("main", GROUP, True)
-    assert (await placed.volume("main")).groups[1] == before
+    await placed.change(rules.set_loss_accepted, "main", GROUP, True)
+    assert (await placed.state()).volume("main").groups[1] == before
 
 
 async def test_a_loss_is_accepted_until_it_is_told_that_it_is_over(placed: Metadata) -> None:
-    await placed.set_loss_accepted("main", GROUP, True)
+    await placed.change(rules.set_loss_accepted, "main", GROUP, True)
     assert await members(placed) == "1*: s1 s2 s3 s4 s5 s6"
     await begin(placed, S6, 1)
-    await placed.begin_change("main", GROUP, Epoch(2), 0, S8, Reason.REPAIR)
-    await placed.end_change("main", GROUP, Epoch(3), 0, keep_new=True)
+    await placed.change(rules.begin_change, "main", GROUP, Epoch(2), 0, S8, Reason.REPAIR)
+    await placed.change(rules.end_change, "main", GROUP, Epoch(3), 0, keep_new=True)
     assert await members(placed) == "4*: s8? s2 s3 s4 s5 +s6?"
     await end(placed, 4, keep_new=True)
     assert await members(placed) == "5*: s8? s2 s3 s4 s5 s6?"
-    await placed.set_loss_accepted("main", GROUP, False)
+    await placed.change(rules.set_loss_accepted, "main", GROUP, False)
     assert await members(placed) == "5: s8? s2 s3 s4 s5 s6?"
 
 
 async def test_a_node_is_drained_and_takes_segments_again(placed: Metadata) -> None:
-    await placed.set_draining(S6, True)
-    await placed.put_nodes(NODES, [])  # as at each start
-    assert [node.id for node in await placed.nodes() if node.draining] == [S6]
-    await placed.set_draining(S6, False)
-    assert not any(node.draining for node in await placed.nodes())
+    await placed.change(rules.set_draining, S6, True)
+    await placed.change(rules.put_nodes, NODES, [])  # as at each start
+    assert [node.id for node in (await placed.state()).nodes if node.draining] == [S6]
+    await placed.change(rules.set_draining, S6, False)
+    assert not any(node.draining for node in (await placed.state()).nodes)
     with pytest.raises(InvalidRequest):
-        await placed.set_draining(NodeId("s99"), True)
+        await placed.change(rules.set_draining, NodeId("s99"), True)
 
 
 async def test_a_node_is_forgotten_once_it_holds_nothing(placed: Metadata) -> None:
     with pytest.raises(
         InvalidRequest, match=r"remove s6: it still holds segments \(1\); run `sixfold drain s6` first"
     ):
-        await placed.remove_node(S6)
-    await placed.put_nodes([node for node in SPARE if node.id == S8], [])
-    await placed.remove_node(S8)
-    assert S8 not in {node.id for node in await placed.nodes()}
+        await placed.change(rules.remove_node, S6)
+    await placed.change(rules.put_nodes, [node for node in SPARE if node.id == S8], [])
+    await placed.change(rules.remove_node, S8)
+    assert S8 not in {node.id for node in (await placed.state()).nodes}
     with pytest.raises(InvalidRequest, match="no storage node of that name"):
-        await placed.remove_node(S8)
-    await placed.put_nodes([node for node in SPARE if node.id == S8], [])
+        await placed.change(rules.remove_node, S8)
+    await placed.change(rules.put_nodes, [node for node in SPARE if node.id == S8], [])
     await begin(placed, S8, 1)
     with pytest.raises(InvalidRequest, match="remove s8: it still holds segments"):
-        await placed.remove_node(S8)
+        await placed.change(rules.remove_node, S8)
 
 
 async def test_six_nodes_are_the_least(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    await store.put_nodes(NODES, [])
+    await store.change(rules.put_nodes, NODES, [])
     with pytest.raises(InvalidRequest, match="a volume needs 6 storage nodes"):
-        await store.remove_node(S6)
-    assert len(await store.nodes()) == 6
+        await store.change(rules.remove_node, S6)
+    assert len((await store.state()).nodes) == 6
     await store.close()
 
 
 async def test_members_that_change_are_there_again_after_a_restart(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    await store.put_nodes([*NODES, *SPARE], [])
-    await store.create_volume("main", 1 << 20)
-    await store.add_group("main", GROUP, SIX)
+    await store.change(rules.put_nodes, [*NODES, *SPARE], [])
+    await store.change(rules.create_volume, "main", 1 << 20)
+    await store.change(rules.add_group, "main", GROUP, SIX)
     await begin(store, S7, 1)
-    await store.set_loss_accepted("main", GROUP, True)
-    await store.set_draining(S8, True)
-    before, nodes = await store.volume("main"), await store.nodes()
+    await store.change(rules.set_loss_accepted, "main", GROUP, True)
+    await store.change(rules.set_draining, S8, True)
+    before, nodes = (await store.state()).volume("main"), (await store.state()).nodes
     await store.close()
     again = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    assert (await again.volume("main"), await again.nodes()) == (before, nodes)
+    assert ((await again.state()).volume("main"), (await again.state()).nodes) == (before, nodes)
     await again.close()
 
 
@@ -324,20 +333,20 @@ def _origin(source: PlacedVolume, epoch: int = 5) -> Origin:
 
 
 async def _forked(store: Metadata, name: str = "copy") -> PlacedVolume:
-    await store.add_group("main", GROUP, SIX)
-    source = await store.volume("main")
+    await store.change(rules.add_group, "main", GROUP, SIX)
+    source = (await store.state()).volume("main")
     groups = [Group(GROUP, Epoch(1), SIX, inherited_end=Lsn(70))]
-    return await store.create_fork(name, source, _origin(source), groups)
+    return (await store.change(rules.create_fork, name, source, _origin(source), groups)).volume(name)
 
 
 async def test_a_fork_is_there_again_after_a_restart(store: Metadata, tmp_path: Path) -> None:
     forked = await _forked(store)
     assert (forked.epoch, forked.window_s, forked.groups[0].created_count) == (5, WINDOW_S, 0)
     assert forked.groups[0].inherited_end == 70
-    assert (await store.volume("main")).origin is None
+    assert (await store.state()).volume("main").origin is None
     await store.close()
     again = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    assert await again.volume("copy") == forked
+    assert (await again.state()).volume("copy") == forked
     await again.close()
 
 
@@ -345,9 +354,9 @@ async def test_a_name_is_given_once_until_its_volume_is_deleted(store: Metadata)
     first = await _forked(store)
     with pytest.raises(InvalidRequest, match="'copy' is already the name"):
         await _forked(store)
-    await store.delete_volume("copy")
+    await store.change(rules.delete_volume, "copy")
     with pytest.raises(InvalidRequest):
-        await store.volume("copy")
+        (await store.state()).volume("copy")
     second = await _forked(store)
     assert second.id > first.id, "a node may still hold segments of the first"
 
@@ -355,50 +364,54 @@ async def test_a_name_is_given_once_until_its_volume_is_deleted(store: Metadata)
 async def test_a_source_stays_until_its_forks_have_its_layers(store: Metadata) -> None:
     await _forked(store)
     with pytest.raises(InvalidRequest, match="copy is still being created from it"):
-        await store.delete_volume("main")
+        await store.change(rules.delete_volume, "main")
     for slot, member in enumerate(SIX[:4]):
-        await store.mark_created("copy", GROUP, slot, member.node)
-    await store.delete_volume("main")
-    assert [volume.name for volume in await store.volumes()] == ["copy"]
+        await store.change(rules.mark_created, "copy", GROUP, slot, member.node)
+    await store.change(rules.delete_volume, "main")
+    assert [volume.name for volume in (await store.state()).volumes()] == ["copy"]
 
 
 async def test_of_older_moments_the_newest_is_kept(store: Metadata) -> None:
     for time_s in range(10):
-        await store.note_moment("main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5)
-    assert [moment.lsn for moment in await store.moments("main")] == [50, 60, 70, 80, 90]
+        await store.change(
+            rules.note_moment, "main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5
+        )
+    assert [moment.lsn for moment in (await store.state()).moments("main")] == [50, 60, 70, 80, 90]
 
 
 async def test_endpoints_may_swap_addresses_but_not_share_one(store: Metadata) -> None:
-    await store.put_endpoints([Endpoint("a", "h:1"), Endpoint("a", "h:2", cluster="copy")])
-    await store.put_endpoints([Endpoint("a", "h:2"), Endpoint("a", "h:1", cluster="copy")])
+    await store.change(rules.put_endpoints, [Endpoint("a", "h:1"), Endpoint("a", "h:2", cluster="copy")])
+    await store.change(rules.put_endpoints, [Endpoint("a", "h:2"), Endpoint("a", "h:1", cluster="copy")])
     with pytest.raises(InvalidRequest, match="cannot both listen on h:1"):
-        await store.put_endpoint(Endpoint("b", "h:1"))
-    await store.remove_endpoint("a", "copy")
-    assert await store.endpoints() == (Endpoint("a", "h:2"),)
+        await store.change(rules.put_endpoints, [Endpoint("b", "h:1")])
+    await store.change(rules.remove_endpoint, "a", "copy")
+    assert (await store.state()).endpoints == (Endpoint("a", "h:2"),)
 
 
 async def test_a_cluster_begins_in_one_step_and_its_endpoints_end_with_it(store: Metadata) -> None:
-    await store.put_endpoint(Endpoint("a", "h:1"))
+    await store.change(rules.put_endpoints, [Endpoint("a", "h:1")])
     fork, before = await _forked(store), await store.state()
     instance, endpoint = Instance("x1", "az1", "h:3", cluster="new"), Endpoint("a", "h:2", cluster="new")
     with pytest.raises(InvalidRequest, match="copy main: 'main' is already the name"):
-        await store.begin_cluster("copy", "main", instance, [endpoint])
+        await store.change(rules.begin_cluster, "copy", "main", instance, [endpoint])
     with pytest.raises(InvalidRequest, match="cannot both listen"):
-        await store.begin_cluster("copy", "new", instance, [Endpoint("a", "h:1", cluster="new")])
+        await store.change(
+            rules.begin_cluster, "copy", "new", instance, [Endpoint("a", "h:1", cluster="new")]
+        )
     assert await store.state() == before
-    await store.begin_cluster("copy", "new", instance, [endpoint])
+    await store.change(rules.begin_cluster, "copy", "new", instance, [endpoint])
     after = await store.state()
     assert (after.volume("new").id, after.instances[-1], after.endpoints[-1]) == (fork.id, instance, endpoint)
     assert set(encode_changes(before, after)) == {"volume/2", "instances", "endpoints"}
-    await store.delete_volume("new")
-    assert await store.endpoints() == before.endpoints
+    await store.change(rules.delete_volume, "new")
+    assert (await store.state()).endpoints == before.endpoints
 
 
 async def test_a_change_of_an_outdated_state_is_refused_and_may_be_repeated(store: Metadata) -> None:
-    await Metadata(store._store).grant_epoch("main", "w1")
+    await Metadata(store._store).change(rules.grant_epoch, "main", "w1")
     with pytest.raises(VolumeBusy):
-        await store.grant_epoch("main", "w2")
-    assert (await store.grant_epoch("main", "w2")).epoch == 2
+        await store.change(rules.grant_epoch, "main", "w2")
+    assert (await store.change(rules.grant_epoch, "main", "w2")).volume("main").epoch == 2
 
 
 # Formats
@@ -460,15 +473,15 @@ async def test_the_file_of_the_release_before_is_taken_over(tmp_path: Path) -> N
     write_format_1(tmp_path / "metadata.db")
     for _ in range(2):
         store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-        volume = await store.volume("main")
+        volume = (await store.state()).volume("main")
         assert (volume.epoch, volume.writer, volume.segment_size) == (3, "w1", 1 << 20)
         assert len(volume.groups) == 2
         assert await members(store) == "1: s1 s2 s3? s4 s5 s6"
-        assert await store.nodes() == tuple(NODES)
-        assert await store.instances() == (Instance("w1", "az1", "127.0.0.1:5460"),)
+        assert (await store.state()).nodes == tuple(NODES)
+        assert (await store.state()).instances == (Instance("w1", "az1", "127.0.0.1:5460"),)
         await store.close()
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    await store.put_nodes(SPARE, [])
+    await store.change(rules.put_nodes, SPARE, [])
     await begin(store, S7, 1)
     await end(store, 2, keep_new=True)
     assert await members(store) == "3: s1 s2 s3? s4 s5 s7?"
@@ -478,8 +491,8 @@ async def test_the_file_of_the_release_before_is_taken_over(tmp_path: Path) -> N
 async def test_a_volume_of_an_older_release_gets_a_window(tmp_path: Path) -> None:
     write_format_1(tmp_path / "metadata.db")
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    assert (await store.volume("main")).window_s == WINDOW_S
-    assert await store.moments("main") == ()
+    assert (await store.state()).volume("main").window_s == WINDOW_S
+    assert (await store.state()).moments("main") == ()
     await store.close()
 
 
@@ -508,7 +521,9 @@ async def test_a_file_of_a_later_release_is_refused(tmp_path: Path) -> None:
 async def test_the_schema_needs_no_recent_sqlite(tmp_path: Path, is_format_7: bool) -> None:
     """SQLite knows STRICT since 3.37, and RHEL 9 has 3.34."""
     path = tmp_path / "metadata.db"
-    volume = await (store := Metadata(SqliteStore(path))).create_volume("main", 1 << 20)
+    volume = (
+        await (store := Metadata(SqliteStore(path))).change(rules.create_volume, "main", 1 << 20)
+    ).volume("main")
     await store.close()
     if is_format_7:
         db = sqlite3.connect(path)
@@ -518,7 +533,7 @@ async def test_the_schema_needs_no_recent_sqlite(tmp_path: Path, is_format_7: bo
         )
         db.close()
     store = Metadata(SqliteStore(path))
-    assert await store.volume("main") == volume
+    assert (await store.state()).volume("main") == volume
     await store.close()
     db = sqlite3.connect(path)
     assert not db.execute("SELECT name FROM sqlite_master WHERE sql LIKE '%STRICT%'").fetchall()

@@ -13,6 +13,7 @@ from cluster.engine import EngineName
 from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import rules
 from control_plane.state.backups import facts_of
 from control_plane.state.model import Instance, RestoreSpec, WriterTerm
 from control_plane.volumes.restore_rules import begin_restore
@@ -45,9 +46,9 @@ def test_one_control_plane_has_clusters_of_both_engines():
             "dev-db1": "postgres",
         }
 
-        await world.metadata.promote("shop", WriterTerm(1, "shop-db1", "the first writer", 0.0))
+        await world.metadata.change(rules.promote, "shop", WriterTerm(1, "shop-db1", "the first writer", 0.0))
         await world.forks.fork("shop", "shop+1")
-        await world.metadata.replace_volume("shop", "shop+1", "shop~1", 1.0)
+        await world.metadata.change(rules.replace_volume, "shop", "shop+1", "shop~1", 1.0)
         listed = await VolumeHandlers(world.metadata, world.observer, world.clusters).get_clusters(None)
         engines = {each.volume.name: each.volume.engine for each in listed.cluster}
         assert engines == {"main": "postgres", "dev": "postgres"} | dict.fromkeys(
@@ -68,7 +69,7 @@ def test_a_wrong_request_makes_no_cluster():
         ):
             with pytest.raises(InvalidRequest, match=message):
                 await _create(world, name, source, engine)
-        assert len(await world.metadata.volumes()) == 1
+        assert len((await world.metadata.state()).volumes()) == 1
 
         made = await asyncio.gather(
             *(_create(world, "a", engine=it) for it in EngineName), return_exceptions=True
@@ -80,7 +81,9 @@ def test_a_wrong_request_makes_no_cluster():
 
 def test_a_backup_keeps_the_engine_and_only_its_settings():
     async def scene(world):
-        shop = await world.metadata.create_volume("shop", 1 << 20, EngineName.MYSQL)
+        shop = (await world.metadata.change(rules.create_volume, "shop", 1 << 20, EngineName.MYSQL)).volume(
+            "shop"
+        )
         state, configured = await world.metadata.state(), ClusterProperties(0, settings=("work_mem=8MB",))
         assert facts_of(state, state.volume("main").id, configured).settings == configured.settings
         facts = facts_of(state, shop.id, configured)
@@ -103,7 +106,7 @@ def test_a_backup_keeps_the_engine_and_only_its_settings():
 
 async def test_metadata_of_format_4_means_postgres(tmp_path):
     metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    volume = await metadata.create_volume("main", 1 << 20)
+    volume = (await metadata.change(rules.create_volume, "main", 1 << 20)).volume("main")
     await metadata.close()
     with sqlite3.connect(tmp_path / "metadata.db") as db:
         record = json.loads(db.execute("SELECT value FROM record WHERE key = 'volume/1'").fetchone()[0])
@@ -112,5 +115,5 @@ async def test_metadata_of_format_4_means_postgres(tmp_path):
         db.execute("PRAGMA user_version = 4")
     db.close()
     metadata = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    assert await metadata.volume("main") == volume
+    assert (await metadata.state()).volume("main") == volume
     await metadata.close()

@@ -17,6 +17,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import RepairTimeouts, answers
 from control_plane.probes.out_of_space import NodesOutOfSpace
 from control_plane.probes.reports import AgedReport, MembershipAck
+from control_plane.state import rules
 from control_plane.state.model import Group, Node, NodeId, NodeReport, PlacedVolume, SegmentReport, SlotHolder
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_controller import RepairController
@@ -225,14 +226,14 @@ class Cluster:
 
     async def start(self, unheard: Collection[str] = ()) -> None:
         """`unheard`: nodes that make their segments, and the control plane does not hear of it."""
-        await self.metadata.put_nodes([machine.node for machine in self.machines.values()], [])
-        await self.metadata.create_volume("main", 1 << 20)
+        await self.metadata.change(rules.put_nodes, [machine.node for machine in self.machines.values()], [])
+        await self.metadata.change(rules.create_volume, "main", 1 << 20)
         load: dict[NodeId, int] = {}
         for group in self.logs:
-            members = place(await self.metadata.nodes(), load, set(self.machines))
+            members = place((await self.metadata.state()).nodes, load, set(self.machines))
             for member in members:
                 load[member.node] = load.get(member.node, 0) + 1
-            await self.metadata.add_group("main", group, members)
+            await self.metadata.change(rules.add_group, "main", group, members)
         self.restart_control()
         self.look()
         self.unheard = unheard
@@ -312,7 +313,7 @@ class Cluster:
 
     async def create_missing(self) -> None:
         """What control_plane/volumes/controller.py does with the plan."""
-        for wanted in plan_segments(await self.metadata.volumes(), self.answering()):
+        for wanted in plan_segments((await self.metadata.state()).volumes(), self.answering()):
             group, member = wanted.group, wanted.member
             request = ("create", (member.node, group.id, member.slot, self.members_of(group)))
             try:
@@ -323,7 +324,7 @@ class Cluster:
             except SegmentFailed:
                 self._refusals.note(member.node, self.now_s)
                 continue
-            await self.metadata.mark_created("main", group.id, member.slot, member.node)
+            await self.metadata.change(rules.mark_created, "main", group.id, member.slot, member.node)
 
     def deliver_a_late_one(self) -> None:
         """A request that somebody gave up long ago arrives."""
@@ -406,7 +407,7 @@ class Cluster:
         return QuorumSet(group.membership_epoch, members)
 
     async def groups(self) -> tuple[Group, ...]:
-        return (await self.metadata.volume("main")).groups
+        return (await self.metadata.state()).volume("main").groups
 
     def segment(self, node: NodeId | str, group: GroupId) -> Segment | None:
         return self.machines[NodeId(node)].segments.get(group)
@@ -420,7 +421,7 @@ class Cluster:
         """The operator adds a storage node."""
         node = Node(NodeId(name), az, f"{name}:1")
         self.machines[node.id] = Machine(node)
-        await self.metadata.put_nodes([node], [])
+        await self.metadata.change(rules.put_nodes, [node], [])
 
     async def can_spare(self, node: NodeId) -> bool:
         """Are three left of each group that vote, without this one?"""

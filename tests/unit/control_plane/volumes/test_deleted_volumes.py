@@ -107,7 +107,7 @@ async def test_create_and_delete_cycles_leave_the_metadata_as_small_as_it_began(
     for number in range(1, cycles):
         await cycle(number)
     assert await stored_without_events() == began
-    assert (await Metadata(store).create_volume("next", 1)).id == cycles + 2
+    assert (await Metadata(store).change(rules.create_volume, "next", 1)).volume("next").id == cycles + 2
     await store.close()
 
 

@@ -11,6 +11,7 @@ from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import facts_of
 from control_plane.failover.controller import FailoverController
 from control_plane.probes.health import RepairTimeouts
+from control_plane.state import rules
 from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound
 from control_plane.state.model import Instance, NodeId, WriterTerm
 from control_plane.volumes.repair_controller import RepairController
@@ -68,7 +69,7 @@ def test_a_fork_holds_what_the_source_had_and_both_continue_alone() -> None:
         await _write(source, "the source goes on")
 
         copy = await world.open("w2", "copy")
-        origin = (await world.metadata.volume("copy")).origin
+        origin = (await world.metadata.state()).volume("copy").origin
         assert origin is not None
         assert copy.epoch > source.epoch
         assert copy.vdl == origin.lsn == restore_point.point.lsn
@@ -146,7 +147,7 @@ def test_a_volume_can_be_forked_as_far_back_as_its_window_reaches(monkeypatch: p
     monkeypatch.setattr(coverage, "SPARSE_DELTAS", 4)
 
     async def scene(world: World) -> None:
-        await world.metadata.set_window("main", 120)
+        await world.metadata.change(rules.set_window, "main", 120)
         source = await world.open("w1")
         lsns: list[Lsn] = []
         while len(lsns) < 300:
@@ -158,7 +159,7 @@ def test_a_volume_can_be_forked_as_far_back_as_its_window_reaches(monkeypatch: p
             assert (await world.forks.find("main", Bound(lsn, ANY_TIME))).point.lsn == lsn
         with pytest.raises(LsnCollected):
             await world.forks.fork("main", "copy", Bound(lsns[50], ANY_TIME))
-        await world.metadata.set_window("main", 0)
+        await world.metadata.change(rules.set_window, "main", 0)
         await _supervise(world, 5)
         with pytest.raises(LsnCollected):
             await world.forks.fork("main", "copy", Bound(lsns[-120], ANY_TIME))
@@ -175,7 +176,7 @@ def test_either_side_can_be_deleted_first_and_what_only_it_used_is_free(first: s
         await world.forks.fork("main", "copy")
         await source.close()
         other = "copy" if first == "main" else "main"
-        await world.metadata.delete_volume(first)
+        await world.metadata.change(rules.delete_volume, first)
         world.cut("control", "d")
         await _supervise(world, 10)
         assert [len(world.nodes[name].host.segments) for name in "abcdef"] == [1, 1, 1, 2, 1, 1]
@@ -186,7 +187,7 @@ def test_either_side_can_be_deleted_first_and_what_only_it_used_is_free(first: s
         assert await left.read([ONE]) == [page("commit 29")]
         await left.close()
 
-        await world.metadata.delete_volume(other)
+        await world.metadata.change(rules.delete_volume, other)
         await _supervise(world, 10)
         for name in "abcdef":
             assert not [path for path in world.disks[name].paths() if path.endswith(".layer")]
@@ -202,7 +203,7 @@ def test_what_shares_layers_is_told_apart_from_what_is_its_own() -> None:
         await _write_some(source)
         await _flush(world)
         await _supervise(world, 3)
-        volumes = await world.metadata.volumes()
+        volumes = (await world.metadata.state()).volumes()
         reports = [each for seen in world.observer.node_reports().values() for each in seen.report.segments]
         main, copy = (facts_of(volume, volumes, reports, ()) for volume in volumes)
         assert (copy.source, copy.own_bytes, copy.ready) == ("main", 0, True)
@@ -215,7 +216,7 @@ def test_what_shares_layers_is_told_apart_from_what_is_its_own() -> None:
 
 def test_a_disk_that_is_lost_holds_what_forks_share_once_when_it_is_filled_again() -> None:
     async def scene(world: World) -> None:
-        await world.metadata.remove_node(NodeId("g"))
+        await world.metadata.change(rules.remove_node, NodeId("g"))
         source = await world.open("w1")
         await _write_some(source)
         await _supervise(world, 3)
@@ -226,7 +227,7 @@ def test_a_disk_that_is_lost_holds_what_forks_share_once_when_it_is_filled_again
         world.disks["d"] = SimDisk(world.rng)
         await world.start_node("d", "az2")
         await _supervise(world, 90)
-        for volume in await world.metadata.volumes():
+        for volume in (await world.metadata.state()).volumes():
             assert sorted(member.node for member in volume.groups[0].voters) == list("abcdef")
         node = world.nodes["d"]
         assert len(node.host.segments) == 4
@@ -248,7 +249,7 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
     async def scene(world: World) -> None:
         async def sizes() -> tuple[int, int]:
             await _supervise(world, 3)
-            volumes = await world.metadata.volumes()
+            volumes = (await world.metadata.state()).volumes()
             nodes = world.observer.node_reports().values()
             facts = facts_of(volumes[0], volumes, [it for seen in nodes for it in seen.report.segments], ())
             assert facts.live_bytes + facts.history_bytes == facts.own_bytes
@@ -274,7 +275,7 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
 
 def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_repaired_for_all() -> None:
     async def scene(world: World) -> None:
-        await world.metadata.remove_node(NodeId("g"))
+        await world.metadata.change(rules.remove_node, NodeId("g"))
         source = await world.open("w1")
         await _write_some(source)
         await world.forks.fork("main", "copy")
@@ -299,16 +300,16 @@ def test_a_fork_that_nobody_completes_is_given_up_and_its_source_may_forget() ->
         source = await world.open("w1")
         await _write_some(source)
         asking = asyncio.create_task(world.forks.fork("main", "copy"))
-        while not [volume for volume in await world.metadata.volumes() if volume.name == "copy"]:
+        while not [volume for volume in (await world.metadata.state()).volumes() if volume.name == "copy"]:
             await asyncio.sleep(0.001)
         asking.cancel()  # the control plane dies
         for name in "abcd":
             await world.nodes[name].stop()
             world.network.kill(name)
         await _supervise(world, 60)
-        assert len(await world.metadata.volumes()) == 2
+        assert len((await world.metadata.state()).volumes()) == 2
         await _supervise(world, 90)
-        assert [volume.name for volume in await world.metadata.volumes()] == ["main"]
+        assert [volume.name for volume in (await world.metadata.state()).volumes()] == ["main"]
         await source.close()
 
     in_world(scene)
@@ -339,7 +340,7 @@ def test_an_absent_node_drops_its_segments_after_their_records_are_gone() -> Non
             await world.forks.fork("main", name)
         world.cut("control", "d")
         for name in "one", "two":
-            await world.metadata.delete_volume(name)
+            await world.metadata.change(rules.delete_volume, name)
         await _supervise(world, 10)
         assert list((await world.metadata.state()).records) == [1, 4]
         assert len(world.nodes["d"].host.segments) == 4
@@ -356,7 +357,7 @@ def test_a_fork_of_an_interrupted_backtrack_is_deleted_at_the_next_start() -> No
         await world.forks.fork("main", "main+17")
         await world.forks.fork("main", "kept")
         async with _clusters(world):
-            assert [volume.name for volume in await world.metadata.volumes()] == ["main", "kept"]
+            assert [volume.name for volume in (await world.metadata.state()).volumes()] == ["main", "kept"]
 
     in_world(scene)
 
@@ -366,15 +367,15 @@ def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
         await world.open("w1")
         with pytest.raises(VolumeBusy, match="no machine is reachable"):
             await world.clusters.create("main", "dev", None)
-        assert len(await world.metadata.volumes()) == 1
+        assert len((await world.metadata.state()).volumes()) == 1
 
         async with world.clusters._machines.placing:  # the control plane ends between fork and instance
             creating = asyncio.create_task(world.clusters.create("main", "dev", None))
             await asyncio.sleep(5)
             creating.cancel()
-        assert len(await world.metadata.volumes()) == 2
+        assert len((await world.metadata.state()).volumes()) == 2
         async with _clusters(world):
-            assert [volume.name for volume in await world.metadata.volumes()] == ["main"]
+            assert [volume.name for volume in (await world.metadata.state()).volumes()] == ["main"]
 
     in_world(scene)
 
@@ -385,14 +386,14 @@ def test_a_backtrack_that_fails_leaves_no_fork() -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write(source, "something")
-        await world.metadata.promote("main", WriterTerm(1, "w1", "the first writer", 0.0))
+        await world.metadata.change(rules.promote, "main", WriterTerm(1, "w1", "the first writer", 0.0))
         async with _clusters(world) as (clusters, _):
             time_us = int(1e6 * SimClock().now())
             await clusters.backtrack("main", time_us)
-            before = await world.metadata.volumes()
+            before = (await world.metadata.state()).volumes()
             with pytest.raises(InvalidRequest, match="already the name"):
                 await clusters.backtrack("main", time_us)
-            assert await world.metadata.volumes() == before
+            assert (await world.metadata.state()).volumes() == before
         await source.close()
 
     in_world(scene)
@@ -402,12 +403,14 @@ def test_a_cluster_that_is_being_deleted_gets_no_new_failover() -> None:
     async def scene(world: World) -> None:
         await world.open("w1")
         await world.forks.fork("main", "copy")
-        await world.metadata.put_nodes([], [Instance("w2", "az1", "w2:1", "w2:2", cluster="copy")])
+        await world.metadata.change(
+            rules.put_nodes, [], [Instance("w2", "az1", "w2:1", "w2:2", cluster="copy")]
+        )
         async with _clusters(world) as (clusters, started):
             clusters.wake()
             await clusters.delete("copy")
             assert sorted(started) == ["copy", "main"]
-            assert [volume.name for volume in await world.metadata.volumes()] == ["main"]
+            assert [volume.name for volume in (await world.metadata.state()).volumes()] == ["main"]
 
     in_world(scene)
 
@@ -416,14 +419,16 @@ def test_a_cluster_that_is_being_copied_keeps_its_instances_when_its_deletion_is
     async def scene(world: World) -> None:
         await world.open("w1")
         await world.forks.fork("main", "copy")
-        await world.metadata.put_nodes([], [Instance("w2", "az1", "w2:1", "w2:2", cluster="copy")])
+        await world.metadata.change(
+            rules.put_nodes, [], [Instance("w2", "az1", "w2:1", "w2:2", cluster="copy")]
+        )
         async with _clusters(world) as (clusters, _):
             copying = asyncio.create_task(world.forks.fork("copy", "second"))
-            while "second" not in [volume.name for volume in await world.metadata.volumes()]:
+            while "second" not in [volume.name for volume in (await world.metadata.state()).volumes()]:
                 await asyncio.sleep(0.001)
             with pytest.raises(InvalidRequest, match="second is still being created from it"):
                 await clusters.delete("copy")
-            assert [each.id for each in await world.metadata.instances()] == ["w2"]
+            assert [each.id for each in (await world.metadata.state()).instances] == ["w2"]
             await copying
 
     in_world(scene)

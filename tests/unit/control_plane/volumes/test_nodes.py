@@ -15,6 +15,7 @@ from control_plane.probes.health import Health, NodeHealth
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.rpc import ControlServer, own_facts
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId, SlotHolder
 from control_plane.storage_controller import StorageController
 from proto import control_pb2 as pb
@@ -73,10 +74,10 @@ class LeftOver:
 @pytest.fixture
 async def store(tmp_path: Path) -> AsyncIterator[Metadata]:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    await store.put_nodes(NODES, [])
-    await store.create_volume("main", 1 << 20)
+    await store.change(rules.put_nodes, NODES, [])
+    await store.change(rules.create_volume, "main", 1 << 20)
     for group in range(2):
-        await store.add_group("main", GroupId(group), SIX)
+        await store.change(rules.add_group, "main", GroupId(group), SIX)
     yield store
     await store.close()
 
@@ -97,16 +98,16 @@ def server(store: Metadata, rpc_clients: Any, local: Any = None) -> ControlServe
 
 
 async def epochs(store: Metadata) -> list[int]:
-    return [group.membership_epoch for group in (await store.volume("main")).groups]
+    return [group.membership_epoch for group in (await store.state()).volume("main").groups]
 
 
 async def test_members_that_moved_are_told_to_the_others_as_a_new_membership(store: Metadata) -> None:
-    await store.put_nodes(NODES, [])
-    await store.put_nodes([Node(NodeId("s7"), "az1", "h:7")], [])
+    await store.change(rules.put_nodes, NODES, [])
+    await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
     assert await epochs(store) == [1, 1], "nobody has moved, and nobody's peer has"
-    await store.put_nodes([Node(node.id, node.az, f"{node.address}0") for node in NODES], [])
+    await store.change(rules.put_nodes, [Node(node.id, node.az, f"{node.address}0") for node in NODES], [])
     assert await epochs(store) == [2, 2], "once, however many have"
-    await store.put_nodes([Node(NodeId("s7"), "az1", "h:70")], [])
+    await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:70")], [])
     assert await epochs(store) == [2, 2]
 
 
@@ -114,7 +115,7 @@ async def test_a_node_joins(store: Metadata) -> None:
     edge = server(store, NodeAgents())
     for _ in range(2):
         await edge.add_node(pb.AddNodeRequest(node="s7", az="az1", address="h:7"))
-    assert (await store.nodes())[-1] == Node(NodeId("s7"), "az1", "h:7")
+    assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az1", "h:7")
     assert await epochs(store) == [1, 1]
 
 
@@ -135,7 +136,7 @@ async def test_a_node_that_is_not_what_was_said_does_not_join(
 ) -> None:
     with pytest.raises((InvalidRequest, PeerUnavailable), match=why):
         await server(store, NodeAgents()).add_node(pb.AddNodeRequest(node=id, az=az, address=address))
-    assert await store.nodes() == tuple(NODES)
+    assert (await store.state()).nodes == tuple(NODES)
 
 
 async def test_a_node_that_this_control_plane_is_to_start_joins_before_it_answers(
@@ -144,15 +145,15 @@ async def test_a_node_that_this_control_plane_is_to_start_joins_before_it_answer
     await server(store, NodeAgents(), LeftOver()).add_node(
         pb.AddNodeRequest(node="s7", az="az2", address="h:70")
     )
-    assert (await store.nodes())[-1] == Node(NodeId("s7"), "az2", "h:70")
+    assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az2", "h:70")
 
 
 async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
     edge = server(store, None)
     assert (await edge.drain(pb.DrainRequest(node="s3"))).segments == 2
-    assert [node.id for node in await store.nodes() if node.draining] == ["s3"]
+    assert [node.id for node in (await store.state()).nodes if node.draining] == ["s3"]
     await edge.drain(pb.DrainRequest(node="s3", undo=True))
-    assert not any(node.draining for node in await store.nodes())
+    assert not any(node.draining for node in (await store.state()).nodes)
     with pytest.raises(InvalidRequest, match="no storage node of that name"):
         await edge.drain(pb.DrainRequest(node="s99"))
 
@@ -160,13 +161,13 @@ async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
 async def test_what_is_left_of_a_removal_is_done_when_it_is_asked_again(store: Metadata) -> None:
     local = LeftOver()
     edge = server(store, None, local)
-    await store.put_nodes([Node(NodeId("s7"), "az1", "h:7")], [])
+    await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
     with pytest.raises(InvalidRequest, match="run `sixfold drain"):
         await edge.remove_node(pb.RemoveNodeRequest(node="s6"))
     assert local.removed == []
     for _ in range(2):
         await edge.remove_node(pb.RemoveNodeRequest(node="s7"))
-        assert [node.id for node in await store.nodes()] == [node.id for node in NODES]
+        assert [node.id for node in (await store.state()).nodes] == [node.id for node in NODES]
     assert local.removed == ["s7", "s7"]
     with pytest.raises(InvalidRequest, match="no storage node of that name"):
         await edge.remove_node(pb.RemoveNodeRequest(node="w1"))

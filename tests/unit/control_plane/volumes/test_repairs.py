@@ -164,7 +164,7 @@ def test_a_zone_that_is_gone_is_spread_over_the_others_and_comes_back() -> None:
 
 def test_a_drained_node_is_left_by_all_groups() -> None:
     async def story(cluster: Cluster) -> None:
-        await cluster.metadata.set_draining(NodeId("f"), True)
+        await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
         await cluster.until_well()
         for _ in range(80):
             await cluster.round()
@@ -212,7 +212,7 @@ def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
         # The answer to its creation was lost, and so was its disk.
-        (group,) = (await cluster.metadata.volume("main")).groups
+        (group,) = (await cluster.metadata.state()).volume("main").groups
         group = replace(group, members=tuple(replace(it, created=it.node != "i") for it in group.members))
         await cluster.metadata.change(lambda state: rules._with_group(state, "main", group))
         replacement = cluster.segment("i", _GROUP)
@@ -270,7 +270,7 @@ def test_a_node_without_room_for_a_copy_is_passed_over(drained: bool) -> None:
         await cluster.add("j", "az3")
         cluster.machines[NodeId("i")].cramped = True
         if drained:
-            await cluster.metadata.set_draining(NodeId("f"), True)
+            await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
         else:
             _down(cluster, "f")
         for _ in range(40):
@@ -303,7 +303,7 @@ def test_a_copy_that_can_go_nowhere_else_waits_for_room() -> None:
 def test_a_move_to_a_node_that_cannot_make_it_is_given_up() -> None:
     async def story(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].full = True
-        await cluster.metadata.set_draining(NodeId("f"), True)
+        await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
         for _ in range(20):
             await cluster.round()
         assert await cluster.describe() == ["a b c d e f"]
@@ -320,7 +320,7 @@ def test_after_a_start_nothing_is_placed_on_a_node_that_has_not_answered_yet() -
     async def story(cluster: Cluster) -> None:
         _down(cluster, "i")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
-        await cluster.metadata.set_draining(NodeId("f"), True)
+        await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
         for restarted in (False, True):
             if restarted:
                 cluster.restart_control()
@@ -376,7 +376,7 @@ def test_without_three_that_vote_nothing_is_changed_unless_the_loss_is_accepted(
         for _ in range(20):
             await cluster.round()
         assert await cluster.describe() == ["a b c d e f"]
-        await cluster.metadata.set_loss_accepted("main", _GROUP, True)
+        await cluster.metadata.change(rules.set_loss_accepted, "main", _GROUP, True)
         for _ in range(80):
             await cluster.round()
             cluster.gossip()
@@ -392,7 +392,7 @@ def test_one_copy_that_is_left_is_enough_when_the_loss_is_accepted() -> None:
         _down(cluster, "b", "c", "d", "e", "f")
         for _ in range(20):
             await cluster.round()
-        await cluster.metadata.set_loss_accepted("main", _GROUP, True)
+        await cluster.metadata.change(rules.set_loss_accepted, "main", _GROUP, True)
         for _ in range(200):
             await cluster.round()
             cluster.gossip()
@@ -412,7 +412,9 @@ def test_what_one_of_two_copies_alone_holds_is_not_lost_while_it_is_unreachable_
         _down(cluster, "c", "d", "e", "f")
         for _ in range(10):
             await cluster.round()
-        await cluster.metadata.set_loss_accepted("main", _GROUP, True)  # a and b are left, and b alone has it
+        await cluster.metadata.change(
+            rules.set_loss_accepted, "main", _GROUP, True
+        )  # a and b are left, and b alone has it
         while "+" not in (await cluster.describe())[0].split()[-1]:
             await cluster.round()
         _down(cluster, "b")  # it is started again
@@ -433,7 +435,7 @@ def test_an_accepted_loss_is_over_once_the_copies_are_back() -> None:
         _down(cluster, "c", "d", "e", "f")
         for _ in range(20):
             await cluster.round()
-        await cluster.metadata.set_loss_accepted("main", _GROUP, True)
+        await cluster.metadata.change(rules.set_loss_accepted, "main", _GROUP, True)
         _up(cluster, "c", "d", "e", "f")
         await _pass(cluster, 30)
         cluster.gossip()
@@ -538,10 +540,10 @@ class Story:
                 segment.failed = True
 
     async def _drain(self, node: NodeId) -> None:
-        await self._cluster.metadata.set_draining(node, True)
+        await self._cluster.metadata.change(rules.set_draining, node, True)
 
     async def _undrain(self, node: NodeId) -> None:
-        await self._cluster.metadata.set_draining(node, False)
+        await self._cluster.metadata.change(rules.set_draining, node, False)
 
     async def _begin_opening(self, _: NodeId) -> None:
         group = self._rng.choice(sorted(self._cluster.logs))
@@ -588,7 +590,7 @@ def test_whatever_happens_nothing_is_lost_and_in_the_end_all_is_well(seed: int) 
             await story.go_on()
         for machine in cluster.machines.values():
             machine.up = True
-            await cluster.metadata.set_draining(machine.node.id, False)
+            await cluster.metadata.change(rules.set_draining, machine.node.id, False)
         for name, az in _MORE.items():
             await cluster.add(name, az)  # nodes whose segments have failed may wait for each other
         await cluster.until_well()

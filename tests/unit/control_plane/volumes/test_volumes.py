@@ -13,6 +13,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId, Reason, SlotHolder, WriterTerm
 from control_plane.status.gauges import Gauges
 from control_plane.volumes.controller import FIRST_NODES_S, Volumes
@@ -90,7 +91,7 @@ class Cluster:
         self.volumes = Volumes(self.metadata, rpc_clients, self.observer, self.clock)
 
     async def begin(self) -> None:
-        await self.metadata.put_nodes(NODES, [])
+        await self.metadata.change(rules.put_nodes, NODES, [])
         await self.observer.look(1.0)
         if self.storage.down:
             self.clock.at_s += FIRST_NODES_S
@@ -107,7 +108,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 async def created(cluster: Cluster) -> list[int]:
-    return [group.created_count for group in (await cluster.metadata.volume("main")).groups]
+    return [group.created_count for group in (await cluster.metadata.state()).volume("main").groups]
 
 
 async def test_the_first_volume_is_placed_on_six_nodes_and_opened(cluster: Cluster) -> None:
@@ -119,7 +120,7 @@ async def test_the_first_volume_is_placed_on_six_nodes_and_opened(cluster: Clust
 
 async def test_nodes_that_are_late_at_the_start_are_waited_for(cluster: Cluster) -> None:
     cluster.storage.down = {"h:5"}
-    await cluster.metadata.put_nodes(NODES, [])
+    await cluster.metadata.change(rules.put_nodes, NODES, [])
     await cluster.observer.look(1.0)
     await cluster.volumes.create_main(1 << 20)
     assert await created(cluster) == []
@@ -135,18 +136,20 @@ async def test_three_that_vote_are_enough_to_open_while_the_others_are_filled_in
     await cluster.begin()
     for slot in range(3):
         node = NodeId(f"s{slot + 1}")
-        await cluster.metadata.begin_change("main", GroupId(0), Epoch(slot + 1), slot, node, Reason.REPAIR)
+        await cluster.metadata.change(
+            rules.begin_change, "main", GroupId(0), Epoch(slot + 1), slot, node, Reason.REPAIR
+        )
     assert (await cluster.volumes.open("main", "w1")).epoch == 1
 
 
 async def test_without_enough_nodes_there_is_no_group_and_no_epoch(cluster: Cluster) -> None:
-    await cluster.metadata.put_nodes(NODES[:5], [])
+    await cluster.metadata.change(rules.put_nodes, NODES[:5], [])
     cluster.clock.at_s += FIRST_NODES_S
     with pytest.raises(QuorumLost):
         await cluster.volumes.create_main(1 << 20)
     with pytest.raises(QuorumLost):
         await cluster.volumes.open("main", "w1")
-    assert (await cluster.metadata.volume("main")).epoch == 0
+    assert (await cluster.metadata.state()).volume("main").epoch == 0
 
 
 async def test_four_segments_are_enough_and_none_is_made_empty_from_then_on(cluster: Cluster) -> None:
@@ -175,24 +178,24 @@ async def test_three_segments_are_not(cluster: Cluster) -> None:
     await cluster.begin()
     with pytest.raises(QuorumLost):
         await cluster.volumes.open("main", "w1")
-    assert (await cluster.metadata.volume("main")).epoch == 0
+    assert (await cluster.metadata.state()).volume("main").epoch == 0
 
 
 async def test_a_writer_that_is_replaced_while_segments_are_made_gets_no_epoch(cluster: Cluster) -> None:
     cluster.storage.down = {"h:3", "h:4", "h:5"}
     await cluster.begin()
     cluster.storage.down, cluster.storage.slow = set(), {"h:3", "h:4", "h:5"}
-    await cluster.metadata.promote("main", WriterTerm(1, "w1", "the first writer", 0.0))
+    await cluster.metadata.change(rules.promote, "main", WriterTerm(1, "w1", "the first writer", 0.0))
     opening = asyncio.create_task(cluster.volumes.open("main", "w1"))
-    main = (await cluster.metadata.volume("main")).id
+    main = (await cluster.metadata.state()).volume("main").id
     async with asyncio.timeout(10):
         while not cluster.volumes.is_asking(main, GroupId(0), NodeId("s4")):
             await asyncio.sleep(0)
-    await cluster.metadata.promote("main", WriterTerm(2, "w2", "w1 is lost", 0.0))
+    await cluster.metadata.change(rules.promote, "main", WriterTerm(2, "w2", "w1 is lost", 0.0))
     cluster.storage.hurry.set()
     with pytest.raises(StaleEpoch, match="w2 writes it, not w1"):
         await opening
-    assert (await cluster.metadata.volume("main")).epoch == 0
+    assert (await cluster.metadata.state()).volume("main").epoch == 0
 
 
 async def test_a_group_is_added_once_however_often_it_is_asked_for(cluster: Cluster) -> None:
@@ -223,17 +226,25 @@ async def test_a_volume_grows_where_disks_are_well(cluster: Cluster, known: bool
     """One node in each zone is no good, and holds least: what it had is elsewhere."""
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
-    await cluster.metadata.put_nodes(NINE, [])
+    await cluster.metadata.change(rules.put_nodes, NINE, [])
     (cluster.storage.broken if known else cluster.storage.full).update({"h:6", "h:7", "h:8"})
     await cluster.observer.look(1.0)
     if not known:
-        await cluster.metadata.begin_change("main", GroupId(0), Epoch(1), 0, NodeId("t1"), Reason.REPAIR)
-        await cluster.metadata.begin_change("main", GroupId(0), Epoch(2), 2, NodeId("t2"), Reason.REPAIR)
-        await cluster.metadata.begin_change("main", GroupId(0), Epoch(3), 4, NodeId("t3"), Reason.REPAIR)
+        await cluster.metadata.change(
+            rules.begin_change, "main", GroupId(0), Epoch(1), 0, NodeId("t1"), Reason.REPAIR
+        )
+        await cluster.metadata.change(
+            rules.begin_change, "main", GroupId(0), Epoch(2), 2, NodeId("t2"), Reason.REPAIR
+        )
+        await cluster.metadata.change(
+            rules.begin_change, "main", GroupId(0), Epoch(3), 4, NodeId("t3"), Reason.REPAIR
+        )
         await cluster.volumes.create_missing()
         assert cluster.observer.refusing() == {"t1", "t2", "t3"}
         for slot in (0, 2, 4):
-            await cluster.metadata.end_change("main", GroupId(0), Epoch(4 + slot // 2), slot, keep_new=False)
+            await cluster.metadata.change(
+                rules.end_change, "main", GroupId(0), Epoch(4 + slot // 2), slot, keep_new=False
+            )
     await cluster.volumes.add_group("main", GroupId(1), Epoch(1))
     assert await created(cluster) == [6, 6]
     assert (await cluster.volumes.open("main", "w1")).epoch == 2
@@ -269,7 +280,7 @@ async def test_a_slow_node_is_not_waited_for_and_counts_when_it_comes(
     cluster.storage.slow = {"h:5"}
     await cluster.volumes.add_group("main", GroupId(1), Epoch(1))
     assert await created(cluster) == [6, 5]
-    main = (await cluster.metadata.volume("main")).id
+    main = (await cluster.metadata.state()).volume("main").id
     assert cluster.volumes.is_asking(main, GroupId(1), NodeId("s6"))
     assert not cluster.volumes.is_asking(main, GroupId(1), NodeId("s5"))
     cluster.storage.hurry.set()
@@ -286,7 +297,9 @@ async def test_a_replacement_is_asked_for_though_the_one_it_replaces_still_is(cl
     async with asyncio.timeout(10):
         while await created(cluster) != [6, 5]:
             await asyncio.sleep(0)
-    await cluster.metadata.begin_change("main", GroupId(1), Epoch(1), 5, NodeId("s6"), Reason.REPAIR)
+    await cluster.metadata.change(
+        rules.begin_change, "main", GroupId(1), Epoch(1), 5, NodeId("s6"), Reason.REPAIR
+    )
     making = asyncio.create_task(cluster.volumes.create_missing())
     await asyncio.sleep(0)
     cluster.storage.hurry.set()
@@ -353,8 +366,10 @@ async def test_a_control_plane_that_was_started_anew_does_not_know_what_was_conf
 
 async def test_a_replacement_is_asked_for_with_all_members(cluster: Cluster) -> None:
     await cluster.begin()
-    await cluster.metadata.put_nodes([Node(NodeId("s7"), "az3", "h:6")], [])
-    await cluster.metadata.begin_change("main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR)
+    await cluster.metadata.change(rules.put_nodes, [Node(NodeId("s7"), "az3", "h:6")], [])
+    await cluster.metadata.change(
+        rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR
+    )
     await cluster.observer.look(1.0)
     await cluster.volumes.create_missing()
     (asked,) = [each for address, each in cluster.storage.asked if address == "h:6"]
@@ -363,7 +378,7 @@ async def test_a_replacement_is_asked_for_with_all_members(cluster: Cluster) -> 
         *((slot, f"s{slot + 1}", False) for slot in range(6)),
         (5, "s7", True),
     ]
-    group = (await cluster.metadata.volume("main")).groups[0]
+    group = (await cluster.metadata.state()).volume("main").groups[0]
     assert group.replacements == (SlotHolder(5, NodeId("s7"), created=True, reason=Reason.REPAIR),)
 
 
@@ -371,8 +386,10 @@ async def test_a_replacement_makes_no_group_that_can_be_written(cluster: Cluster
     """Four of six are needed, and a replacement has no vote yet."""
     cluster.storage.down = {"h:3", "h:4", "h:5"}
     await cluster.begin()
-    await cluster.metadata.put_nodes([Node(NodeId("s7"), "az3", "h:6")], [])
-    await cluster.metadata.begin_change("main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR)
+    await cluster.metadata.change(rules.put_nodes, [Node(NodeId("s7"), "az3", "h:6")], [])
+    await cluster.metadata.change(
+        rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR
+    )
     await cluster.observer.look(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [3]
@@ -382,8 +399,8 @@ async def test_a_replacement_makes_no_group_that_can_be_written(cluster: Cluster
 
 async def test_what_was_removed_is_told_of_no_more(cluster: Cluster) -> None:
     await cluster.begin()
-    await cluster.metadata.put_nodes([Node(NodeId("s7"), "az1", "h:7")], [])
-    await cluster.metadata.create_volume("copy", 1 << 20)
+    await cluster.metadata.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
+    await cluster.metadata.change(rules.create_volume, "copy", 1 << 20)
     registry = CollectorRegistry()
     gauges = Gauges(registry, cluster.metadata)
     await cluster.observer.look(1.0)
@@ -391,8 +408,8 @@ async def test_what_was_removed_is_told_of_no_more(cluster: Cluster) -> None:
     assert "s7" in cluster.observer.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) == 0
 
-    await cluster.metadata.remove_node(NodeId("s7"))
-    await cluster.metadata.delete_volume("copy")
+    await cluster.metadata.change(rules.remove_node, NodeId("s7"))
+    await cluster.metadata.change(rules.delete_volume, "copy")
     await cluster.observer.look(1.0)
     await gauges.update(cluster.observer, no_machines())
     assert "s7" not in cluster.observer.node_reports()

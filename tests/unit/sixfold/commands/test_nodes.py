@@ -8,6 +8,7 @@ import pytest
 
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state import rules
 from control_plane.state.model import Node, NodeId
 from launcher.data_directory import DataDirectory
 from launcher.local_instances import emptiest_zone
@@ -41,7 +42,7 @@ def test_a_control_plane_that_cannot_write_is_not_said_to_be_away(tmp_path: Path
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
     store._store._db.execute("PRAGMA max_page_count = 1")  # as many as there are: the disk is full
     with pytest.raises(VolumeBusy, match="write the metadata: database or disk is full"):
-        asyncio.run(store.put_nodes([Node(NodeId("s" * 9999), "az1", "h:1")], []))
+        asyncio.run(store.change(rules.put_nodes, [Node(NodeId("s" * 9999), "az1", "h:1")], []))
     asyncio.run(store.close())
 
 
