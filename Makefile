@@ -98,7 +98,7 @@ smoke:           ## install the package into a new environment and use both engi
 	  "$$work/venv/bin/python" -I tests/smoke.py $(ARGS)
 
 docs: $(VENV)/dev-ready ## rewrite the parts of docs/ that are generated from the code
-	@$(BIN)/python -m tests.docs_tables
+	@$(BIN)/python -m tests.harness.docs_tables
 
 $(VENV)/docs-ready: $(VENV)/ready
 	@umask 022 && $(INSTALL) '.[docs]'

@@ -1,7 +1,7 @@
-# `make docs-site` builds the manual. tests/docs_site.py adds the navigation and the pages outside docs/.
+# `make docs-site` builds the manual. tests/harness/docs_site.py adds the navigation and the pages outside docs/.
 site_name: Sixfold
 site_dir: build/site
-hooks: [tests/docs_site.py]
+hooks: [tests/harness/docs_site.py]
 not_in_nav: /tests/stored/README.md
 
 theme:

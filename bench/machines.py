@@ -21,11 +21,11 @@ from bench.script import parser_of, report, say
 from bench.tables import TextTable
 from cluster.engine import EngineName
 from sixfold.local.layout import parse_size
-from tests.chaos.stage import is_complete
+from tests.harness.chaos.setup import is_complete
 from tests.machines.chaos import Loss, killed, without_power
 from tests.machines.hosts import DEADLINE_S, Host, connect, until
-from tests.machines.pulse import Pulse
-from tests.machines.three import ThreeMachines
+from tests.machines.three_machines import ThreeMachines
+from tests.machines.write_probe import Pulse
 
 LOOK_S: Final = 0.02
 PARTS: Final = ("join", "loss", "cost")

@@ -12,7 +12,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from runtime.aws_signature import KEY_FILE, REGION, read_access_key
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 QUICKLY: Final = {"Delay": 0.25, "MaxAttempts": 400}
 """The WaiterConfig of tests."""

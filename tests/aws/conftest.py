@@ -10,7 +10,7 @@ from aws_advanced_python_wrapper.utils.properties import Properties
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.aws.aws_tools import client_of
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 _TIMEOUT_S = 300
 """A test may first have to start the cluster and one of its own, while two other processes do the same."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 from clients.clusters import CLUSTERS
 from proto import clusters_pb2 as pb
 from runtime.rpc.socket_transport import SocketTransport
-from tests.cluster.dialects import ERRORS
+from tests.harness.dialects import ERRORS
 from volume.errors import VolumeError
 
 

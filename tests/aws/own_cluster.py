@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import psycopg
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 ADMIN: Final = "boss"
 PASSWORD: Final = "it's a $ecret \\ %s"

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.aws.aws_tools import environment_of
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 EXAMPLE: Final = Path(__file__).parents[2] / "examples/terraform/main.tf"
 

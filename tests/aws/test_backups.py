@@ -6,7 +6,7 @@ import pytest
 
 from tests.aws.aws_tools import client_of, wait
 from tests.aws.own_cluster import ADMIN, PASSWORD, OwnCluster, own_cluster
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 
 def _token(own):

@@ -1,10 +1,8 @@
 """The console of a real cluster: over plain HTTP, and in one session of Chromium."""
 
-import json
 import math
 import stat
 import time
-from http.client import HTTPConnection
 
 import pytest
 from selenium.webdriver import Keys
@@ -12,29 +10,10 @@ from selenium.webdriver import Keys
 from api.console.actions import ACTIONS
 from tests.aws.aws_tools import url_of
 from tests.aws.browser import Browser
+from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.control_port import Plane
 
 MARKUP = "<img src=x onerror=alert(1)>"
-
-
-def link_of(cluster):
-    return cluster.must("console", "--print").strip()
-
-
-def send(cluster, path, fields=None, headers=None):
-    connection = HTTPConnection(cluster.spec().process("api").address, timeout=60)
-    body = None if fields is None else json.dumps(fields)
-    connection.request("GET" if fields is None else "POST", path, body, headers or {})
-    response = connection.getresponse()
-    text = response.read().decode()
-    connection.close()
-    return response.status, json.loads(text) if text.startswith("{") else text, response.headers
-
-
-def sign_in(cluster, link):
-    status, answer, headers = send(cluster, "/console/sign-in", {"code": link.partition("#code=")[2]})
-    assert status == 200, answer
-    return {"Cookie": headers["Set-Cookie"].partition(";")[0], "X-Sixfold-Proof": answer["proof"]}
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,7 @@
 """A global cluster on two real regions, each with its own api process."""
 
 from tests.aws.aws_tools import client_of, refused
-from tests.cluster.real_regions import global_database
+from tests.harness.real_regions import global_database
 
 OWN = "arn:aws:rds:us-west-2:000000000000:cluster:main"
 OTHER = "arn:aws:rds:region2:000000000000:cluster:main"

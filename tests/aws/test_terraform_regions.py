@@ -4,7 +4,7 @@ import pytest
 
 from tests.aws.aws_tools import url_of
 from tests.aws.terraform import Terraform
-from tests.cluster.real_regions import global_database
+from tests.harness.real_regions import global_database
 
 FILE = """
 provider "aws" {

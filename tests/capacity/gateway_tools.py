@@ -12,7 +12,7 @@ from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from endpoints.gateway.postgres.messages import HEAD, OPENING, field, message
 from proto import clusters_pb2
 from runtime.rpc.socket_transport import SocketTransport
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 
 class Gated(Cluster):

@@ -31,8 +31,8 @@ from sixfold.options import control_address
 from tests.capacity.loop_clients import FAULTS, KILL, Ledger, LoopClient
 from tests.capacity.loop_drivers import DRIVERS
 from tests.capacity.loop_states import SCHEMA, STATES
-from tests.cluster.dialects import DIALECTS
-from tests.cluster.real_cluster import Cluster
+from tests.harness.dialects import DIALECTS
+from tests.harness.real_cluster import Cluster
 from volume.ids import MAIN_VOLUME
 
 _WAIT_S_MAX: Final = 90.0

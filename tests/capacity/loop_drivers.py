@@ -8,7 +8,7 @@ import psycopg
 import pymysql
 
 from cluster.engine import EngineName
-from tests.cluster import mysql_dialect
+from tests.harness import mysql_dialect
 
 WAIT_S: Final = 90
 ERRORS: Final = (

@@ -1,8 +1,6 @@
 """ACUs on a real cluster of each engine."""
 
-import threading
 import urllib.request
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -13,35 +11,14 @@ from launcher.data_directory import DataDirectory
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import rows
 from sixfold.testing.temporary import temporary_cluster
+from tests.capacity.cpu_load import load_on
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
-WORK = {
-    "postgres": "SELECT count(*) FROM generate_series(1, 50000)",
-    "mysql": "SELECT benchmark(50000, md5('x'))",
-}
 BUFFERS = {
     "postgres": "SELECT pg_size_bytes(current_setting('shared_buffers'))",
     "mysql": "SELECT @@innodb_buffer_pool_size",
 }
-
-
-@contextmanager
-def load_on(cluster):
-    over = threading.Event()
-
-    def work():
-        with cluster.connect() as session:
-            while not over.is_set():
-                rows(session, WORK[cluster.engine])
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        yield
-    finally:
-        over.set()
-        thread.join()
 
 
 def capacity_of(cluster):

@@ -11,7 +11,7 @@ from sixfold.errors import CommandFailed
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
-from tests.capacity.test_acus import load_on
+from tests.capacity.cpu_load import load_on
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -14,7 +14,7 @@ from endpoints.gateway.mysql import handshake
 from endpoints.gateway.mysql.packets import packet
 from endpoints.gateway.postgres.messages import ASKS_FOR_TLS, OPENING
 from tests.capacity import traffic
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -19,7 +19,7 @@ from pymysql.constants import CLIENT
 from db_instance.engines.programs import MYSQL
 from endpoints.gateway.mysql.packets import Command, packet
 from runtime.aws_signature import REGION, read_access_key
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

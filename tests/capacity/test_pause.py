@@ -2,23 +2,9 @@
 
 import json
 
-from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import rows
 from sixfold.testing.temporary import temporary_cluster
-
-SOON = ("--min-acu", "0", "--pause-after", "1s")
-
-
-def instance_pids(status):
-    return [each["pid"] for each in status["processes"] if each["role"] == "instance" and each["pid"]]
-
-
-def until_paused(cluster):
-    def is_paused():
-        status = cluster.status()
-        return status["paused"] and not instance_pids(status)
-
-    wait_until(is_paused, "the pause")
+from tests.capacity.auto_pause import SOON, until_paused
 
 
 def test_an_idle_session_lives_through_a_pause_that_only_a_statement_ends():

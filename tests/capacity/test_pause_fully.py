@@ -19,7 +19,7 @@ from sixfold.options import control_address
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
-from tests.capacity.test_pause import SOON, instance_pids, until_paused
+from tests.capacity.auto_pause import SOON, instance_pids, until_paused
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Final
 
 from cluster.engine import EngineName
-from tests.chaos.cluster import REPLACE_AFTER_S, Cluster
-from tests.chaos.faults import ALONE, FAULTS
-from tests.chaos.play import play, read_options
+from tests.harness.chaos.faults import ALONE, FAULTS
+from tests.harness.chaos.namespace_cluster import REPLACE_AFTER_S, Cluster
+from tests.harness.chaos.runner import play, read_options
 
 _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/chaos-mysql"}
 

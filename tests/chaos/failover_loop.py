@@ -19,15 +19,15 @@ from typing import Final
 
 from cluster.engine import EngineName
 from control_plane.probes.health import RepairTimeouts
-from tests.chaos.clients import Gate
-from tests.chaos.cluster import CONTROL, INSTANCES, ZONES, Cluster
-from tests.chaos.history import History, longest_silence_s, quantile
-from tests.chaos.judgement import Finding, judge_answers, judge_files, judge_readers
-from tests.chaos.network import CommandFailed, Undo
-from tests.chaos.stage import Load, is_complete, on_stage, start
-from tests.chaos.workloads import keys_are_new
-from tests.checkers.history import Outcome
-from tests.cluster.dialects import add_engine_option
+from tests.harness.chaos.checks import Finding, judge_answers, judge_files, judge_readers
+from tests.harness.chaos.clients import Gate
+from tests.harness.chaos.history import History, longest_silence_s, quantile
+from tests.harness.chaos.namespace_cluster import CONTROL, INSTANCES, ZONES, Cluster
+from tests.harness.chaos.network import CommandFailed, Undo
+from tests.harness.chaos.setup import Load, is_complete, on_stage, start
+from tests.harness.chaos.workloads import keys_are_new
+from tests.harness.checkers.history import Outcome
+from tests.harness.dialects import add_engine_option
 
 _ROOT: Final = Path(__file__).parents[2]
 _LOAD_S: Final = (0.1, 1.0)

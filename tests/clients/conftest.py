@@ -10,9 +10,9 @@ import psycopg
 import pymysql
 import pytest
 
-from tests.clients.database import Database
 from tests.clients.mysql_database import MySqlDatabase
-from tests.cluster.real_cluster import Cluster
+from tests.harness.postgres_database import Database
+from tests.harness.real_cluster import Cluster
 
 _GATEWAY = ("--gateway",) if os.environ.get("SIXFOLD_TEST_GATEWAY") else ()
 

@@ -9,7 +9,7 @@ import pymysql
 
 from db_instance.engines.programs import MYSQL
 from sixfold.testing.drivers import rows
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.clients.database import Database
+from tests.harness.postgres_database import Database
 
 
 def test_migrate_and_the_admin_pages(database: Database) -> None:

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from tests.clients.database import Database
+from tests.harness.postgres_database import Database
 
 VALUES = {
     "smallint": -7,

@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from db_instance.engines.programs import POSTGRES
-from tests.clients.database import Database
+from tests.harness.postgres_database import Database
 
 EXTENSIONS = sorted(path.stem for path in POSTGRES.installed.glob("share/**/extension/*.control"))
 

@@ -4,8 +4,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 from sixfold.local.layout import cluster_spec
-from tests.clients.database import Database
-from tests.docs_tables import metric_rows
+from tests.harness.docs_tables import metric_rows
+from tests.harness.postgres_database import Database
 
 
 def test_every_served_metric_is_documented(server: Database) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.database import Database
+from tests.harness.postgres_database import Database
 
 SHOP = (Path(__file__).parent / "shop.sql").read_text()
 

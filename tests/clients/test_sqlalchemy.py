@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, selectinload
 from sqlalchemy.types import String
 
-from tests.clients.database import Database
+from tests.harness.postgres_database import Database
 
 
 class Kind(enum.Enum):

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.engine_host import EngineHost
-from tests.cluster.real_cluster import Cluster, running
+from tests.harness.engine_host import EngineHost
+from tests.harness.real_cluster import Cluster, running
 
 
 @pytest.fixture

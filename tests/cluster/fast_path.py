@@ -5,7 +5,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 needs_fast_path = pytest.mark.skipif(
     find_spec("db_instance._fast_commit") is None, reason="the C extensions are not built"

@@ -13,10 +13,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from tests.cluster.dialects import Contents, add_engine_option, contents, differences
-from tests.cluster.ledger import until_acknowledged
-from tests.cluster.real_cluster import Cluster
 from tests.cluster.restore_loop import TimedLedger, as_typed, under_load
+from tests.harness.dialects import Contents, add_engine_option, contents, differences
+from tests.harness.ledger import until_acknowledged
+from tests.harness.real_cluster import Cluster
 from volume.ids import MAIN_VOLUME
 
 _WIDE_ROWS: Final = 2_000

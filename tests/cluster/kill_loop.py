@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Final
 
 from launcher import pids
-from tests.cluster.builder import Builder
-from tests.cluster.dialects import DIALECTS, add_engine_option
-from tests.cluster.ledger import Ledger, Verdict, run_clients
-from tests.cluster.real_cluster import Cluster
+from tests.harness.dialects import DIALECTS, add_engine_option
+from tests.harness.ledger import Ledger, Verdict, run_clients
+from tests.harness.real_cluster import Cluster
+from tests.harness.schema_builder import Builder
 
 _CLIENTS: Final = 4
 _LOAD_S: Final = (0.3, 1.5)

@@ -19,7 +19,7 @@ from psycopg import OperationalError
 
 from bench.processes import cpu_seconds
 from db_instance.engines.postgres.binaries import find_binaries
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 _ROWS_PER_GB = 6_400_000
 _DEADLINE_S = 3600.0

@@ -17,8 +17,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from tests.cluster.dialects import ERRORS, add_engine_option
-from tests.cluster.real_regions import RealRegion, cut, global_database
+from tests.harness.dialects import ERRORS, add_engine_option
+from tests.harness.real_regions import RealRegion, cut, global_database
 
 _ONE_WAY_S: Final = 0.075
 _EVERY_S: Final = 0.025

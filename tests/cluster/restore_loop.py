@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.cluster.dialects import Connect, add_engine_option
-from tests.cluster.ledger import Ledger, Load, look, until_acknowledged
-from tests.cluster.real_cluster import Cluster
+from tests.harness.dialects import Connect, add_engine_option
+from tests.harness.ledger import Ledger, Load, look, until_acknowledged
+from tests.harness.real_cluster import Cluster
 
 
 class TimedLedger(Ledger):

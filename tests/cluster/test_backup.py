@@ -11,7 +11,7 @@ from backup.restore_plan import plan_restore
 from backup.store import BackupStore
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 from tests.harness.s3 import BUCKET, KEY_ID, SECRET, TOKEN, s3_server
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]

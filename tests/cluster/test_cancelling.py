@@ -10,7 +10,7 @@ import pytest
 
 from db_instance.engines.postgres.binaries import find_binaries
 from endpoints.cancel_routing import SLOW_S
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 _QUERY = "SELECT pg_sleep(600)"
 

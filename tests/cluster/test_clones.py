@@ -15,7 +15,7 @@ from control_plane.config import instance_of
 from sixfold.commands.clusters import moment_us
 from sixfold.control_client import ControlClient
 from sixfold.testing.commands import SIXFOLD
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 from volume.errors import InvalidRequest
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from db_instance.engines.engine import EngineError, EngineKilled, Upstream
 from db_instance.engines.postgres.binaries import find_binaries
-from tests.cluster.engine_host import EngineHost, nothing
+from tests.harness.engine_host import EngineHost, nothing
 
 _OWNER = 7
 _USED = 5

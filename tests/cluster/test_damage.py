@@ -2,7 +2,7 @@
 
 import random
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 _ROWS = 24_000
 _ROW_BYTES = 1_000

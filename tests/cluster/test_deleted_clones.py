@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from cluster.endpoint import GATEWAY_METRICS_PORT
 from db_instance.capacity.parent_cgroup import NoCgroup, find_home
 from launcher.pids import find
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 from volume.limits import MIB
 
 _DEADLINE_S = 90.0

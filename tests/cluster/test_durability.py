@@ -6,8 +6,8 @@ import pytest
 
 from tests.cluster.fast_path import check_rows, insert_on_the_fast_path, needs_fast_path
 from tests.cluster.kill_loop import play_round
-from tests.cluster.ledger import Ledger
-from tests.cluster.real_cluster import Cluster
+from tests.harness.ledger import Ledger
+from tests.harness.real_cluster import Cluster
 
 
 @pytest.fixture

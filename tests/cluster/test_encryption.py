@@ -1,65 +1,23 @@
 """No folder of an encrypted cluster has the text of a table, and the same search finds it in a plain cluster."""
 
-import errno
 import json
 import os
 import secrets
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from cluster.engine import EngineName
 from runtime.encryption.encrypted_disk import HEAD_BYTES
-from tests.cluster.real_cluster import Cluster
+from tests.harness.plaintext import MARK, places_with_mark
+from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-MARK = secrets.token_hex(10)
-"""Random, so that compression keeps its first occurrence in each page."""
 ROWS = 2**13
 PLACES = {"storage", "cache", "unnamed", "tmp", "backup"}
-
-
-def _place(path: Path) -> str:
-    named = {"hot": "storage", "segments": "storage", "cache": "cache", "tmp": "tmp", "backup": "backup"}
-    return next((named[part] for part in path.parts if part in named), str(path))
-
-
-def _has_mark(path: Path) -> bool:
-    """Holes are left out: the cache has gigabytes of them."""
-    with suppress(FileNotFoundError):
-        if path.is_file():
-            with path.open("rb") as file:
-                return any(MARK.encode() in part for part in _data_of(file.fileno()))
-    return False
-
-
-def _data_of(file: int) -> Iterator[bytes]:
-    end = 0
-    while True:
-        try:
-            start = os.lseek(file, end, os.SEEK_DATA)
-            end = os.lseek(file, start, os.SEEK_HOLE)
-        except OSError as error:
-            if error.errno == errno.ENXIO:
-                return
-            raise
-        yield os.pread(file, end - start, start)
-
-
-def places_with_mark(root: Path, cluster: Cluster | None = None) -> set[str]:
-    """Every file below the root, server logs included, and the files without a name that the cluster's processes hold."""
-    files = (Path(folder, name) for folder, _, names in os.walk(root) for name in names)
-    found = {_place(path.relative_to(root)) for path in files if _has_mark(path)}
-    for pid in cluster.pids().values() if cluster else ():
-        for link in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(FileNotFoundError):
-                target = os.readlink(link)
-                if target.startswith(str(root)) and target.endswith("(deleted)") and _has_mark(link):
-                    found.add("unnamed")
-    return found
 
 
 def _fill(connection) -> None:

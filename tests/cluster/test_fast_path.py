@@ -13,7 +13,7 @@ from cluster.engine import EngineName
 from runtime.rpc.log_messages import read_ack
 from runtime.rpc.stream_format import HEAD
 from tests.cluster.fast_path import check_rows, counter, insert_on_the_fast_path, needs_fast_path, text_of
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 from volume.frame import MAGIC_BYTES, read_header
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), needs_fast_path]

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 
 def test_a_paused_writer_answers_nothing_outdated_and_commits_nothing(cluster: Cluster) -> None:

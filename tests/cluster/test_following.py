@@ -10,8 +10,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.cluster.engine_processes import backends
-from tests.cluster.real_cluster import Cluster
+from tests.harness.engine_processes import backends
+from tests.harness.real_cluster import Cluster
 
 
 @pytest.fixture(scope="module")

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineName
-from tests.cluster.dialects import ERRORS, Connection
-from tests.cluster.real_cluster import Cluster
+from tests.harness.dialects import ERRORS, Connection
+from tests.harness.real_cluster import Cluster
 from volume.limits import GIB, MIB, RESERVE_BYTES
 
 pytestmark = [

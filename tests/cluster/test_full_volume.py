@@ -9,7 +9,7 @@ import pytest
 from db_instance import volume_files
 from db_instance.files import free_space, temporary_file
 from db_instance.mount import server
-from tests.cluster.engine_host import EngineHost
+from tests.harness.engine_host import EngineHost
 from tests.harness.mounted_volume import MountedVolume, needs_mount
 from volume.limits import MIB, PAGE_SIZE_BYTES
 

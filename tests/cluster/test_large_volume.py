@@ -13,10 +13,10 @@ from cluster.engine import EngineName
 from db_instance.files.pages import GROUP_PAGES, PAGE, TEMPORARY_FIRST, Run
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
-from tests.cluster import real_cluster
-from tests.cluster.ledger import until_acknowledged
-from tests.cluster.real_cluster import Cluster
 from tests.cluster.restore_loop import TimedLedger, lose_everything, under_load
+from tests.harness import real_cluster
+from tests.harness.ledger import until_acknowledged
+from tests.harness.real_cluster import Cluster
 from tests.harness.sparse_volume import filler_pages
 from volume.ids import WIDE_FIRST
 from volume.limits import VOLUME_BYTES_MAX, VOLUME_RESERVE_BYTES

@@ -9,8 +9,8 @@ import pytest
 
 from cluster.engine import EngineName
 from db_instance.load_skipping import UNUSED_S
-from tests.cluster.dialects import ERRORS
-from tests.cluster.real_cluster import Cluster
+from tests.harness.dialects import ERRORS
+from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

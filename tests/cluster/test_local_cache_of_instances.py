@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 from volume.limits import MIB
 from volume_client.local.cache import FREE_BYTES_MIN
 

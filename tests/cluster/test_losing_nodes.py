@@ -6,7 +6,7 @@ import time
 import psycopg
 import pytest
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 _DOWN_S_MAX = 10.0
 _A_WHILE_S = 3.0

@@ -11,7 +11,7 @@ import pytest
 
 from cluster.engine import EngineName
 from db_instance.engines.mysql.binaries import find_binaries
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -12,7 +12,7 @@ from db_instance.engines.mysql.binaries import check_settings, find_binaries
 from db_instance.engines.mysql.server import Mysql
 from runtime.clock import RealClock
 from runtime.tls.self_signed import self_signed
-from tests.cluster.engine_host import EngineHost, nothing
+from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.own_network import OTHER_ADDRESS, own_network
 
 pytestmark = pytest.mark.long

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cluster.ledger import Ledger, run_clients
-from tests.cluster.real_cluster import Cluster, running
+from tests.harness.ledger import Ledger, run_clients
+from tests.harness.real_cluster import Cluster, running
 
 _CLIENTS = 3
 _REST_S = 0.03

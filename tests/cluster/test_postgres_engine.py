@@ -25,7 +25,7 @@ from db_instance.engines.process import EngineProcess
 from db_instance.engines.programs import POSTGRES
 from db_instance.engines.watchdog import Launch
 from runtime.tls.self_signed import self_signed
-from tests.cluster.engine_host import LEASE_S, EngineHost
+from tests.harness.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports
 
 _ROOT = Path(__file__).parents[2]
@@ -149,7 +149,7 @@ async def test_stopped_processes_end_with_the_lease_too(host: EngineHost) -> Non
 
 def test_the_engine_ends_with_its_instance(folder: Path) -> None:
     port = free_ports(1)
-    command = [sys.executable, "-m", "tests.cluster.engine_host", folder, str(port)]
+    command = [sys.executable, "-m", "tests.harness.engine_host", folder, str(port)]
     environment = {**os.environ, "PYTHONPATH": "."}
     with subprocess.Popen(command, cwd=_ROOT, env=environment, stdout=subprocess.PIPE) as instance:
         assert instance.stdout is not None
@@ -292,7 +292,7 @@ def test_it_works_without_root(folder: Path) -> None:
         subprocess.run([python, "-m", "venv", "--without-pip", venv], check=True)
         (venv / "postgresql").symlink_to(POSTGRES.installed)
         python = str(venv / "bin/python")
-        subprocess.run([python, "-c", "import tests.cluster"], env=environment, check=True, **anybody)
+        subprocess.run([python, "-c", "import tests.harness"], env=environment, check=True, **anybody)
     except (OSError, subprocess.CalledProcessError):
         pytest.skip("another user cannot run Python here")
     command = [python, "-m", "pytest", "-p", "no:cacheprovider", "-k", "survives or ends_before", __file__]

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from tests.cluster.real_cluster import Cluster
+from tests.harness.real_cluster import Cluster
 
 
 def _ask(cluster: Cluster, id: str, statement: str) -> list[tuple[object, ...]]:

@@ -10,7 +10,7 @@ import pymysql
 import pytest
 
 from cluster.engine import EngineName
-from tests.cluster.real_regions import cut, global_database
+from tests.harness.real_regions import cut, global_database
 
 each_engine = pytest.mark.parametrize("engine", EngineName)
 

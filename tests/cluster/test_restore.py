@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from sixfold.commands.status import status_of
-from tests.cluster.real_cluster import Cluster
 from tests.cluster.restore_loop import TimedLedger, lose_everything, remove, restore
+from tests.harness.real_cluster import Cluster
 from tests.harness.s3 import BUCKET, SECRET, s3_server
 
 pytestmark = pytest.mark.timeout(600)

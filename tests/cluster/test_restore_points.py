@@ -7,7 +7,7 @@ import pytest
 from cluster.engine import EngineName
 from sixfold.errors import CommandFailed
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
-from tests.cluster.real_regions import RealRegion, cut, global_database
+from tests.harness.real_regions import RealRegion, cut, global_database
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -9,8 +9,8 @@ import pytest
 
 from launcher import pids
 from launcher.data_directory import DataDirectory
-from tests.clients.database import Database
-from tests.cluster.real_cluster import Cluster
+from tests.harness.postgres_database import Database
+from tests.harness.real_cluster import Cluster
 
 _OF_ANOTHER_SERVER = """-- PostgreSQL database cluster dump
 DROP DATABASE shop;

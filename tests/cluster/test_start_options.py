@@ -13,8 +13,8 @@ from db_instance.engines.mysql.binaries import find_binaries
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.programs import MYSQL
 from runtime.clock import RealClock
-from tests.cluster.engine_host import EngineHost, nothing
-from tests.cluster.real_cluster import Cluster
+from tests.harness.engine_host import EngineHost, nothing
+from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -12,9 +12,9 @@ from typing import Final
 import psycopg
 import pytest
 
-from tests.clients.database import Database
-from tests.cluster.real_cluster import Cluster
 from tests.harness.own_network import OTHER_ADDRESS, own_network_or_skip
+from tests.harness.postgres_database import Database
+from tests.harness.real_cluster import Cluster
 from tests.harness.stored import unpack
 
 pytestmark = [

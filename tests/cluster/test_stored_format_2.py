@@ -11,9 +11,9 @@ from typing import Final
 import boto3
 import pytest
 
-from tests.clients.database import Database
-from tests.cluster.real_cluster import Cluster
 from tests.harness.own_network import own_network_or_skip
+from tests.harness.postgres_database import Database
+from tests.harness.real_cluster import Cluster
 from tests.harness.stored import unpack
 
 _STORED: Final = Path(__file__).parents[3] / "shared" / "stored"

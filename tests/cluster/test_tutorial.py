@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs_links import shell_script
+from tests.harness.docs_links import shell_script
 from tests.harness.own_network import own_network_or_skip
 from tests.harness.wheel import ROOT
 

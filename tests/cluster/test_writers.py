@@ -14,7 +14,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from tests.cluster.real_group import MEMBERS, Group
+from tests.cluster.multi_writer_cluster import MEMBERS, Group
 from tests.harness.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]

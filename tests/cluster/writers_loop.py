@@ -19,8 +19,8 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.cluster.ledger import until_acknowledged
-from tests.cluster.real_group import MEMBERS, Group
+from tests.cluster.multi_writer_cluster import MEMBERS, Group
+from tests.harness.ledger import until_acknowledged
 
 
 @contextmanager

@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 import psycopg
 
 from control_plane.failover.rules import STEADY_S
-from tests.cluster.ledger import Ledger, Load, until_acknowledged
 from tests.containers.commands import try_commands
+from tests.harness.ledger import Ledger, Load, until_acknowledged
 
 _DEPLOY: Final = Path(__file__).parents[2] / "deploy"
 _HOSTS: Final = ("172.28.1.11", "172.28.2.12", "172.28.3.13")

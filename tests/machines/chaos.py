@@ -10,11 +10,11 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Final
 
 from cluster.engine import EngineName
-from tests.chaos.mischief import FaultInjector, Faults
-from tests.chaos.play import play, read_options
-from tests.chaos.stage import is_complete
+from tests.harness.chaos.injector import FaultInjector, Faults
+from tests.harness.chaos.runner import play, read_options
+from tests.harness.chaos.setup import is_complete
 from tests.machines.hosts import Host
-from tests.machines.three import ThreeMachines
+from tests.machines.three_machines import ThreeMachines
 
 Loss = Callable[[ThreeMachines, list[Host]], AbstractContextManager[None]]
 

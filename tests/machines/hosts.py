@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar
 import psycopg
 import pytest
 
-from tests.chaos.network import FROM_HOST, TO_HOST, Network, Undo
+from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
 
 T = TypeVar("T")
 

@@ -8,8 +8,8 @@ import pymysql
 import pytest
 
 from runtime.tls.certificates import found_cluster
-from tests.machines.growing import found, grow
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root, until
+from tests.machines.joining import found, grow
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
 

@@ -6,8 +6,8 @@ import shutil
 import psycopg
 import pytest
 
-from tests.machines.growing import grow
 from tests.machines.hosts import connect, hosts, needs_root, until
+from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 

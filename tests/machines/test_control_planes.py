@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines.growing import grow, is_settled, join
 from tests.machines.hosts import connect, hosts, needs_root, until
-from tests.machines.pulse import Pulse
+from tests.machines.joining import grow, is_settled, join
+from tests.machines.write_probe import Pulse
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -6,9 +6,9 @@ import secrets
 import psycopg
 import pytest
 
-from tests.cluster.test_encryption import MARK, places_with_mark
-from tests.machines.growing import found, is_settled, join
+from tests.harness.plaintext import MARK, places_with_mark
 from tests.machines.hosts import connect, hosts, needs_root, until
+from tests.machines.joining import found, is_settled, join
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -4,8 +4,8 @@ import psycopg
 import pytest
 
 from cluster.endpoint import GATEWAY_PORT
-from tests.machines.growing import grow
 from tests.machines.hosts import SQL_PORT, hosts, needs_root, until
+from tests.machines.joining import grow
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
 

@@ -6,9 +6,9 @@ from functools import partial
 import psycopg
 import pytest
 
-from tests.machines.growing import found, is_settled, join
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root, until
-from tests.machines.pulse import Pulse
+from tests.machines.joining import found, is_settled, join
+from tests.machines.write_probe import Pulse
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -3,8 +3,8 @@
 import psycopg
 import pytest
 
-from tests.machines.growing import found
 from tests.machines.hosts import connect, hosts, needs_root
+from tests.machines.joining import found
 
 
 @needs_root

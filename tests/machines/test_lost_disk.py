@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
-from tests.machines.growing import grow, is_settled
 from tests.machines.hosts import hosts, needs_root, until
+from tests.machines.joining import grow, is_settled
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.machines.growing import grow
 from tests.machines.hosts import hosts, needs_root, until
+from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -20,14 +20,13 @@ from cluster.engine import EngineName
 from proto.control_pb2 import StatusReply, StatusRequest
 from runtime.tls.directory import read_policy
 from sixfold.control_client import ControlClient, ControlTarget
-from tests.chaos.clients import Gate
-from tests.chaos.cluster import INSTANCES
-from tests.chaos.history import History
-from tests.chaos.judgement import Finding, judge, scrub_all, wait_until_whole
-from tests.chaos.machine import ROOT
-from tests.chaos.network import FROM_HOST, TO_HOST, command
-from tests.chaos.play import print_finding
-from tests.chaos.processes import (
+from tests.harness.chaos.checks import Finding, judge, scrub_all, wait_until_whole
+from tests.harness.chaos.clients import Gate
+from tests.harness.chaos.history import History
+from tests.harness.chaos.machine import ROOT
+from tests.harness.chaos.namespace_cluster import INSTANCES
+from tests.harness.chaos.network import FROM_HOST, TO_HOST, command
+from tests.harness.chaos.processes import (
     CONTROL,
     CONTROL_PORT,
     INSTANCE_PORT,
@@ -36,10 +35,11 @@ from tests.chaos.processes import (
     SQL_PORT,
     Processes,
 )
-from tests.chaos.stage import Load, is_complete, on_stage, start
-from tests.cluster.dialects import ERRORS
+from tests.harness.chaos.runner import print_finding
+from tests.harness.chaos.setup import Load, is_complete, on_stage, start
+from tests.harness.dialects import ERRORS
 from tests.machines.hosts import until
-from tests.machines.pulse import Pulse
+from tests.machines.write_probe import Pulse
 
 RELEASE: Final = "018d316"
 _NODES: Final = {f"s{number}": f"az{(number + 1) // 2}" for number in range(1, 7)}

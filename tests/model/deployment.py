@@ -14,8 +14,8 @@ from typing import Any, Final, TypeVar
 
 from cluster.engine import EngineName
 from launcher import pids
-from tests.cluster.dialects import ERRORS, Connect
-from tests.cluster.real_cluster import Cluster
+from tests.harness.dialects import ERRORS, Connect
+from tests.harness.real_cluster import Cluster
 from tests.model.ledger import Ledger, Rows, Violation
 from tests.model.plan import Interrupt
 

@@ -1,6 +1,6 @@
 """Two more workloads, whose histories are judged at the end: lists that are appended to, and registers.
 
-The judges (tests/checkers) know nothing of the database: strict serializability of the lists' transactions,
+The judges (tests/harness/checkers) know nothing of the database: strict serializability of the lists' transactions,
 linearizability of each register.
 """
 
@@ -9,10 +9,10 @@ import random
 from itertools import count
 from typing import Final
 
-from tests.checkers import list_append, register
-from tests.checkers.history import Outcome
-from tests.checkers.list_append import Append, Read, Transaction
-from tests.checkers.register import Operation
+from tests.harness.checkers import list_append, register
+from tests.harness.checkers.history import Outcome
+from tests.harness.checkers.list_append import Append, Read, Transaction
+from tests.harness.checkers.register import Operation
 from tests.simulation.bank import EXPECTED
 from tests.simulation.instance import Instance
 from tests.simulation.sqlite_engine import Session

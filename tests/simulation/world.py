@@ -13,7 +13,7 @@ from db_instance.files.pages import Run
 from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
-from tests.checkers.file_system import check
+from tests.harness.checkers.file_system import check
 from tests.simulation import bank, control, high_pages, histories, log_programs, notes, programs
 from tests.simulation.bank import EXPECTED, Bank, Ledger
 from tests.simulation.control import Control

@@ -314,3 +314,28 @@ def test_no_files_of_the_runtime_import_each_other() -> None:
         for module, file in modules.items()
     }
     TopologicalSorter(needs).prepare()  # raises CycleError
+
+
+_TEST_CODE: Final = sorted(str(path.relative_to(_ROOT)) for path in (_ROOT / "tests").rglob("*.py"))
+_TEST_LIBRARIES: Final = {"harness", "simulation"}
+"""The folders that every test may import. The simulator's disk, clock and network also serve unit tests."""
+
+
+def _imported_test_code() -> list[tuple[str, int, list[str]]]:
+    """File, line and the parts of the name after `tests`, for each import from tests/ within tests/."""
+    found = ((file, line, name.split(".")) for file in _TEST_CODE for line, name in _imports(file))
+    return [(file, line, parts[1:]) for file, line, parts in found if parts[0] == "tests"]
+
+
+def test_no_test_file_is_imported() -> None:
+    for file, line, parts in _imported_test_code():
+        assert not any(part.startswith("test_") or part == "conftest" for part in parts), (
+            f"{file}:{line} imports a test file: move the shared code to a helper module"
+        )
+
+
+def test_test_folders_share_code_only_through_the_harness() -> None:
+    for file, line, parts in _imported_test_code():
+        assert parts[0] in {file.split("/")[1], *_TEST_LIBRARIES}, (
+            f"{file}:{line} imports from tests/{parts[0]}/: move the shared code to tests/harness/"
+        )

@@ -8,9 +8,17 @@ import pytest
 from typer.main import get_command
 
 from sixfold.cli import _app
-from tests.docs_environment import described_variables, variables_in_code
-from tests.docs_links import inline_code, link_exists, relative_links, shell_script, tracked_files
-from tests.docs_tables import METRICS_FILES, PLACE, ROOT, TABLES, metric_rows, pages, with_current_tables
+from tests.harness.docs_environment import described_variables, variables_in_code
+from tests.harness.docs_links import inline_code, link_exists, relative_links, shell_script, tracked_files
+from tests.harness.docs_tables import (
+    METRICS_FILES,
+    PLACE,
+    ROOT,
+    TABLES,
+    metric_rows,
+    pages,
+    with_current_tables,
+)
 
 
 def _name(file: Path) -> str:
@@ -62,7 +70,7 @@ def test_pages_that_source_files_name_exist() -> None:
 
 
 def test_every_environment_variable_is_described() -> None:
-    assert variables_in_code(ROOT) == described_variables(), "edit tests/docs_environment.py"
+    assert variables_in_code(ROOT) == described_variables(), "edit tests/harness/docs_environment.py"
 
 
 def test_the_metrics_table_covers_every_module_that_defines_metrics() -> None:

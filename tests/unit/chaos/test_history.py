@@ -5,8 +5,8 @@ import pymysql
 import pytest
 from psycopg import errors
 
-from tests.chaos.history import Sample, figures, longest_silence_s, outcome_of
-from tests.checkers.history import Outcome
+from tests.harness.chaos.history import Sample, figures, longest_silence_s, outcome_of
+from tests.harness.checkers.history import Outcome
 
 OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 

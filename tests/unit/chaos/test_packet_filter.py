@@ -4,7 +4,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from tests.chaos.packet_filter import drop_all, drop_from, drop_some
+from tests.harness.chaos.packet_filter import drop_all, drop_from, drop_some
 
 DROP, PASS = 2, 0xFFFFFFFF
 RANDOM = 0xFFFFF038

@@ -2,14 +2,14 @@
 
 from typing import Any
 
-from tests.chaos.any_cluster import ailments, copies_are_alike
-from tests.chaos.faults import FAULTS
-from tests.chaos.history import Sample
-from tests.chaos.judgement import Finding
-from tests.chaos.machine import Exit
-from tests.chaos.mischief import FaultRecord
-from tests.chaos.report import Run, commits_by_second, markdown
-from tests.checkers.history import Outcome
+from tests.harness.chaos.base_cluster import ailments, copies_are_alike
+from tests.harness.chaos.checks import Finding
+from tests.harness.chaos.faults import FAULTS
+from tests.harness.chaos.history import Sample
+from tests.harness.chaos.injector import FaultRecord
+from tests.harness.chaos.machine import Exit
+from tests.harness.chaos.report import Run, commits_by_second, markdown
+from tests.harness.checkers.history import Outcome
 
 SAMPLES = [
     Sample("bank", 100.0, 100.5, Outcome.OK),

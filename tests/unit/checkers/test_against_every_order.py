@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.checkers import list_append, register
-from tests.checkers.cycles import short_cycle
-from tests.checkers.history import Outcome
-from tests.checkers.list_append import Append, Read, Transaction
-from tests.checkers.register import Operation
+from tests.harness.checkers import list_append, register
+from tests.harness.checkers.cycles import short_cycle
+from tests.harness.checkers.history import Outcome
+from tests.harness.checkers.list_append import Append, Read, Transaction
+from tests.harness.checkers.register import Operation
 
 OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 KEYS = (0, 1)

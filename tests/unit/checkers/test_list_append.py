@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.checkers.history import Outcome
-from tests.checkers.list_append import Append, Read, Transaction, check
+from tests.harness.checkers.history import Outcome
+from tests.harness.checkers.list_append import Append, Read, Transaction, check
 
 OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 

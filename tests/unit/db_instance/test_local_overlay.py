@@ -1,34 +1,15 @@
 """What a reader changes is seen by it alone, on top of a view that stays as it is."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from db_instance.local_overlay import LocalOverlay
+from tests.unit.db_instance.snapshot_in_memory import ViewInMemory, padded_page
 from volume.ids import PageNumber
 from volume.limits import PAGE_SIZE_BYTES
-
-
-def _page(text: bytes) -> bytes:
-    return text.ljust(PAGE_SIZE_BYTES, b"\0")
-
-
-class ViewInMemory:
-    """Ten pages, of which only those that were read are at hand."""
-
-    size_pages = 10
-
-    def __init__(self) -> None:
-        self.at_hand: set[PageNumber] = set()
-
-    def get(self, page: PageNumber) -> bytes | None:
-        return _page(b"view %d" % page) if page in self.at_hand else None
-
-    async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
-        await asyncio.sleep(0)
-        return [_page(b"view %d" % page) for page in pages]
 
 
 @pytest.fixture
@@ -48,20 +29,20 @@ _ONE, _TWO, _BEYOND = PageNumber(1), PageNumber(2), PageNumber(11)
 
 async def test_its_own_pages_hide_those_of_the_view(layer: LocalOverlay) -> None:
     assert layer.get(_ONE) is None
-    assert await layer.read([_ONE, _TWO]) == [_page(b"view 1"), _page(b"view 2")]
-    layer.commit({_TWO: _page(b"own")})
-    assert await layer.read([_ONE, _TWO]) == [_page(b"view 1"), _page(b"own")]
-    assert layer.get(_TWO) == _page(b"own")
-    layer.commit({_TWO: _page(b"newer")})
-    assert layer.get(_TWO) == _page(b"newer")
+    assert await layer.read([_ONE, _TWO]) == [padded_page(b"view 1"), padded_page(b"view 2")]
+    layer.commit({_TWO: padded_page(b"own")})
+    assert await layer.read([_ONE, _TWO]) == [padded_page(b"view 1"), padded_page(b"own")]
+    assert layer.get(_TWO) == padded_page(b"own")
+    layer.commit({_TWO: padded_page(b"newer")})
+    assert layer.get(_TWO) == padded_page(b"newer")
     assert layer.size_bytes == PAGE_SIZE_BYTES
 
 
 async def test_what_is_written_while_others_are_read_counts(layer: LocalOverlay) -> None:
     reading = asyncio.create_task(layer.read([_ONE, _TWO]))
     await asyncio.sleep(0)
-    layer.commit({_TWO: _page(b"own")})
-    assert await reading == [_page(b"view 1"), _page(b"own")]
+    layer.commit({_TWO: padded_page(b"own")})
+    assert await reading == [padded_page(b"view 1"), padded_page(b"own")]
 
 
 async def test_beyond_the_view_are_zeros(layer: LocalOverlay) -> None:
@@ -73,7 +54,7 @@ async def test_beyond_the_view_are_zeros(layer: LocalOverlay) -> None:
 
 async def test_every_commit_is_durable_at_once(layer: LocalOverlay) -> None:
     called: list[str] = []
-    lsn = layer.commit({_ONE: _page(b"own")})
+    lsn = layer.commit({_ONE: padded_page(b"own")})
     layer.when_durable(lsn, lambda: called.append("durable"))
     await layer.durable(lsn)
     assert called == ["durable"]

@@ -12,7 +12,7 @@ from db_instance.local_overlay import LocalOverlay
 from db_instance.volume_files import LocalPages, VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock
-from tests.unit.db_instance.test_local_overlay import ViewInMemory
+from tests.unit.db_instance.snapshot_in_memory import ViewInMemory
 from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.errors import StaleEpoch
 from volume.ids import Lsn

@@ -11,7 +11,7 @@ from storage_node.segment.condition import SegmentHealth
 from tests.simulation.sim_disk import SimDisk, SimFile
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog
 from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.test_node import _append, _node, _with_node
+from tests.unit.storage_node.single_node import append_pages, new_node, with_node
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptPage
 from volume.ids import LSN_ZERO, GroupId, SegmentId
@@ -34,13 +34,13 @@ def test_a_bad_sector_can_be_repaired_after_any_operation_that_meets_it(
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         nonlocal bad
         for lsn in range(1, 5):
-            segment = await _append(node, log, [1], vdl=lsn)
+            segment = await append_pages(node, log, [1], vdl=lsn)
             await node.flusher.flush(segment)
         bad = segment.layers.layers[0].name
         if who == "compaction":
             await node.host.guard(segment, node.compactor.compact(segment))
         elif who != "a read":
-            await _append(node, log, [1, 1, 1])
+            await append_pages(node, log, [1, 1, 1])
             await node.flusher.flush(segment)
         if segment.failed is None:
             with pytest.raises(CorruptPage), segment.detecting_corruption():
@@ -48,7 +48,7 @@ def test_a_bad_sector_can_be_repaired_after_any_operation_that_meets_it(
         assert segment.failed is not None
         assert segment.condition.health is SegmentHealth.DAMAGED, segment.failed
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_node_opens_without_a_segment_whose_manifest_cannot_be_read(
@@ -62,8 +62,8 @@ def test_a_node_opens_without_a_segment_whose_manifest_cannot_be_read(
         return read(file, offset, size)
 
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await _append(node, log, [1, 2])
-        again = _node(disk.durable_copy())
+        await append_pages(node, log, [1, 2])
+        again = new_node(disk.durable_copy())
         monkeypatch.setattr(SimFile, "read", unless_it_is_bad)
         await again.open()
         assert list(again.host.segments) == [(VOLUME, GroupId(1))]
@@ -73,4 +73,4 @@ def test_a_node_opens_without_a_segment_whose_manifest_cannot_be_read(
             "filling",
         )
 
-    _with_node(work, groups=2)
+    with_node(work, groups=2)

@@ -10,7 +10,7 @@ from storage_node.layers.compaction import DELTAS_MAX
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME
-from tests.unit.storage_node.test_server import Wired, Writer
+from tests.unit.storage_node.served_node import Wired, Writer
 from volume.errors import CorruptPage
 from volume.ids import Lsn, PageNumber
 from volume.packed_pages import PackedPages

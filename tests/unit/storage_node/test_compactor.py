@@ -7,7 +7,7 @@ from storage_node.node import StorageNode
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog
 from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.test_node import _append, _with_node
+from tests.unit.storage_node.single_node import append_pages, with_node
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ def test_after_a_millisecond_of_work_it_rests(
 def test_it_stands_still_while_an_instance_opens_the_volume() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
-            segment = await _append(node, log, [page], vdl=page)
+            segment = await append_pages(node, log, [page], vdl=page)
             await segment.flush()
         began = node.host.clock.monotonic()
         node.compactor.on_opening()
@@ -41,13 +41,13 @@ def test_it_stands_still_while_an_instance_opens_the_volume() -> None:
         assert [info.kind for info in segment.layers.layers].count("image") == 1
         assert 10 <= node.host.clock.monotonic() - began < 11
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_images_wait_while_deltas_still_come() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
-            segment = await _append(node, log, [page], vdl=page)
+            segment = await append_pages(node, log, [page], vdl=page)
             await node.flusher.flush(segment)
         await node.compactor.compact(segment)
         assert {info.kind for info in segment.layers.layers} == {"delta"}
@@ -55,13 +55,13 @@ def test_images_wait_while_deltas_still_come() -> None:
         await node.compactor.compact(segment)
         assert "image" in {info.kind for info in segment.layers.layers}
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_images_do_not_wait_once_they_would_have_saved_readers_much() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
-            segment = await _append(node, log, [page], vdl=page)
+            segment = await append_pages(node, log, [page], vdl=page)
             await node.flusher.flush(segment)
         for page in range(1, 5):  # each is looked for in four layers
             assert {info.kind for info in segment.layers.layers} == {"delta"}
@@ -69,4 +69,4 @@ def test_images_do_not_wait_once_they_would_have_saved_readers_much() -> None:
             await node.compactor.compact(segment)
         assert "image" in {info.kind for info in segment.layers.layers}
 
-    _with_node(work)
+    with_node(work)

@@ -2,124 +2,26 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
 from typing import Final
 
 import pytest
 
 from proto import storage_pb2
-from runtime.objects.keyring import Keyring
 from storage_node import copying, server
 from storage_node.copying import Copier
 from storage_node.layers.layer_map import LayerMap
-from storage_node.node import StorageNode
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
-from storage_node.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
-from tests.simulation.sim_transport import Network
 from tests.simulation.virtual_loop import run
-from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
-from tests.unit.storage_node.reading import read
+from tests.unit.storage_node.log_model import GROUP, VOLUME
+from tests.unit.storage_node.seven_nodes import FILLING, Seven, with_seven
 from tests.unit.volume.quorum_model import quorum_set
-from volume.ids import LSN_ZERO, Epoch, SegmentId
-from volume.quorum_set import QuorumSet
+from volume.ids import LSN_ZERO, SegmentId
 
-_ONE: Final = Epoch(1)
-_NONE: Final = Epoch(0)
-_PAGES: Final = 30
 _FOLDER: Final = f"segments/{VOLUME}-{GROUP}"
-_FILLING: Final = quorum_set("a b c d e f+g", epoch=2)
-
-
-class Seven:
-    """A group on A to F, all of which have the same: two layers, and more in memory. G has nothing."""
-
-    def __init__(self, seed: int = 1) -> None:
-        self.rng = random.Random(seed)
-        self.network = Network(self.rng)
-        self.log = GroupLog()
-        self.keyring = Keyring(None)
-        self.nodes: dict[str, StorageNode] = {}
-        self.disks = {name: SimDisk(self.rng) for name in "abcdefg"}
-
-    async def start(self) -> None:
-        for slot, name in enumerate("abcdefg"):
-            node = await self.start_node(name)
-            if name != "g":
-                await node.create_segment(VOLUME, SegmentId(GROUP, slot), quorum_set("a b c d e f"))
-                await node.host.segment(VOLUME, GROUP).promise(_ONE)
-                await node.host.segment(VOLUME, GROUP).install(self.log.timeline, LSN_ZERO)
-        for _ in range(2):
-            await self.append(*range(1, _PAGES + 1))
-            for name in "abcdef":
-                await self.nodes[name].flusher.flush(self.segment(name))
-        await self.append(*range(1, 11))
-
-    async def start_node(self, name: str) -> StorageNode:
-        host = self.network.host(name, Process(name))
-        node = self.nodes[name] = StorageNode(
-            name, "az1", self.disks[name], host, SimClock(), self.rng, self.keyring
-        )
-        await node.open()
-        await host.serve(f"{name}:1", StorageService(node).handlers())
-        node.start()
-        return node
-
-    async def restart(self, name: str) -> None:
-        self.network.kill(name)
-        await self.nodes[name].stop()
-        self.disks[name] = self.disks[name].crash()
-        await self.start_node(name)
-
-    async def stop(self) -> None:
-        for name, node in self.nodes.items():
-            self.network.kill(name)
-            await node.stop()
-        assert not self.network.bugs, self.network.bugs
-
-    async def append(self, *pages: int, to: str = "abcdef") -> None:
-        frames = [framed([self.log.write(page)]) for page in pages]
-        for name in to:
-            node = self.nodes[name]
-            await node.host.settle(await node.append(VOLUME, _ONE, frames, self.log.end, LSN_ZERO))
-
-    def segment(self, name: str) -> SegmentStore:
-        return self.nodes[name].host.segment(VOLUME, GROUP)
-
-    async def tell(self, members: QuorumSet, to: str = "abcdef") -> None:
-        for name in to:
-            await self.nodes[name].host.join(self.segment(name), members, _NONE)
-
-    async def begin(self, members: QuorumSet = _FILLING) -> None:
-        await self.tell(members)
-        await self.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), members)
-
-    async def until(self, condition: Callable[[], bool], within_s: float = 30.0) -> None:
-        async with asyncio.timeout(within_s):
-            while not condition():
-                await asyncio.sleep(0.005)
-
-    def is_filled(self, name: str = "g") -> bool:
-        return self.segment(name).chain.durable_scl == self.log.end
-
-    def check(self, name: str = "g") -> None:
-        segment, end = self.segment(name), self.log.end
-        assert (segment.failed, segment.chain.durable_scl) == (None, end)
-        for page in range(1, _PAGES + 1):
-            assert read(segment, page, end, end) == self.log.page_at(page, end)
-
-
-def _with_seven(work: Callable[[Seven], Awaitable[None]], seed: int = 1) -> None:
-    async def main() -> None:
-        seven = Seven(seed)
-        await seven.start()
-        await work(seven)
-        await seven.stop()
-
-    run(main())
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -134,7 +36,7 @@ def test_a_replacement_gets_the_layers_of_a_peer_and_then_its_log(seed: int) -> 
         await seven.until(seven.is_filled)
         seven.check()
 
-    _with_seven(work, seed)
+    with_seven(work, seed)
 
 
 def test_log_that_is_written_meanwhile_is_not_missed() -> None:
@@ -146,7 +48,7 @@ def test_log_that_is_written_meanwhile_is_not_missed() -> None:
         await seven.until(seven.is_filled)
         seven.check()
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_a_segment_that_lost_its_manifest_is_filled_in_its_own_place() -> None:
@@ -163,7 +65,7 @@ def test_a_segment_that_lost_its_manifest_is_filled_in_its_own_place() -> None:
         await seven.until(lambda: seven.is_filled("f"))
         seven.check("f")
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_a_peer_whose_layers_are_damaged_spreads_nothing() -> None:
@@ -175,21 +77,21 @@ def test_a_peer_whose_layers_are_damaged_spreads_nothing() -> None:
         await seven.until(seven.is_filled)  # F is the one that is well, or the others are mended first
         seven.check()
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_members_hear_of_newer_members_from_each_other() -> None:
     async def work(seven: Seven) -> None:
-        await seven.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), _FILLING)
-        await seven.tell(_FILLING, to="a")
-        await seven.until(lambda: all(seven.segment(name).place.membership == _FILLING for name in "abcdefg"))
+        await seven.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), FILLING)
+        await seven.tell(FILLING, to="a")
+        await seven.until(lambda: all(seven.segment(name).place.membership == FILLING for name in "abcdefg"))
         done = quorum_set("a b c d e g", epoch=3)
         await seven.tell(done, to="b")
         await seven.until(lambda: all(seven.segment(name).place.membership == done for name in "abcdeg"))
         await seven.until(lambda: seven.segment("f").place.removed)
         assert seven.segment("g").state == "ok"
 
-    _with_seven(work)
+    with_seven(work)
 
 
 @pytest.mark.parametrize("after_s", [0.1, 0.2, 0.25, 0.3])
@@ -213,7 +115,7 @@ def test_a_segment_dropped_during_a_copy_does_not_disturb_its_successor(after_s:
         await seven.until(seven.is_filled)
         seven.check()
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_a_peer_is_not_silent_because_a_segment_was_dropped_before_it_answered() -> None:
@@ -226,7 +128,7 @@ def test_a_peer_is_not_silent_because_a_segment_was_dropped_before_it_answered()
         await asyncio.wait_for(asking, 1)
         assert not node.gossip._silent
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_layers_that_are_replaced_while_a_peer_copies_them_stay_until_it_has_finished(
@@ -252,7 +154,7 @@ def test_layers_that_are_replaced_while_a_peer_copies_them_stay_until_it_has_fin
         await asyncio.sleep(1)
         assert not source.layers.folder.has(old.name)
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
@@ -280,12 +182,12 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
         host = Busy("g", disk, SimClock())
         monkeypatch.setattr(host, "local_layers", lambda: {new.identity: (fork.folder, new.name)})
         copier = Copier(host, seven.nodes["g"].gossip._transport)
-        segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), _FILLING)
+        segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), FILLING)
         source = next(peer for peer in segment.place.peers if peer.node == "a")
         assert await copier.copy(source, segment)
         assert {info.identity for info in segment.layers.layers} == {new.identity, old.identity}
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_portions_go_to_disk_while_more_comes_and_an_error_is_told(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,8 +18,8 @@ from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.storage_node.reading import reach_of
-from tests.unit.storage_node.test_copying import _FILLING, Seven, _with_seven
-from tests.unit.storage_node.test_segment_store import _FOLDER, _copied, _opened, _with_store
+from tests.unit.storage_node.seven_nodes import FILLING, Seven, with_seven
+from tests.unit.storage_node.single_store import FOLDER, copy_layers, opened_store, with_store
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptPage, VolumeBusy, VolumeError
 from volume.frame import FrameHeader, read_header, seal_frame
@@ -34,19 +34,19 @@ _OTHER = GroupId(1)
 def test_layers_copied_for_a_segment_that_cannot_take_them_any_more_are_removed(meanwhile: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        ours = await _opened(other, log)
+        ours = await opened_store(other, log)
         peer.offer(*framed([log.write(1), log.write(2)]))
         await peer.flush()
-        copied = await _copied(peer, disk, ours)
+        copied = await copy_layers(peer, disk, ours)
         if meanwhile == "damaged":
             ours.fail("a read met a flipped bit", SegmentHealth.DAMAGED)
         else:
             await ours.join(quorum_set("s7 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         with pytest.raises(VolumeError):
             await layer_changes.adopt(ours, copied, reach_of(peer))
-        assert other.list(_FOLDER) == ["manifest"]
+        assert other.list(FOLDER) == ["manifest"]
 
-    _with_store(work)
+    with_store(work)
 
 
 def _open_below(folder: Path) -> list[str]:
@@ -65,7 +65,7 @@ async def test_a_copy_that_comes_to_nothing_keeps_no_file_open(tmp_path: Path) -
     await seven.start()
     layers = seven.segment("a").layers
     seven.disks["a"]._names[f"segments/7-0/{layers.layers[0].name}"].data[40] ^= 1
-    segment = SegmentStore(cast(Any, RealDisk(tmp_path)), "g", VOLUME, SegmentId(GROUP, 5), _FILLING)
+    segment = SegmentStore(cast(Any, RealDisk(tmp_path)), "g", VOLUME, SegmentId(GROUP, 5), FILLING)
     source = next(peer for peer in segment.place.peers if peer.node == "a")
     for _ in range(3):
         with pytest.raises(CorruptPage):
@@ -107,7 +107,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
         await asyncio.gather(*appends)
         assert (serving.state, serving.chain.durable_scl) == ("ok", log.end)
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_two_copies_at_a_time_share_the_room_that_there_is(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,7 +122,7 @@ def test_two_copies_at_a_time_share_the_room_that_there_is(monkeypatch: pytest.M
         monkeypatch.setattr(SegmentHost, "spare_bytes", info.size_bytes * 3 // 2)
         copier = Copier(host, seven.nodes["g"].gossip._transport)
         stores = [
-            SegmentStore(SimDisk(random.Random(1)), "g", VOLUME, SegmentId(GROUP, 5), _FILLING)
+            SegmentStore(SimDisk(random.Random(1)), "g", VOLUME, SegmentId(GROUP, 5), FILLING)
             for _ in range(2)
         ]
         source = next(peer for peer in stores[0].place.peers if peer.node == "a")
@@ -132,7 +132,7 @@ def test_two_copies_at_a_time_share_the_room_that_there_is(monkeypatch: pytest.M
         assert [type(each) for each in found] == [dict, VolumeBusy]
         assert await copier._copy_all(source, stores[1], listed), "the other one is done"
 
-    _with_seven(work)
+    with_seven(work)
 
 
 def test_a_replacement_that_has_no_room_says_so_until_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,4 +144,4 @@ def test_a_replacement_that_has_no_room_says_so_until_it_has(monkeypatch: pytest
         await seven.until(seven.is_filled)
         assert seven.segment("g").state == "filling"
 
-    _with_seven(work)
+    with_seven(work)

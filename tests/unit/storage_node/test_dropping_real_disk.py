@@ -9,7 +9,7 @@ import pytest
 
 from runtime.disk import RealDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME
-from tests.unit.storage_node.test_copying import Seven
+from tests.unit.storage_node.seven_nodes import Seven
 from volume.errors import UnknownSegment
 
 _FOLDER = f"segments/{VOLUME}-{GROUP}"

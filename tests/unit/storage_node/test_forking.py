@@ -16,7 +16,7 @@ from storage_node.segment_store import SegmentStore
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.test_node import _append, _hosting, _node, _with_node
+from tests.unit.storage_node.single_node import append_pages, hosting_node, new_node, with_node
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import LsnCollected, NotYetComplete, StaleTimeline, UnknownSegment, VolumeError
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
@@ -53,30 +53,30 @@ def test_a_fork_is_the_source_as_it_was_whatever_has_been_flushed(
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for turn, page in enumerate(pages):
-            segment = await _append(node, log, [page])
+            segment = await append_pages(node, log, [page])
             if turn in flushes:
                 await segment.flush()
         origin = _origin(log, data.draw(st.integers(1, log.end)))
         _check(await _fork(node, origin), log, origin)
-        await _append(node, log, [1, 2, 3, 4])
+        await append_pages(node, log, [1, 2, 3, 4])
         await segment.flush()
         for found in (disk.durable_copy(), disk.crash()):
-            again = _node(found)
+            again = new_node(found)
             await again.open()
             _check(again.host.segment(_FORK, GROUP), log, origin)
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_both_write_on_and_are_read_apart() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        source = await _append(node, log, [1, 2, 1])
+        source = await append_pages(node, log, [1, 2, 1])
         origin = _origin(log, log.end)
         fork = await _fork(node, origin)
         own = GroupLog()
         own.records, own.epoch_of, own._content = log.records[:], dict(log.epoch_of), dict(log._content)
         own.timeline, own.lsn = origin.timeline, _LIMIT
-        await _append(node, log, [1, 3])
+        await append_pages(node, log, [1, 3])
         fork.offer(*framed([own.write(1), own.write(4)], own.timeline.epoch))
         fork.chain.on_synced(fork.chain.scl)
         for flush in (False, True):
@@ -87,7 +87,7 @@ def test_both_write_on_and_are_read_apart() -> None:
                 assert read(fork, page, own.end, own.end) == own.page_at(page, own.end)
                 assert read(source, page, log.end, log.end) == log.page_at(page, log.end)
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_both_write_on_and_are_read_apart() -> None:
 )
 def test_a_source_that_cannot_tell_makes_no_fork(why: str, refused: type[VolumeError]) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2, 3])
+        segment = await append_pages(node, log, [1, 2, 3])
         origin = _origin(log, 2, VolumeId(5) if why == "of another node" else VOLUME)
         if why == "collected":
             segment.layers.retained_from = Lsn(3)
@@ -117,11 +117,11 @@ def test_a_source_that_cannot_tell_makes_no_fork(why: str, refused: type[VolumeE
         with pytest.raises(refused):
             await _fork(node, origin)
         assert (_FORK, GROUP) not in node.host.segments
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         assert list(again.host.segments) == [(VOLUME, GROUP)]
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_group_that_was_never_written_to_is_forked_without_a_timeline() -> None:
@@ -131,22 +131,22 @@ def test_a_group_that_was_never_written_to_is_forked_without_a_timeline() -> Non
         await node.create_segment(_FORK, SegmentId(GroupId(1), 0), _MEMBERS, _origin(log, 50))
         assert node.host.segment(_FORK, GroupId(1)).chain.timeline.epoch == 8
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_files_of_an_interrupted_fork_do_no_harm() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2, 3])
+        segment = await append_pages(node, log, [1, 2, 3])
         await segment.flush()
         name = segment.layers.layers[0].name
         disk.link(f"segments/{VOLUME}-{GROUP}/{name}", f"segments/{_FORK}-{GROUP}/{name}")
-        again = _node(disk.kill())
+        again = new_node(disk.kill())
         await again.open()
         origin = _origin(log, 2)
         for _ in range(2):
             _check(await _fork(again, origin), log, origin)
 
-    _with_node(work)
+    with_node(work)
 
 
 def _in_the_background(work: Callable[[GroupLog, StorageNode], Awaitable[None]]) -> None:
@@ -156,7 +156,7 @@ def _in_the_background(work: Callable[[GroupLog, StorageNode], Awaitable[None]])
         await work(log, node)
         await node.stop()
 
-    _with_node(begin)
+    with_node(begin)
 
 
 def test_a_fork_shares_the_image_that_its_source_makes() -> None:
@@ -164,9 +164,9 @@ def test_a_fork_shares_the_image_that_its_source_makes() -> None:
 
     async def work(log: GroupLog, node: StorageNode) -> None:
         for _ in range(3):
-            segment = await _append(node, log, [1, 2, 3])
+            segment = await append_pages(node, log, [1, 2, 3])
             await segment.flush()
-        await _append(node, log, [1])
+        await append_pages(node, log, [1])
         fork = await _fork(node, _origin(log, log.end))
         segment.chain.known_vdl = log.end
         assert len(fork.layers.layers) == 4
@@ -180,6 +180,6 @@ def test_a_fork_shares_the_image_that_its_source_makes() -> None:
 async def test_an_empty_group_is_forked_on_a_real_disk(tmp_path: Path) -> None:
     """No layer is linked, so the fork's folder is not there before its manifest."""
     log = GroupLog()
-    node = await _hosting(cast(Any, RealDisk(tmp_path)), log)
+    node = await hosting_node(cast(Any, RealDisk(tmp_path)), log)
     fork = await _fork(node, _origin(log, 0))
     assert (fork.state, fork.chain.durable_scl) == ("ok", LSN_ZERO)

@@ -2,9 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any, cast
 
 import pytest
 from hypothesis import given, settings
@@ -16,12 +14,19 @@ from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_store import SegmentStore
-from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
-from tests.unit.storage_node.reading import reach_of, read
+from tests.unit.storage_node.reading import reach_of
+from tests.unit.storage_node.single_node import (
+    EPOCH_ONE,
+    MEMBERSHIP,
+    append_pages,
+    check_pages,
+    new_node,
+    with_node,
+)
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import (
     CorruptPage,
@@ -39,53 +44,7 @@ from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import LEASE_S, PIN_S
 from volume.redo_record import encode_record
 
-_MEMBERSHIP = quorum_set("n b c d e f")
 _NONE = Epoch(0)
-_ONE = Epoch(1)
-
-
-class NoTransport:
-    """These nodes have no peers to call."""
-
-
-def _node(disk: SimDisk, name: str = "n") -> StorageNode:
-    return StorageNode(name, "az1", disk, cast(Any, NoTransport()), SimClock(), random.Random(1))
-
-
-async def _hosting(disk: SimDisk, log: GroupLog, groups: int = 1) -> StorageNode:
-    node = _node(disk)
-    await node.open()
-    for group in range(groups):
-        await node.create_segment(VOLUME, SegmentId(GroupId(group), 0), _MEMBERSHIP)
-        segment = node.host.segment(VOLUME, GroupId(group))
-        await segment.promise(_ONE)
-        await segment.install(log.timeline, LSN_ZERO)
-    return node
-
-
-async def _append(node: StorageNode, log: GroupLog, pages: list[int], vdl: int = 0) -> SegmentStore:
-    frames = [framed([log.write(page)], log.timeline.epoch) for page in pages]
-    (segment,) = await node.append(VOLUME, log.timeline.epoch, frames, Lsn(vdl), Lsn(vdl))
-    await node.host.settle([segment])
-    return segment
-
-
-def _with_node(
-    work: Callable[[SimDisk, GroupLog, StorageNode], Awaitable[None]], seed: int = 1, groups: int = 1
-) -> SimDisk:
-    disk = SimDisk(random.Random(seed))
-
-    async def main() -> None:
-        log = GroupLog()
-        await work(disk, log, await _hosting(disk, log, groups))
-
-    run(main())
-    return disk
-
-
-def _check_pages(segment: SegmentStore, log: GroupLog, lsn: Lsn) -> None:
-    for page in range(1, 5):
-        assert read(segment, page, lsn, lsn) == log.page_at(page, lsn)
 
 
 @settings(max_examples=40, deadline=None)
@@ -101,41 +60,41 @@ def test_what_was_acknowledged_is_there_after_a_power_cut(
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = node.host.segment(VOLUME, GROUP)
         for pages, flush in batches:
-            segment = await _append(node, log, pages)
+            segment = await append_pages(node, log, pages)
             assert segment.chain.durable_scl == log.end, "acknowledged as soon as it is synced"
             if flush:
                 await segment.flush()
                 node.host.log.release(node.flusher.released_lsn)
         acknowledged = segment.chain.durable_scl
         for found in (disk.durable_copy(), disk.crash()):
-            again = _node(found)
+            again = new_node(found)
             await again.open()
             opened = again.host.segment(VOLUME, GROUP)
             assert opened.chain.durable_scl == acknowledged
-            _check_pages(opened, log, acknowledged)
+            check_pages(opened, log, acknowledged)
 
-    _with_node(work, seed)
+    with_node(work, seed)
 
 
 @pytest.mark.parametrize("fault", ["full", "broken"])
 def test_a_failed_disk_acknowledges_nothing_and_says_why(fault: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2])
+        segment = await append_pages(node, log, [1, 2])
         acknowledged = segment.chain.durable_scl
         setattr(disk.faults, fault, True)
-        await _append(node, log, [1])
+        await append_pages(node, log, [1])
         assert segment.failed is not None and segment.failed.startswith("hot log: ")
         assert segment.chain.durable_scl == acknowledged
         other = node.host.segment(VOLUME, GroupId(1))
         assert other.failed is not None, "all segments share the one log"
         setattr(disk.faults, fault, False)
-        await _append(node, log, [1])
+        await append_pages(node, log, [1])
         assert segment.chain.durable_scl == acknowledged, "what a failed sync left is unknown: never again"
 
-    disk = _with_node(work, groups=2)
+    disk = with_node(work, groups=2)
 
     async def reopened() -> None:
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         assert again.host.segment(VOLUME, GROUP).chain.durable_scl >= 2
 
@@ -145,13 +104,13 @@ def test_a_failed_disk_acknowledges_nothing_and_says_why(fault: str) -> None:
 def test_a_writer_that_goes_away_leaves_no_frame_unnoted() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         disk.faults.sync_s = (1.0, 1.0)
-        appending = asyncio.create_task(_append(node, log, [1]))
+        appending = asyncio.create_task(append_pages(node, log, [1]))
         await asyncio.sleep(0.5)
         appending.cancel()
         await asyncio.sleep(2)
         assert node.host.segment(VOLUME, GROUP).chain.durable_scl == log.end
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize(
@@ -168,7 +127,7 @@ def test_an_append_is_refused(why: str, epoch: int, refused: type[Exception]) ->
             await node.append(VOLUME, Epoch(epoch), [framed([log.write(1)])], LSN_ZERO, LSN_ZERO)
         assert node.host.segment(VOLUME, GROUP).chain.scl == 0
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize(
@@ -182,17 +141,17 @@ def test_log_of_a_segment_that_is_not_here_is_not_taken_and_the_others_are(
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         header, frame = framed([log.write(1)])
         foreign = (header._replace(volume=VolumeId(volume), group=GroupId(group)), frame)
-        assert await node.append(VolumeId(volume), _ONE, [foreign], LSN_ZERO, LSN_ZERO) == []
+        assert await node.append(VolumeId(volume), EPOCH_ONE, [foreign], LSN_ZERO, LSN_ZERO) == []
         segment = node.host.segment(VOLUME, GROUP)
         assert (segment.chain.scl, node.host.log.bytes_appended) == (0, 0)
         if volume == VOLUME:
             own = framed(log.records)
-            assert await node.append(VOLUME, _ONE, [foreign, own], LSN_ZERO, LSN_ZERO) == [segment]
+            assert await node.append(VOLUME, EPOCH_ONE, [foreign, own], LSN_ZERO, LSN_ZERO) == [segment]
             assert segment.chain.durable_scl == 0
             await node.host.settle([segment])
             assert segment.chain.durable_scl == 1
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_frame_of_another_volume_is_refused() -> None:
@@ -200,38 +159,38 @@ def test_a_frame_of_another_volume_is_refused() -> None:
         header, frame = framed([log.write(1)])
         with pytest.raises(CorruptRecord, match="a frame of volume 9"):
             await node.append(
-                VOLUME, _ONE, [(header._replace(volume=VolumeId(9)), frame)], LSN_ZERO, LSN_ZERO
+                VOLUME, EPOCH_ONE, [(header._replace(volume=VolumeId(9)), frame)], LSN_ZERO, LSN_ZERO
             )
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_vdl_of_another_epoch_is_not_believed() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await _append(node, log, [1, 1], vdl=1)
+        await append_pages(node, log, [1, 1], vdl=1)
         await node.append(VOLUME, Epoch(2), [], Lsn(9), Lsn(9))
         segment = node.host.segment(VOLUME, GROUP)
         assert (segment.chain.known_vdl, segment.retention.read_floor) == (1, 1)
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_directory_serves_one_node() -> None:
-    disk = _with_node(lambda *_: asyncio.sleep(0))
+    disk = with_node(lambda *_: asyncio.sleep(0))
 
     async def main() -> None:
         with pytest.raises(CorruptRecord, match="belongs to 'sixfold storage node n'"):
-            await _node(disk.kill(), "other").open()
+            await new_node(disk.kill(), "other").open()
 
     run(main())
 
 
 def test_creating_a_segment_again_changes_nothing_and_a_newer_membership_does() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await _append(node, log, [1])
+        await append_pages(node, log, [1])
         segment, id = node.host.segment(VOLUME, GROUP), SegmentId(GROUP, 0)
         await node.create_segment(VOLUME, id, quorum_set("n b c d e g"))
-        assert (node.host.segment(VOLUME, GROUP), segment.place.membership) == (segment, _MEMBERSHIP)
+        assert (node.host.segment(VOLUME, GROUP), segment.place.membership) == (segment, MEMBERSHIP)
         newer = quorum_set("n b c d e f+g", epoch=2)
         await node.create_segment(VOLUME, id, newer)
         assert (node.host.segment(VOLUME, GROUP), segment.place.membership, segment.chain.scl) == (
@@ -240,7 +199,7 @@ def test_creating_a_segment_again_changes_nothing_and_a_newer_membership_does() 
             1,
         )
 
-    _with_node(work)
+    with_node(work)
 
 
 # Segments that come and go
@@ -250,7 +209,7 @@ def test_a_segment_is_created_to_stay() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         membership = quorum_set("a b c d e f+n", epoch=4)
         await node.create_segment(VOLUME, SegmentId(GroupId(1), 5), membership)
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         segment = again.host.segment(VOLUME, GroupId(1))
         assert (segment.id, segment.place.membership, segment.state) == (
@@ -259,16 +218,16 @@ def test_a_segment_is_created_to_stay() -> None:
             "filling",
         )
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_files_of_an_earlier_segment_are_removed() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         disk.open("segments/7-1/delta-0-9-77.layer", create=True).append(b"of another time")
-        await node.create_segment(VOLUME, SegmentId(GroupId(1), 0), _MEMBERSHIP)
+        await node.create_segment(VOLUME, SegmentId(GroupId(1), 0), MEMBERSHIP)
         assert disk.list("segments/7-1") == ["manifest"]
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_on_a_broken_disk_no_segment_is_made() -> None:
@@ -277,15 +236,15 @@ def test_on_a_broken_disk_no_segment_is_made() -> None:
         disk.faults.broken = True
         for group in (1, 2):
             with pytest.raises(SegmentFailed, match="Errno 5"):
-                await node.create_segment(VOLUME, SegmentId(GroupId(group), 0), _MEMBERSHIP)
+                await node.create_segment(VOLUME, SegmentId(GroupId(group), 0), MEMBERSHIP)
         assert set(node.host.segments) == {(VOLUME, GROUP)}
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_segment_that_is_no_member_any_more_is_dropped_for_good() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1])
+        segment = await append_pages(node, log, [1])
         await segment.flush()
         await node.drop_segment(VOLUME, GROUP, 2)
         await node.drop_segment(VOLUME, GROUP, 2)
@@ -293,11 +252,11 @@ def test_a_segment_that_is_no_member_any_more_is_dropped_for_good() -> None:
             node.host.segment(VOLUME, GROUP)
         with pytest.raises(SegmentFailed, match="given up"):
             segment.check()  # for callers that still have the object
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         assert again.host.segments == {}
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_request_to_drop_a_member_is_refused() -> None:
@@ -312,42 +271,44 @@ def test_a_request_to_drop_a_member_is_refused() -> None:
         await node.drop_segment(VOLUME, GROUP, 4)
         assert node.host.segments == {}
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_segment_dropped_while_a_peer_copies_it_leaves_nothing_and_its_names_may_come_again() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2])
+        segment = await append_pages(node, log, [1, 2])
         await segment.flush()
         layers = disk.list("segments/7-0")
         release = segment.layers.folder.hold([info.name for info in segment.layers.layers])
         segment.layers.folder.create("copied-of-another-time.layer")
         await node.drop_segment(VOLUME, GROUP, 2)
         assert disk.list("segments/7-0") == []
-        await node.create_segment(VOLUME, SegmentId(GROUP, 0), _MEMBERSHIP)
+        await node.create_segment(VOLUME, SegmentId(GROUP, 0), MEMBERSHIP)
         new = node.host.segment(VOLUME, GROUP)
-        await new.promise(_ONE)
+        await new.promise(EPOCH_ONE)
         await new.install(log.timeline, LSN_ZERO)
         for record in log.records:
-            await node.host.settle(await node.append(VOLUME, _ONE, [framed([record])], LSN_ZERO, LSN_ZERO))
+            await node.host.settle(
+                await node.append(VOLUME, EPOCH_ONE, [framed([record])], LSN_ZERO, LSN_ZERO)
+            )
         await new.flush()
         assert disk.list("segments/7-0") == layers
         release()
         assert disk.list("segments/7-0") == layers
-        _check_pages(new, log, log.end)
+        check_pages(new, log, log.end)
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize("how", ["its disk failed meanwhile", "its manifest was damaged"])
 def test_dropping_a_segment_that_is_not_there_removes_what_it_has_left(how: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2])
+        segment = await append_pages(node, log, [1, 2])
         await segment.flush()
         if how == "its manifest was damaged":
             disk.flip_bit("segments/7-0/manifest")
             disk = disk.kill()
-            node = _node(disk)
+            node = new_node(disk)
             await node.open()
         disk.faults.broken = True
         with pytest.raises(SegmentFailed, match="simulated I/O error"):
@@ -359,19 +320,19 @@ def test_dropping_a_segment_that_is_not_there_removes_what_it_has_left(how: str)
         assert disk.list("segments/7-0") == []
         assert not disk.durable_copy().exists("segments/7-0/manifest")
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_dropped_segment_is_empty_when_it_is_created_again() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2])
+        segment = await append_pages(node, log, [1, 2])
         await segment.flush()
         await node.drop_segment(VOLUME, GROUP, 2)
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("+n b c d e f", epoch=3))
         new = node.host.segment(VOLUME, GROUP)
         assert (new.chain.scl, new.chain.promised, new.layers.layers, new.state) == (0, 0, (), "filling")
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize(
@@ -385,7 +346,7 @@ def test_a_dropped_segment_is_empty_when_it_is_created_again() -> None:
 )
 def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: int, slot: int) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1])
+        segment = await append_pages(node, log, [1])
         if slot == 0:
             segment.fail("its disk")
         await segment.join(quorum_set("a n c d e f" if slot else "n b c d e f", epoch=2), _NONE)
@@ -399,35 +360,35 @@ def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: i
         assert new is not segment
         assert (new.id.slot, new.chain.scl, new.failed) == (slot, 0, None)
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_segment_that_can_be_repaired_is_not_made_anew() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1])
+        segment = await append_pages(node, log, [1])
         segment.fail("a bit flipped", SegmentHealth.DAMAGED)
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("n b c d e f", epoch=2))
         assert node.host.segment(VOLUME, GROUP) is segment
         assert segment.place.membership.epoch == 2
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_segment_that_can_be_repaired_still_can_when_its_flush_is_refused() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1])
+        segment = await append_pages(node, log, [1])
         segment.fail("a bit flipped", SegmentHealth.DAMAGED)
         await node.flusher.flush(segment)
         assert (segment.failed, segment.condition.health) == ("a bit flipped", SegmentHealth.DAMAGED)
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_node_opens_without_a_segment_whose_manifest_is_damaged_and_can_have_it_again() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await _append(node, log, [1, 2])
+        await append_pages(node, log, [1, 2])
         disk.flip_bit("segments/7-0/manifest")
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         assert list(again.host.segments) == [(VOLUME, GroupId(1))]
         await again.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("+n b c d e f", epoch=2))
@@ -436,7 +397,7 @@ def test_a_node_opens_without_a_segment_whose_manifest_is_damaged_and_can_have_i
             "filling",
         )
 
-    _with_node(work, groups=2)
+    with_node(work, groups=2)
 
 
 @pytest.mark.parametrize("late", ["a membership", "images", "a promise", "layers of a peer"])
@@ -445,7 +406,7 @@ def test_work_that_was_under_way_writes_nothing_for_a_segment_that_was_dropped(
     late: str, again: bool
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 2], vdl=2)
+        segment = await append_pages(node, log, [1, 2], vdl=2)
         await segment.flush()
         wanted = Plan("images", segment.layers.layers, LSN_ZERO, log.end)
         with image_of(segment.layers, wanted, log.timeline) as image:
@@ -462,13 +423,13 @@ def test_work_that_was_under_way_writes_nothing_for_a_segment_that_was_dropped(
                     await segment.promise(Epoch(9))
                 case _:
                     await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))
-        opened = _node(disk.durable_copy())
+        opened = new_node(disk.durable_copy())
         await opened.open()
         assert [segment.place.membership.epoch for segment in opened.host.segments.values()] == (
             [3] if again else []
         )
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
@@ -476,7 +437,7 @@ def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
-            segment = await _append(node, log, [page], vdl=page)
+            segment = await append_pages(node, log, [page], vdl=page)
             await segment.flush()
         assert segment.worth_doing() is not None
 
@@ -489,14 +450,14 @@ def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
         assert segment.layers.layers == ()
         assert not [name for name in disk.list("segments/7-0") if name.endswith(".layer")]
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize("how", ["full", "damaged", "cancelled"])
 def test_an_image_that_cannot_be_finished_leaves_no_file(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
-            segment = await _append(node, log, [page], vdl=page)
+            segment = await append_pages(node, log, [page], vdl=page)
             await segment.flush()
         layers = disk.list("segments/7-0")
 
@@ -518,13 +479,13 @@ def test_an_image_that_cannot_be_finished_leaves_no_file(how: str, monkeypatch: 
         )
         assert segment.condition.health is expected
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_on_a_disk_that_is_nearly_full_what_is_left_is_for_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
-            segment = await _append(node, log, [page], vdl=page)
+            segment = await append_pages(node, log, [page], vdl=page)
             await segment.flush()
         free = disk.free_bytes()
         size = sum(info.size_bytes for info in segment.layers.layers)
@@ -533,24 +494,24 @@ def test_on_a_disk_that_is_nearly_full_what_is_left_is_for_the_log(monkeypatch: 
             await node.compactor.compact(segment)
             assert (segment.state, len(segment.layers.layers)) == ("ok", layers)
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize("installed", [False, True])
 def test_log_of_a_segment_that_was_there_before_does_not_keep_a_node_from_opening(installed: bool) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await _append(node, log, [1, 2])
+        await append_pages(node, log, [1, 2])
         await node.drop_segment(VOLUME, GROUP, 2)
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("+n b c d e f", epoch=3))
         log.truncate(1)
         if installed:
             await node.host.segment(VOLUME, GROUP).install(log.timeline, LSN_ZERO)
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         # What counts may be taken: it is the same record wherever it was kept.
         assert again.host.segment(VOLUME, GROUP).chain.scl == (1 if installed else 0)
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_segment_half_created_is_asked_for_again_and_leaves_nothing() -> None:
@@ -559,7 +520,7 @@ def test_a_segment_half_created_is_asked_for_again_and_leaves_nothing() -> None:
         disk.open(f"segments/7-0/{name}", create=True).append(b"of a crash")
 
     async def main() -> None:
-        node = _node(disk)
+        node = new_node(disk)
         await node.open()
         assert node.host.segments == {}
         assert disk.list("segments") == []
@@ -584,7 +545,7 @@ def test_in_the_background_log_becomes_layers_and_the_hot_log_is_let_go() -> Non
         node.gossip.run = lambda: asyncio.sleep(0)  # type: ignore[method-assign]
         node.start()
         for turn in range(60):
-            segment = await _append(node, log, [turn % 4 + 1, 1], vdl=log.end)
+            segment = await append_pages(node, log, [turn % 4 + 1, 1], vdl=log.end)
             await asyncio.sleep(0.15)
         assert (segment.layers.retained_from, len(segment.layers.layers) > 14) == (0, True), (
             "somebody may need it"
@@ -595,13 +556,13 @@ def test_in_the_background_log_becomes_layers_and_the_hot_log_is_let_go() -> Non
         assert "image" in kinds and len(kinds) < 14
         assert node.host.log.size_bytes < 2500
         assert segment.state == "ok"
-        _check_pages(segment, log, log.end)
+        check_pages(segment, log, log.end)
         await node.stop()
-        again = _node(disk.crash())
+        again = new_node(disk.crash())
         await again.open()
-        _check_pages(again.host.segment(VOLUME, GROUP), log, log.end)
+        check_pages(again.host.segment(VOLUME, GROUP), log, log.end)
 
-    _with_node(work)
+    with_node(work)
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
@@ -615,10 +576,14 @@ def test_the_hot_log_of_a_dropped_segment_is_removed(
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         other, other_log = node.host.segment(VOLUME, GroupId(1)), GroupLog()
         for _ in range(10):
-            await _append(node, log, [1, 2, 3])
+            await append_pages(node, log, [1, 2, 3])
             if is_shared:
-                frame = seal_frame(VOLUME, GroupId(1), _ONE, [encode_record(other_log.write(1))], LSN_ZERO)
-                await node.host.settle(await node.append(VOLUME, _ONE, [(read_header(frame), frame)], 0, 0))
+                frame = seal_frame(
+                    VOLUME, GroupId(1), EPOCH_ONE, [encode_record(other_log.write(1))], LSN_ZERO
+                )
+                await node.host.settle(
+                    await node.append(VOLUME, EPOCH_ONE, [(read_header(frame), frame)], 0, 0)
+                )
         await node.drop_segment(VOLUME, GROUP, 2)
         assert (len(disk.list("hot")) > 1) == is_shared
         await node.flusher.flush_what_is_due()
@@ -627,21 +592,21 @@ def test_the_hot_log_of_a_dropped_segment_is_removed(
         await node.flusher.flush_what_is_due()
         assert (len(disk.list("hot")), other.flushed_lsn) == (1, other_log.end)
 
-    _with_node(work, groups=2)
+    with_node(work, groups=2)
 
 
 @pytest.mark.usefixtures("small_limits")
 def test_a_full_disk_met_in_the_background_fails_its_segment() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         node.gossip.run = lambda: asyncio.sleep(0)  # type: ignore[method-assign]
-        segment = await _append(node, log, [1, 2, 3, 4] * 4)
+        segment = await append_pages(node, log, [1, 2, 3, 4] * 4)
         node.start()
         disk.faults.full = True
         await asyncio.sleep(0.5)
         assert segment.failed is not None and segment.failed.startswith("write layer: ")
         await node.stop()
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_node_whose_memory_is_full_makes_the_writer_wait_and_then_says_so(
@@ -651,12 +616,12 @@ def test_a_node_whose_memory_is_full_makes_the_writer_wait_and_then_says_so(
     monkeypatch.setattr(flusher, "HOT_BYTES_MAX", 100)
 
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        segment = await _append(node, log, [1, 1])
+        segment = await append_pages(node, log, [1, 1])
         with pytest.raises(VolumeBusy):
-            await _append(node, log, [1])
+            await append_pages(node, log, [1])
         log.records.pop()
         log.lsn = Lsn(log.lsn - 1)
-        waiting = asyncio.create_task(_append(node, log, [1]))
+        waiting = asyncio.create_task(append_pages(node, log, [1]))
         await asyncio.sleep(1)
         assert not waiting.done()
         await segment.flush()
@@ -664,7 +629,7 @@ def test_a_node_whose_memory_is_full_makes_the_writer_wait_and_then_says_so(
         await waiting
         assert segment.chain.durable_scl == log.end
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_watchers_hear_of_log_that_peers_brought() -> None:
@@ -678,7 +643,7 @@ def test_watchers_hear_of_log_that_peers_brought() -> None:
         await node.host.take_from_peer(segment, [framed([log.write(1)])])
         assert heard == [1]
 
-    _with_node(work)
+    with_node(work)
 
 
 # Leases
@@ -692,37 +657,37 @@ def _lease_left_s(node: StorageNode, epoch: int) -> float:
 def test_a_newer_writer_hears_how_long_the_older_one_may_read() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await asyncio.sleep(10)
-        node.leases.grant(VOLUME, _ONE)
+        node.leases.grant(VOLUME, EPOCH_ONE)
         assert _lease_left_s(node, 2) == LEASE_S
         assert _lease_left_s(node, 1) == 0, "its own lease is none to wait for"
         await asyncio.sleep(0.75 * LEASE_S)
         assert _lease_left_s(node, 2) == 0.25 * LEASE_S
-        node.leases.grant(VOLUME, _ONE)
+        node.leases.grant(VOLUME, EPOCH_ONE)
         assert _lease_left_s(node, 2) == LEASE_S
         await asyncio.sleep(2 * LEASE_S)
         assert _lease_left_s(node, 2) == 0
         assert node.leases.left_s(VolumeId(8), Epoch(2)) == 0, "of another volume nobody asked"
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_short_lease_takes_nothing_from_a_longer_one() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        node.leases.grant(VOLUME, _ONE, 1.0)
+        node.leases.grant(VOLUME, EPOCH_ONE, 1.0)
         assert _lease_left_s(node, 2) > LEASE_S - 1, "from before its start"
         await asyncio.sleep(10)
-        node.leases.grant(VOLUME, _ONE, 3.0)
+        node.leases.grant(VOLUME, EPOCH_ONE, 3.0)
         node.leases.grant(VOLUME, Epoch(2), 1.0)
         node.leases.take_over(VOLUME, 2.0)
         assert _lease_left_s(node, 3) == 3.0
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_a_node_that_was_started_anew_does_not_remember_its_leases_and_says_so() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await asyncio.sleep(10)
-        again = _node(disk.durable_copy())
+        again = new_node(disk.durable_copy())
         await again.open()
         assert _lease_left_s(again, 2) == LEASE_S
         await asyncio.sleep(0.25 * LEASE_S)
@@ -730,7 +695,7 @@ def test_a_node_that_was_started_anew_does_not_remember_its_leases_and_says_so()
         again.leases.grant(VOLUME, Epoch(2))
         assert _lease_left_s(again, 2) == 0
 
-    _with_node(work)
+    with_node(work)
 
 
 def test_nothing_is_confirmed_to_a_writer_once_a_newer_one_is_promised() -> None:
@@ -738,12 +703,12 @@ def test_nothing_is_confirmed_to_a_writer_once_a_newer_one_is_promised() -> None
         await asyncio.sleep(10)
         await node.host.segment(VOLUME, GroupId(1)).promise(Epoch(2))
         with pytest.raises(StaleEpoch, match="beat in epoch 1: epoch 2 is promised"):
-            node.leases.grant(VOLUME, _ONE)
+            node.leases.grant(VOLUME, EPOCH_ONE)
         assert _lease_left_s(node, 2) == 0
         node.leases.grant(VOLUME, Epoch(2))
         assert _lease_left_s(node, 3) == LEASE_S
 
-    _with_node(work, groups=2)
+    with_node(work, groups=2)
 
 
 def test_a_segment_that_must_not_flush_yet_keeps_no_other_from_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -765,4 +730,4 @@ def test_a_segment_that_must_not_flush_yet_keeps_no_other_from_it(monkeypatch: p
         assert segment.memory.frames
         assert not other.memory.frames
 
-    _with_node(work, groups=2)
+    with_node(work, groups=2)

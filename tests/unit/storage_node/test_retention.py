@@ -13,7 +13,7 @@ from storage_node.segment_store import SegmentStore
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog
 from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.test_node import _append, _check_pages, _node, _with_node
+from tests.unit.storage_node.single_node import append_pages, check_pages, new_node, with_node
 from volume.errors import LsnCollected
 from volume.ids import GroupId, Lsn
 from volume.limits import PIN_S
@@ -28,10 +28,10 @@ def short_past(monkeypatch: pytest.MonkeyPatch) -> None:
 async def _write(node: StorageNode, log: GroupLog, turns: int = 30) -> SegmentStore:
     """Layer after layer, each of them durable; and time for compaction to do what is worth doing."""
     for turn in range(turns):
-        segment = await _append(node, log, [turn % 4 + 1, 1], vdl=log.end)
+        segment = await append_pages(node, log, [turn % 4 + 1, 1], vdl=log.end)
         await segment.flush()
         await asyncio.sleep(0.3)
-    await _append(node, log, [1], vdl=log.end)
+    await append_pages(node, log, [1], vdl=log.end)
     return segment
 
 
@@ -45,7 +45,7 @@ def _with_history(work: Callable[[GroupLog, StorageNode, SegmentStore], Awaitabl
         await work(log, node, await _write(node, log))
         await node.stop()
 
-    return _with_node(begin)
+    return with_node(begin)
 
 
 def _is_collected(segment: SegmentStore, lsn: Lsn) -> bool:
@@ -59,7 +59,7 @@ def _is_collected(segment: SegmentStore, lsn: Lsn) -> bool:
 def test_until_the_window_is_told_everything_stays() -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         for lsn in range(1, log.end, 5):
-            _check_pages(segment, log, Lsn(lsn))
+            check_pages(segment, log, Lsn(lsn))
 
     _with_history(work)
 
@@ -71,7 +71,7 @@ def test_the_window_keeps_what_is_in_it_and_no_more() -> None:
         await asyncio.sleep(5)
         assert _is_collected(segment, Lsn(1))
         for lsn in range(begins, log.end, 5):
-            _check_pages(segment, log, Lsn(lsn))
+            check_pages(segment, log, Lsn(lsn))
 
     _with_history(work)
 
@@ -84,7 +84,7 @@ def test_one_old_pin_keeps_its_moment_and_collection_continues_below_and_above()
         for _ in range(8):
             await _write(node, log, 20)
             assert node.retention.pin(VOLUME, "reader", pinned) == [GROUP]
-        _check_pages(segment, log, pinned)
+        check_pages(segment, log, pinned)
         assert _is_collected(segment, Lsn(pinned - 5))
         assert _is_collected(segment, Lsn(pinned + 5))
         assert len(segment.layers.layers) < 20
@@ -102,7 +102,7 @@ def test_a_pin_that_is_not_renewed_is_over() -> None:
         node.retention.set_window(VOLUME, NEWEST)
         await asyncio.sleep(PIN_S / 2)
         await _write(node, log, 5)
-        _check_pages(segment, log, pinned)
+        check_pages(segment, log, pinned)
         await asyncio.sleep(PIN_S / 2)
         await _write(node, log, 5)
         assert _is_collected(segment, pinned)
@@ -120,7 +120,7 @@ def test_a_node_that_starts_again_leaves_holders_the_time_to_renew() -> None:
         assert segment.layers.retained_from > pinned
         await node.stop()
 
-        again = _node(node.host.disk.durable_copy())  # type: ignore[attr-defined]
+        again = new_node(node.host.disk.durable_copy())  # type: ignore[attr-defined]
         await again.open()
         again.gossip.run = lambda: asyncio.sleep(0)  # type: ignore[method-assign]
         again.start()
@@ -128,7 +128,7 @@ def test_a_node_that_starts_again_leaves_holders_the_time_to_renew() -> None:
         await asyncio.sleep(PIN_S / 2)
         assert again.retention.pin(VOLUME, "reader", pinned) == [GROUP]
         await asyncio.sleep(PIN_S * 0.8)
-        _check_pages(again.host.segment(VOLUME, GROUP), log, pinned)
+        check_pages(again.host.segment(VOLUME, GROUP), log, pinned)
         await again.stop()
 
     _with_history(work)
@@ -145,8 +145,8 @@ def test_on_a_disk_that_is_nearly_full_the_past_goes_first_but_for_pins(
         await asyncio.sleep(45)
         assert _is_collected(segment, Lsn(1))
         assert _is_collected(segment, Lsn(pinned + 5))
-        _check_pages(segment, log, pinned)
-        _check_pages(segment, log, log.end)
+        check_pages(segment, log, pinned)
+        check_pages(segment, log, log.end)
 
     _with_history(work)
 
@@ -167,9 +167,9 @@ def test_history_is_not_shortened_again_while_a_peer_copies_retired_layers(
 @pytest.mark.parametrize("volume", [VOLUME, 9])
 def test_only_segments_of_the_volume_are_pinned(volume: int) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
-        await _append(node, log, [1])
+        await append_pages(node, log, [1])
         assert node.retention.pin(type(VOLUME)(volume), "reader", Lsn(1)) == (
             [GroupId(0), GroupId(1)] if volume == VOLUME else []
         )
 
-    _with_node(work, groups=2)
+    with_node(work, groups=2)

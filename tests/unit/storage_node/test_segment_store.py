@@ -4,7 +4,6 @@ import asyncio
 import errno
 import json
 import random
-from collections.abc import Awaitable, Callable
 
 import pytest
 from hypothesis import given, settings
@@ -13,7 +12,6 @@ from hypothesis import strategies as st
 from storage_node import layer_changes, segment_reads
 from storage_node.layers import delta_writing
 from storage_node.layers.compaction import Plan
-from storage_node.layers.layer_directory import LayerAttributes
 from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth
@@ -21,8 +19,16 @@ from storage_node.segment_store import SegmentStore
 from tests.simulation.sim_disk import SimDisk, SimFile
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of
-from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, cut, framed
+from tests.unit.storage_node.log_model import GroupLog, cut, framed
 from tests.unit.storage_node.reading import reach_of, read
+from tests.unit.storage_node.single_store import (
+    FOLDER,
+    MEMBERSHIP,
+    NODE,
+    copy_layers,
+    opened_store,
+    with_store,
+)
 from tests.unit.volume.quorum_model import quorum_set
 from volume import frame as frame_module
 from volume import page_parts
@@ -38,34 +44,10 @@ from volume.errors import (
     UnknownSegment,
 )
 from volume.frame import split_frames
-from volume.ids import LSN_ZERO, Epoch, Lsn, SegmentId
+from volume.ids import LSN_ZERO, Epoch, Lsn
 from volume.page import checksum
 
-_FOLDER = "segments/7-0"
-_MANIFEST = f"{_FOLDER}/manifest"
-_NODE = "s1"
-_MEMBERSHIP = quorum_set("s1 s2 s3 s4 s5 s6+s7", epoch=3)
-
-
-def _new(disk: SimDisk) -> SegmentStore:
-    return SegmentStore(disk, _NODE, VOLUME, SegmentId(GROUP, 0), _MEMBERSHIP)
-
-
-async def _opened(disk: SimDisk, log: GroupLog) -> SegmentStore:
-    store = _new(disk)
-    await store.install(log.timeline, LSN_ZERO)
-    return store
-
-
-def _with_store(work: Callable[[SimDisk, GroupLog, SegmentStore], Awaitable[None]]) -> SimDisk:
-    disk = SimDisk(random.Random(1))
-
-    async def main() -> None:
-        log = GroupLog()
-        await work(disk, log, await _opened(disk, log))
-
-    run(main())
-    return disk
+_MANIFEST = f"{FOLDER}/manifest"
 
 
 def _says(store: SegmentStore) -> tuple[object, ...]:
@@ -96,9 +78,9 @@ def test_a_manifest_comes_back_from_a_power_cut(writes: int, lost: int, vdl: int
         await store.install(log.timeline, Lsn(min(vdl, max(0, writes - lost))))
         await store.promise(Epoch(2 + promised_more))
         for found in (disk.durable_copy(), disk.crash()):
-            assert _says(await SegmentStore.load(found, _NODE, _FOLDER)) == _says(store)
+            assert _says(await SegmentStore.load(found, NODE, FOLDER)) == _says(store)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_any_flipped_bit_of_a_manifest_is_refused() -> None:
@@ -112,9 +94,9 @@ def test_any_flipped_bit_of_a_manifest_is_refused() -> None:
             other = SimDisk(random.Random(1))
             other.open(_MANIFEST, create=True).append(bytes(damaged))
             with pytest.raises(CorruptRecord):
-                await SegmentStore.load(other, _NODE, _FOLDER)
+                await SegmentStore.load(other, NODE, FOLDER)
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize(
@@ -133,7 +115,7 @@ def test_a_manifest_is_refused(why: str, content: bytes, refused: type[Exception
 
     async def main() -> None:
         with pytest.raises(refused, match="manifest"):
-            await SegmentStore.load(disk, _NODE, _FOLDER)
+            await SegmentStore.load(disk, NODE, FOLDER)
 
     run(main())
 
@@ -143,13 +125,13 @@ def test_a_segment_whose_layer_is_gone_is_failed_and_says_which() -> None:
         store.offer(*framed([log.write(1)]))
         await store.flush()
         name = store.layers.layers[0].name
-        disk.remove(f"{_FOLDER}/{name}")
-        loaded = await SegmentStore.load(disk, _NODE, _FOLDER)
+        disk.remove(f"{FOLDER}/{name}")
+        loaded = await SegmentStore.load(disk, NODE, FOLDER)
         assert loaded.failed == f"layers missing or damaged: {name}"
         with pytest.raises(SegmentFailed, match=name):
             loaded.check()
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize("fault", ["full", "broken"])
@@ -180,7 +162,7 @@ def test_a_disk_that_cannot_ends_the_segment(step: str, fault: str) -> None:
             await attempt()
         assert disk.durable_copy().read_all(_MANIFEST) == before, "what was not told is not kept either"
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
@@ -202,22 +184,22 @@ def test_a_flush_that_comes_to_nothing_leaves_its_log_in_memory(cancelled: bool)
             assert read(store, page, log.end, log.end) == log.page_at(page, log.end)
         if cancelled:
             await store.flush()
-            again = await SegmentStore.load(disk.durable_copy(), _NODE, _FOLDER)
+            again = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
             for page in (1, 2):
                 assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_promise_is_durable_when_it_is_told_and_kept_after_that() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         await store.promise(Epoch(4))
-        loaded = await SegmentStore.load(disk.durable_copy(), _NODE, _FOLDER)
+        loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
         with pytest.raises(StaleEpoch):
             await loaded.promise(Epoch(3))
         await loaded.promise(Epoch(4))
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize("change", ["promise", "install", "join"])
@@ -241,11 +223,11 @@ def test_a_change_is_durable_when_answered_even_if_its_first_caller_was_cancelle
         assert not first.done()
         first.cancel()
         await ask()
-        left = await SegmentStore.load(disk.durable_copy(), _NODE, _FOLDER)
+        left = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
         assert (left.chain.promised, left.chain.timeline) == (store.chain.promised, store.chain.timeline)
         assert left.place.membership == store.place.membership
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_timeline_that_is_not_newer_changes_nothing() -> None:
@@ -259,7 +241,7 @@ def test_a_timeline_that_is_not_newer_changes_nothing() -> None:
         assert _says(store) == said
         assert store.chain.scl == 1
 
-    _with_store(work)
+    with_store(work)
 
 
 # Reading
@@ -312,7 +294,7 @@ class Driven:
     async def _reload(self) -> None:
         """The process dies; the manifest is read back, and the hot log gives back every frame."""
         self.disk = self.disk.kill()
-        self.store = await SegmentStore.load(self.disk, _NODE, _FOLDER)
+        self.store = await SegmentStore.load(self.disk, NODE, FOLDER)
         for record in self.log.records:
             self.store.offer(*framed([record], self.log.epoch_of[record.lsn]))
         _synced(self.store)
@@ -375,7 +357,7 @@ def test_whatever_a_segment_lives_through_it_reads_gossips_and_reports_the_log(
         patch.setattr(hot_pages, "_PAGES_MAX", 2)
         patch.setattr(segment_reads, "GOSSIP_REPLY_BYTES_MAX", 150)
         patch.setattr(frame_module, "FRAME_BYTES_MAX", 200)
-        _with_store(work)
+        with_store(work)
 
 
 def test_a_page_read_before_the_cut_is_not_remembered_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -389,7 +371,7 @@ def test_a_page_read_before_the_cut_is_not_remembered_after_it(monkeypatch: pyte
         store.offer(*framed([log.write(1)], log.timeline.epoch))
         assert read(store, 1, log.lsn, LSN_ZERO) == log.page_at(1, log.lsn)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_pages_are_read_while_the_manifest_is_saved_after_a_flush(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -411,7 +393,7 @@ def test_pages_are_read_while_the_manifest_is_saved_after_a_flush(monkeypatch: p
             await store.flush()
         assert read_meanwhile == 6
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_segment_that_is_behind_or_has_let_go_says_so() -> None:
@@ -425,7 +407,7 @@ def test_a_segment_that_is_behind_or_has_let_go_says_so() -> None:
         with pytest.raises(LsnCollected, match="kept from 1 on"):
             read(store, 1, LSN_ZERO, LSN_ZERO)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_gap_shows_in_the_state() -> None:
@@ -436,23 +418,10 @@ def test_a_gap_shows_in_the_state() -> None:
         store.offer(*framed([first]))
         assert store.state == "ok"
 
-    _with_store(work)
+    with_store(work)
 
 
 # Layers of a peer
-
-
-async def _copied(source: SegmentStore, disk: SimDisk, target: SegmentStore) -> dict[str, LayerAttributes]:
-    copied = {}
-    for info in source.layers.layers:
-        name = target.layers.folder.new_name("copied", LSN_ZERO, LSN_ZERO)
-        file = target.layers.folder.create(name)
-        data = source.layers.folder.open_file(info.name).read(0, info.size_bytes)
-        assert checksum(data) == info.crc
-        file.append(data)
-        await file.sync()
-        copied[name] = LayerAttributes(info.crc, *info.commit, info.emptied)
-    return copied
 
 
 @settings(max_examples=40, deadline=None)
@@ -470,7 +439,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
 
     async def work(disk: SimDisk, log: GroupLog, ours: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        peer = await _opened(other, log)
+        peer = await opened_store(other, log)
         stores = (ours, peer)
         for turn in range(flushed):
             frame = framed([log.write(1), log.write(turn % 3 + 2)])
@@ -489,7 +458,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
         for _ in range(more):
             peer.offer(*framed([log.write(1)], log.timeline.epoch))
         await peer.flush()
-        repaired = await layer_changes.repair(ours, await _copied(peer, other, ours), reach_of(peer))
+        repaired = await layer_changes.repair(ours, await copy_layers(peer, other, ours), reach_of(peer))
         if not repaired:
             assert timeline == "cut", "only what was annulled makes it wait"
             assert ours.failed is not None
@@ -501,7 +470,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
         for page in range(1, 5):
             assert read(ours, page, ours.chain.scl, LSN_ZERO) == log.page_at(page, ours.chain.scl)
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize("mended", [False, True])
@@ -511,7 +480,7 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        ours = await _opened(other, log)
+        ours = await opened_store(other, log)
         for own in (True, True, mended):
             frame = framed([log.write(1), log.write(2)])
             for store in (ours, peer) if own else (peer,):
@@ -526,8 +495,8 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
         if mended:
             ours.fail("a bit flipped", SegmentHealth.DAMAGED)
         take = layer_changes.repair if mended else layer_changes.adopt
-        before, files, frames = _says(ours), other.list(_FOLDER), ours.memory.frames
-        copied = await _copied(peer, disk, ours)
+        before, files, frames = _says(ours), other.list(FOLDER), ours.memory.frames
+        copied = await copy_layers(peer, disk, ours)
         assert len(copied) > 1
 
         def refuse(path: str, **_: bool) -> None:
@@ -543,36 +512,36 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
                 )
             with pytest.raises(OSError, match="too many open files"):
                 await take(ours, copied, reach_of(peer))
-        assert (_says(ours), other.list(_FOLDER), ours.memory.frames) == (before, files, frames)
+        assert (_says(ours), other.list(FOLDER), ours.memory.frames) == (before, files, frames)
         for page in range(1, 4):
             assert read(ours, page, ours.chain.scl, LSN_ZERO) == log.page_at(page, ours.chain.scl)
-        assert await take(ours, await _copied(peer, disk, ours), reach_of(peer))
+        assert await take(ours, await copy_layers(peer, disk, ours), reach_of(peer))
         for page in range(1, 4):
             assert read(ours, page, log.end, log.end) == log.page_at(page, log.end)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_disk_that_cannot_name_a_peers_layers_ends_the_segment() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        ours = await _opened(other, log)
+        ours = await opened_store(other, log)
         peer.offer(*framed([log.write(1)]))
         await peer.flush()
-        copied = await _copied(peer, disk, ours)
+        copied = await copy_layers(peer, disk, ours)
         other.faults.full = True
         with pytest.raises(SegmentFailed):
             await layer_changes.adopt(ours, copied, reach_of(peer))
         assert (ours.condition.health, ours.chain.durable_scl) == (SegmentHealth.FULL, 0)
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize("fault", ["full", "broken"])
 def test_damage_is_not_repaired_once_the_disk_has_failed_as_well(fault: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        ours = await _opened(other, log)
+        ours = await opened_store(other, log)
         frame = framed([log.write(1)])
         for store in (ours, peer):
             store.offer(*frame)
@@ -587,20 +556,20 @@ def test_damage_is_not_repaired_once_the_disk_has_failed_as_well(fault: str) -> 
         assert ours.failed is not None
         assert ours.failed.startswith("write ")
         assert ours.condition.health is (SegmentHealth.FULL if fault == "full" else SegmentHealth.FAILED)
-        assert not await layer_changes.repair(ours, await _copied(peer, disk, ours), reach_of(peer))
+        assert not await layer_changes.repair(ours, await copy_layers(peer, disk, ours), reach_of(peer))
         assert ours.failed is not None
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_segment_that_fails_while_it_is_repaired_stays_failed() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        ours = await _opened(other, log)
+        ours = await opened_store(other, log)
         peer.offer(*framed([log.write(1)]))
         await peer.flush()
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
-        copied = await _copied(peer, disk, ours)
+        copied = await copy_layers(peer, disk, ours)
         repairing = asyncio.create_task(layer_changes.repair(ours, copied, reach_of(peer)))
         await asyncio.sleep(0)
         assert not repairing.done()
@@ -608,7 +577,7 @@ def test_a_segment_that_fails_while_it_is_repaired_stays_failed() -> None:
         assert not await repairing
         assert ours.failed == "its hot log"
 
-    _with_store(work)
+    with_store(work)
 
 
 @settings(max_examples=30, deadline=None)
@@ -616,7 +585,7 @@ def test_a_segment_that_fails_while_it_is_repaired_stays_failed() -> None:
 def test_a_peers_layers_take_the_place_of_ours(flushes: int, own: int, held: int) -> None:
     async def work(disk: SimDisk, log: GroupLog, source: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        target = await _opened(other, log)
+        target = await opened_store(other, log)
         for turn in range(flushes):
             source.offer(*framed([log.write(1), log.write(turn % 3 + 2)]))
             await source.flush()
@@ -625,8 +594,8 @@ def test_a_peers_layers_take_the_place_of_ours(flushes: int, own: int, held: int
         newer = [log.write(1) for _ in range(held)]
         for record in newer:
             target.offer(*framed([record]))  # waits for the gap to close
-        await layer_changes.adopt(target, await _copied(source, disk, target), reach_of(source))
-        for store in (target, await SegmentStore.load(other.durable_copy(), _NODE, _FOLDER)):
+        await layer_changes.adopt(target, await copy_layers(source, disk, target), reach_of(source))
+        for store in (target, await SegmentStore.load(other.durable_copy(), NODE, FOLDER)):
             for record in newer:
                 store.offer(*framed([record]))
             _synced(store)
@@ -634,23 +603,23 @@ def test_a_peers_layers_take_the_place_of_ours(flushes: int, own: int, held: int
             for page in range(1, 5):
                 assert read(store, page, log.lsn, log.end) == log.page_at(page, log.lsn)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_peers_layers_that_end_in_annulled_log_leave_the_chain_whole() -> None:
     async def work(disk: SimDisk, log: GroupLog, source: SegmentStore) -> None:
-        target = await _opened(SimDisk(random.Random(2)), log)
+        target = await opened_store(SimDisk(random.Random(2)), log)
         source.offer(*framed([log.write(1), log.write(1), log.write(1)]))
         await source.flush()
         log.truncate(2)
         for store in (source, target):
             await store.install(log.timeline, LSN_ZERO)
-        assert await layer_changes.adopt(target, await _copied(source, disk, target), reach_of(source))
+        assert await layer_changes.adopt(target, await copy_layers(source, disk, target), reach_of(source))
         new = log.write(1)
         target.offer(*framed([new], log.timeline.epoch))
         assert target.chain.scl == new.lsn
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize("doing", ["flush", "adopt"])
@@ -659,19 +628,19 @@ def test_nothing_is_told_to_be_durable_before_the_manifest_names_its_layers(doin
 
     async def work(disk: SimDisk, log: GroupLog, source: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
-        target = await _opened(other, log)
+        target = await opened_store(other, log)
         source.offer(*framed([log.write(1), log.write(2)]))
         await source.flush()
         other.faults.slow_factor = 100.0
         if doing == "adopt":
-            copied = await _copied(source, disk, target)
+            copied = await copy_layers(source, disk, target)
             task = asyncio.create_task(layer_changes.adopt(target, copied, reach_of(source)))
         else:
             target.offer(*framed(log.records))
             task = asyncio.create_task(target.flush())
         looks = 0
         while not task.done():
-            left = await SegmentStore.load(other.durable_copy(), _NODE, _FOLDER)
+            left = await SegmentStore.load(other.durable_copy(), NODE, FOLDER)
             assert target.chain.durable_scl <= left.chain.scl
             assert target.released_lsn <= left.flushed_lsn
             looks += 1
@@ -679,7 +648,7 @@ def test_nothing_is_told_to_be_durable_before_the_manifest_names_its_layers(doin
         assert looks > 5
         assert target.released_lsn == source.flushed_lsn
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_log_of_a_new_timeline_is_taken_once_the_manifest_has_it() -> None:
@@ -702,37 +671,37 @@ def test_log_of_a_new_timeline_is_taken_once_the_manifest_has_it() -> None:
                 refused += 1
                 await asyncio.sleep(0.01)
                 continue
-            assert (await SegmentStore.load(left, _NODE, _FOLDER)).chain.timeline == log.timeline
+            assert (await SegmentStore.load(left, NODE, FOLDER)).chain.timeline == log.timeline
         assert refused > 1
         store.offer(*new)
         assert store.chain.scl == log.end
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_copied_layer_that_is_missing_is_repaired_under_another_name() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         own_disk = SimDisk(random.Random(2))
-        ours = await _opened(own_disk, log)
+        ours = await opened_store(own_disk, log)
         peer.offer(*framed([log.write(1), log.write(2)]))
         await peer.flush()
-        assert await layer_changes.adopt(ours, await _copied(peer, disk, ours), reach_of(peer))
+        assert await layer_changes.adopt(ours, await copy_layers(peer, disk, ours), reach_of(peer))
         (info,) = ours.layers.layers
-        own_disk.remove(f"{_FOLDER}/{info.name}")
-        again = await SegmentStore.load(own_disk, _NODE, _FOLDER)
+        own_disk.remove(f"{FOLDER}/{info.name}")
+        again = await SegmentStore.load(own_disk, NODE, FOLDER)
         assert again.condition.health is SegmentHealth.DAMAGED
-        assert await layer_changes.repair(again, await _copied(peer, disk, again), reach_of(peer))
+        assert await layer_changes.repair(again, await copy_layers(peer, disk, again), reach_of(peer))
         for page in (1, 2):
             assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
-        assert (await SegmentStore.load(own_disk.durable_copy(), _NODE, _FOLDER)).failed is None
+        assert (await SegmentStore.load(own_disk.durable_copy(), NODE, FOLDER)).failed is None
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_repaired_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         own_disk = SimDisk(random.Random(2))
-        ours = await _opened(own_disk, log)
+        ours = await opened_store(own_disk, log)
         for _ in range(4):
             frame = framed([log.write(1), log.write(2)])
             for store in (ours, peer):
@@ -742,13 +711,13 @@ def test_a_repaired_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> N
         await _compact(peer, log)
         assert [info.kind for info in peer.layers.layers] == ["image"]
         ours.fail("a bit flipped", SegmentHealth.DAMAGED)
-        layers = await _copied(peer, disk, ours)
+        layers = await copy_layers(peer, disk, ours)
         assert await layer_changes.repair(ours, layers, reach_of(peer))
         assert (ours.chain.known_vdl, ours.report().runs) == (log.end, [])
-        loaded = await SegmentStore.load(own_disk.durable_copy(), _NODE, _FOLDER)
+        loaded = await SegmentStore.load(own_disk.durable_copy(), NODE, FOLDER)
         assert loaded.chain.known_vdl == log.end
 
-    _with_store(work)
+    with_store(work)
 
 
 async def _compact(store: SegmentStore, log: GroupLog) -> None:
@@ -784,7 +753,7 @@ def test_a_tail_that_counts_again_and_comes_in_parts_is_read_and_reported() -> N
             assert read(store, 1, scl, scl) == log.page_at(1, scl)
         assert store.flushed_lsn == 10
 
-    _with_store(work)
+    with_store(work)
 
 
 # Members that change
@@ -794,27 +763,27 @@ def test_a_newer_membership_is_durable_when_it_is_told_and_an_older_one_is_refus
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         newer = quorum_set("s1 s2 s3 s4 s5 s7", epoch=5)
         assert await store.join(newer, Epoch(0))
-        loaded = await SegmentStore.load(disk.durable_copy(), _NODE, _FOLDER)
+        loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
         assert (loaded.place.membership, store.place.membership) == (newer, newer)
         with pytest.raises(StaleMembership, match="in membership epoch 4: it is 5"):
             await store.join(quorum_set("s1 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         assert not await store.join(newer, Epoch(0)), "known already"
         assert store.place.membership == newer
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_with_a_membership_come_the_promises_of_the_group() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
-        assert not await store.join(_MEMBERSHIP, Epoch(7)), "it is no newer membership"
-        loaded = await SegmentStore.load(disk.durable_copy(), _NODE, _FOLDER)
+        assert not await store.join(MEMBERSHIP, Epoch(7)), "it is no newer membership"
+        loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
         for each in (store, loaded):
             with pytest.raises(StaleEpoch):
                 await each.promise(Epoch(6))
         await store.join(quorum_set("s1 s2 s3 s4 s5 s6", epoch=4), Epoch(2))
         assert store.chain.promised == 7, "an older one takes nothing back"
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_disk_that_cannot_ends_the_segment_when_it_joins() -> None:
@@ -824,7 +793,7 @@ def test_a_disk_that_cannot_ends_the_segment_when_it_joins() -> None:
             await store.join(quorum_set("s1 s2 s3 s4 s5 s7", epoch=4), Epoch(0))
         assert store.failed is not None
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize(("epoch", "known"), [(2, False), (3, True), (4, True)])
@@ -836,7 +805,7 @@ def test_a_caller_with_an_older_membership_is_refused(epoch: int, known: bool) -
             with pytest.raises(StaleMembership, match=f"in membership epoch {epoch}: it is 3 now"):
                 store.place.check_epoch(epoch)
 
-    _with_store(work)
+    with_store(work)
 
 
 @pytest.mark.parametrize(
@@ -865,7 +834,7 @@ def test_the_membership_says_what_a_segment_is(why: str, words: str, state: str)
             m.node for m in store.place.membership.members if m.node != "s1"
         ]
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_segment_that_is_removed_refuses_all_but_to_hear_of_it() -> None:
@@ -880,7 +849,7 @@ def test_a_segment_that_is_removed_refuses_all_but_to_hear_of_it() -> None:
         assert await store.join(quorum_set("s7+s1 s2 s3 s4 s5 s6", epoch=5), Epoch(0)), "and it may come back"
         await store.promise(Epoch(9))
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_reader_is_not_served_in_a_timeline_older_than_its_own() -> None:
@@ -893,7 +862,7 @@ def test_a_reader_is_not_served_in_a_timeline_older_than_its_own() -> None:
         store.check_timeline(Epoch(2))
         store.check_timeline(Epoch(1))  # one that is newer counts nothing that is annulled
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_a_segment_that_is_erased_leaves_nothing_behind() -> None:
@@ -901,11 +870,11 @@ def test_a_segment_that_is_erased_leaves_nothing_behind() -> None:
         store.offer(*framed([log.write(1)]))
         await store.flush()
         await store.erase()
-        assert disk.list(_FOLDER) == []
+        assert disk.list(FOLDER) == []
         for found in (disk.durable_copy(), disk.crash()):
             assert not found.exists(_MANIFEST)
 
-    _with_store(work)
+    with_store(work)
 
 
 def test_layers_are_read_once_for_repeated_reports_of_a_long_tail(
@@ -944,4 +913,4 @@ def test_layers_are_read_once_for_repeated_reports_of_a_long_tail(
         await store.flush()
         assert store.report().runs == [(1, 51)]
 
-    _with_store(work)
+    with_store(work)

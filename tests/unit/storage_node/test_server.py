@@ -3,12 +3,10 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
 
 import pytest
 
 from proto import storage_pb2 as pb
-from runtime.rpc.transport import Stream
 from storage_node import gossip
 from storage_node.node import StorageNode
 from storage_node.segment.group_slot import GroupMembership
@@ -17,9 +15,9 @@ from storage_node.server import StorageService
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
-from tests.simulation.sim_transport import Host, Network
 from tests.simulation.virtual_loop import run
-from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, frame_of, framed
+from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
+from tests.unit.storage_node.served_node import EPOCH_ONE, NO_EPOCH, SECOND_GROUP, SERVICE, SIX, Wired, Writer
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import (
     InvalidRequest,
@@ -35,97 +33,13 @@ from volume.limits import LEASE_S
 from volume.quorum_set import QuorumSet
 from volume.redo_record import encode_record
 
-_SERVICE: Final = "/sixfold.storage.Storage/"
-_SIX: Final = "n b c d e f"
-_SECOND: Final = GroupId(1)
-_NONE: Final = Epoch(0)
-_ONE: Final = Epoch(1)
-
-
-class Wired:
-    """A node that hosts slot 0 of two groups, and a host that asks it."""
-
-    def __init__(self) -> None:
-        rng = random.Random(1)
-        self.network = Network(rng)
-        self.log = GroupLog()
-        self.disk = SimDisk(rng)
-        self._server = self.network.host("n", Process("n"))
-        self._client = self.network.host("w", Process("w"))
-        self.node = StorageNode("n", "az1", self.disk, self._server, SimClock(), rng)
-        self._epoch = 1
-
-    async def start(self) -> None:
-        await self.node.open()
-        for group in (GROUP, _SECOND):
-            await self.node.create_segment(VOLUME, SegmentId(group, 0), quorum_set(_SIX))
-            await self.node.host.segment(VOLUME, group).promise(_ONE)
-            await self.node.host.segment(VOLUME, group).install(self.log.timeline, LSN_ZERO)
-        await self._server.serve("n:1", StorageService(self.node).handlers())
-        await asyncio.sleep(2 * LEASE_S)  # what was confirmed before the start is over
-
-    @property
-    def segment(self) -> SegmentStore:
-        return self.node.host.segment(VOLUME, GROUP)
-
-    @property
-    def client(self) -> Host:
-        return self._client
-
-    async def ask(self, method: str, request: Any) -> bytes:
-        return await self._client.call("n:1", _SERVICE + method, request.SerializeToString(), timeout_s=5.0)
-
-    async def join(self, words: str, group: GroupId = GROUP) -> QuorumSet:
-        """The next membership of the group."""
-        segment = self.node.host.segment(VOLUME, group)
-        members = quorum_set(words, segment.place.membership.epoch + 1)
-        await self.node.host.join(segment, members, _NONE)
-        return members
-
-
-class Writer:
-    """One end of AppendLog."""
-
-    def __init__(self, wired: Wired, epoch: int = 1) -> None:
-        self._log = wired.log
-        self._epoch = epoch
-        self._stream: Stream = wired.client.open_stream("n:1", _SERVICE + "AppendLog")
-
-    async def tell(
-        self,
-        *,
-        pages: tuple[int, ...] = (),
-        beat: int = 0,
-        knows: dict[GroupId, int] | None = None,
-        more: bytes = b"",
-    ) -> None:
-        frames = b"".join(frame_of([self._log.write(page)], self._epoch) for page in pages)
-        told = [pb.GroupEpoch(group=group, epoch=epoch) for group, epoch in (knows or {}).items()]
-        request = pb.AppendRequest(
-            volume=VOLUME, epoch=self._epoch, frames=frames + more, beat=beat, membership=told
-        )
-        await self._stream.send(request.SerializeToString())
-
-    def close(self) -> None:
-        self._stream.cancel()
-
-    async def hear(self) -> pb.AppendReply:
-        async with asyncio.timeout(5):
-            data = await self._stream.receive()
-        assert data is not None
-        return pb.AppendReply.FromString(data)
-
-    async def hear_nothing(self) -> None:
-        with pytest.raises(TimeoutError):
-            await self.hear()
-
 
 def _wired(work: Callable[[Wired, Writer], Awaitable[None]]) -> None:
     async def main() -> None:
         wired = Wired()
         await wired.start()
         writer = Writer(wired)
-        await writer.tell(knows={GROUP: 1, _SECOND: 1})
+        await writer.tell(knows={GROUP: 1, SECOND_GROUP: 1})
         await writer.hear()
         await work(wired, writer)
         await wired.node.stop()
@@ -140,7 +54,7 @@ def _acknowledged(reply: pb.AppendReply) -> dict[int, int]:
 
 def _in_group(group: GroupId) -> bytes:
     """The first frame of another group."""
-    return seal_frame(VOLUME, group, _ONE, [encode_record(GroupLog().write(1))], LSN_ZERO)
+    return seal_frame(VOLUME, group, EPOCH_ONE, [encode_record(GroupLog().write(1))], LSN_ZERO)
 
 
 def _told(newer: pb.Membership) -> tuple[int, list[tuple[int, str, str, str, bool]]]:
@@ -181,7 +95,7 @@ def test_a_writer_that_does_not_know_the_members_is_told_them_and_not_acknowledg
 
 def test_a_writer_that_knows_newer_members_than_the_segment_is_acknowledged() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
-        await writer.tell(pages=(1,), knows={GROUP: 9, _SECOND: 1})
+        await writer.tell(pages=(1,), knows={GROUP: 9, SECOND_GROUP: 1})
         assert [_acknowledged(await writer.hear()) for _ in range(2)] == [{0: 0, 1: 0}, {0: 1}]
 
     _wired(work)
@@ -189,11 +103,11 @@ def test_a_writer_that_knows_newer_members_than_the_segment_is_acknowledged() ->
 
 def test_members_of_one_group_say_nothing_of_another() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
-        await wired.join("n b c d e f+g", _SECOND)
+        await wired.join("n b c d e f+g", SECOND_GROUP)
         await writer.hear()
         await writer.tell(pages=(1,))
         assert _acknowledged(await writer.hear()) == {0: 1}
-        await writer.tell(more=_in_group(_SECOND))
+        await writer.tell(more=_in_group(SECOND_GROUP))
         reply = await writer.hear()
         assert (_acknowledged(reply), [newer.group for newer in reply.newer]) == ({}, [1])
 
@@ -207,7 +121,7 @@ def test_a_writer_that_is_connected_hears_of_new_members_at_once() -> None:
         members = await wired.join("n b c d e f+g")
         reply = await writer.hear()
         assert [_told(newer) for newer in reply.newer] == [_as_told(members)]
-        await wired.node.host.join(wired.segment, members, _NONE)
+        await wired.node.host.join(wired.segment, members, NO_EPOCH)
         await writer.hear_nothing()
 
     _wired(work)
@@ -242,8 +156,8 @@ def test_of_a_segment_that_is_removed_or_has_failed_as_well() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.join("g b c d e f")
         await writer.hear()
-        wired.node.host.segment(VOLUME, _SECOND).fail("its disk")
-        await writer.tell(pages=(1,), more=_in_group(_SECOND), knows={GROUP: 2})
+        wired.node.host.segment(VOLUME, SECOND_GROUP).fail("its disk")
+        await writer.tell(pages=(1,), more=_in_group(SECOND_GROUP), knows={GROUP: 2})
         reply = await writer.hear()
         assert (_acknowledged(reply), sorted(reply.failed_group), list(reply.newer)) == ({}, [0, 1], [])
         assert wired.segment.chain.scl == 0
@@ -338,7 +252,7 @@ def test_a_writer_is_heard_while_it_is_connected_and_has_a_lease() -> None:
 
 def test_a_heartbeat_of_a_writer_that_a_newer_one_has_fenced_ends_its_stream() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
-        await wired.node.host.segment(VOLUME, _SECOND).promise(Epoch(2))
+        await wired.node.host.segment(VOLUME, SECOND_GROUP).promise(Epoch(2))
         await writer.tell(beat=77)
         with pytest.raises(StaleEpoch):
             await writer.hear()
@@ -349,7 +263,7 @@ def test_a_heartbeat_of_a_writer_that_a_newer_one_has_fenced_ends_its_stream() -
 
 def test_a_heartbeat_of_a_writer_that_does_not_know_the_members_is_not_confirmed() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
-        await wired.join("n b c d e f+g", _SECOND)
+        await wired.join("n b c d e f+g", SECOND_GROUP)
         await writer.hear()
         await writer.tell(beat=76)
         assert (await writer.hear()).beat == 76, "a lease depends on the members of group 0 alone"
@@ -358,7 +272,7 @@ def test_a_heartbeat_of_a_writer_that_does_not_know_the_members_is_not_confirmed
         await writer.tell(beat=77)
         reply = await writer.hear()
         assert (reply.beat, [newer.epoch for newer in reply.newer]) == (0, [2])
-        await writer.tell(beat=78, knows={GROUP: 2, _SECOND: 2})
+        await writer.tell(beat=78, knows={GROUP: 2, SECOND_GROUP: 2})
         assert (await writer.hear()).beat == 78
 
     _wired(work)
@@ -515,7 +429,7 @@ def test_a_timeline_is_not_installed_behind_a_newer_promise() -> None:
 def test_a_reader_of_a_newer_timeline_is_sent_elsewhere() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1)])])
-        stream = wired.client.open_stream("n:1", _SERVICE + "ReadPages")
+        stream = wired.client.open_stream("n:1", SERVICE + "ReadPages")
         for timeline, error in ((0, ""), (1, ""), (2, "StaleTimeline: read in the timeline of epoch 2")):
             request = pb.ReadPagesRequest(
                 volume=VOLUME,
@@ -572,8 +486,8 @@ def test_a_segment_that_is_told_its_members_says_where_it_stands() -> None:
 @pytest.mark.parametrize(
     ("why", "request_", "refused"),
     [
-        ("an older one", _set_membership(_SIX, 1), StaleMembership),
-        ("no epoch", _set_membership(_SIX, 0), InvalidRequest),
+        ("an older one", _set_membership(SIX, 1), StaleMembership),
+        ("no epoch", _set_membership(SIX, 0), InvalidRequest),
         (
             "no members",
             pb.SetMembershipRequest(membership=pb.Membership(volume=VOLUME, epoch=3)),
@@ -619,7 +533,7 @@ def test_a_removed_member_is_told_and_then_drops_its_segment() -> None:
                 "Promise", pb.PromiseRequest(volume=VOLUME, group=GROUP, epoch=2, membership_epoch=2)
             )
         await wired.ask("DropSegment", pb.DropSegmentRequest(volume=VOLUME, group=GROUP, membership_epoch=2))
-        assert list(wired.node.host.segments) == [(VOLUME, _SECOND)]
+        assert list(wired.node.host.segments) == [(VOLUME, SECOND_GROUP)]
 
     _wired(work)
 
@@ -648,7 +562,7 @@ def test_only_a_member_is_created() -> None:
 def test_the_status_tells_who_is_filled_and_by_which_members() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.join("a+n b c d e f")
-        await wired.join("a b c d e f", _SECOND)
+        await wired.join("a b c d e f", SECOND_GROUP)
         reply = pb.NodeStatusReply.FromString(await wired.ask("NodeStatus", pb.NodeStatusRequest()))
         assert [(s.group, s.slot, s.state, s.membership_epoch) for s in reply.segment] == [
             (0, 0, pb.SegmentStatus.FILLING, 2),
@@ -732,11 +646,11 @@ def test_log_of_all_segments_together_must_fit_a_reply(
     monkeypatch.setattr(gossip, "GOSSIP_REPLY_BYTES_MAX", room)
 
     async def work(wired: Wired, writer: Writer) -> None:
-        await writer.tell(pages=(1,), more=_in_group(_SECOND))
+        await writer.tell(pages=(1,), more=_in_group(SECOND_GROUP))
         await writer.hear()
         asks = [
             pb.GossipAsk(volume=VOLUME, group=group, timeline_epoch=1, membership_epoch=1)
-            for group in (_SECOND, GROUP)
+            for group in (SECOND_GROUP, GROUP)
         ]
         reply = pb.GossipReply.FromString(await wired.ask("Gossip", pb.GossipRequest(ask=asks)))
         assert [len(split_frames(answer.frames)) for answer in reply.answer] == frames
@@ -758,11 +672,11 @@ def test_a_node_that_was_away_catches_up_at_once_in_however_many_segments(
         await away.open()
         for slot, node in enumerate((wired.node, away)):
             for group in groups:
-                await node.create_segment(VOLUME, SegmentId(group, slot), quorum_set(_SIX))
-                await node.host.segment(VOLUME, group).promise(_ONE)
+                await node.create_segment(VOLUME, SegmentId(group, slot), quorum_set(SIX))
+                await node.host.segment(VOLUME, group).promise(EPOCH_ONE)
                 await node.host.segment(VOLUME, group).install(wired.log.timeline, LSN_ZERO)
         frames = [(read_header(frame), frame) for frame in map(_in_group, groups)]
-        await wired.node.host.settle(await wired.node.append(VOLUME, _ONE, frames, LSN_ZERO, LSN_ZERO))
+        await wired.node.host.settle(await wired.node.append(VOLUME, EPOCH_ONE, frames, LSN_ZERO, LSN_ZERO))
         asking = asyncio.create_task(away.gossip._exchange_with("n", "n:1"))
         await asyncio.sleep(0.5)
         assert asking.done()

@@ -13,7 +13,7 @@ from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of
 from tests.unit.storage_node.log_model import GroupLog, framed
 from tests.unit.storage_node.reading import read
-from tests.unit.storage_node.test_segment_store import _FOLDER, _NODE, _opened
+from tests.unit.storage_node.single_store import FOLDER, NODE, opened_store
 from volume.ids import LSN_ZERO, Epoch, Lsn
 from volume.redo_record import RedoRecord
 
@@ -53,7 +53,7 @@ class _Story:
             await self._compact()
         self._judge()
         if rng.random() < 0.3:
-            self._store = await SegmentStore.load(self._disk, _NODE, _FOLDER)
+            self._store = await SegmentStore.load(self._disk, NODE, FOLDER)
             assert self._store.failed is None
             await self._take(self._missing())
 
@@ -103,7 +103,7 @@ class _Story:
 def test_what_counts_is_read_and_reported_whatever_was_annulled_meanwhile(seed: int) -> None:
     async def main() -> None:
         disk, log = SimDisk(random.Random(1)), GroupLog()
-        story = _Story(random.Random(seed), disk, log, await _opened(disk, log))
+        story = _Story(random.Random(seed), disk, log, await opened_store(disk, log))
         for _ in range(3):
             await story.round()
 

@@ -25,8 +25,8 @@ from runtime.rpc.tls_by_token import TlsByToken
 from runtime.rpc.transport import Handlers
 from runtime.tls.directory import Policy, ca_hash, new_context, write_policy
 from tests.harness.ports import free_ports
-from tests.unit.control_plane.auth.test_interceptor import Port
-from tests.unit.runtime.tls.test_tls import OURS, World
+from tests.harness.tls_peers import OURS, World
+from tests.unit.control_plane.auth.intercepted_port import Port
 from volume.errors import InvalidRequest, NotAllowed, NotTrusted
 
 FAILOVER = CONTROL.method(pb.FailoverRequest)

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from importlib import import_module
@@ -10,18 +9,13 @@ from pathlib import Path
 from unittest.mock import ANY
 
 import pytest
-from prometheus_client import CollectorRegistry
 
 from clients.access import RIGHTS
 from clients.clusters import CLUSTERS
 from clients.control import CONTROL
-from clients.service import Service
 from cluster.roles import METHODS, AccessRole, Action, Principal, may
-from control_plane.auth.audit import AuditedRequest, AuditLog
+from control_plane.auth.audit import AuditedRequest
 from control_plane.auth.authentication import local_owners, who_is
-from control_plane.auth.interceptor import AuthInterceptor
-from control_plane.metadata.metadata import Metadata
-from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import access_tokens
 from control_plane.state.audit_entries import LINES_MAX, AuditCategory, AuditEntry, with_lines
 from control_plane.state.machine_model import Machine
@@ -29,10 +23,10 @@ from control_plane.state.pki_model import Pki
 from control_plane.state.state import State
 from proto import clusters_pb2, control_pb2
 from proto import rights_pb2 as pb
-from runtime.clock import RealClock
 from runtime.rpc.callers import Caller
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
+from tests.unit.control_plane.auth.intercepted_port import Port
 from volume.errors import InvalidRequest, NotAllowed
 
 _AT_OTHER_PORTS = {"Storage", "Instance", "Streams"}
@@ -67,35 +61,6 @@ def test_each_right_includes_the_lower_ones():
         "INSPECT",
         "ADMINISTER",
     }
-
-
-class Port:
-    """A guard before handlers that only record their calls."""
-
-    def __init__(self, folder, owners):
-        self.metadata, self.registry = Metadata(SqliteStore(folder / "metadata.db")), CollectorRegistry()
-        self.audit = AuditLog(self.metadata, RealClock(), self.registry)
-        self.guard = AuthInterceptor(self.metadata, self.audit, owners, RealClock())
-        self.reached, self.address = [], ""
-
-    async def handle(self, request):
-        self.reached.append(request)
-        return b""
-
-    async def ask(self, request, token="", reply=pb.NoteReply):
-        transport = SocketTransport(token=token)
-        try:
-            return await Service(request.DESCRIPTOR.file).ask(transport, self.address, request, reply)
-        finally:
-            await transport.close()
-
-    async def token(self, name, right, age_s=0):
-        new = access_tokens.new_token(f"secret-of-{name}", name, right, 600, time.time() - age_s)
-        await self.metadata.change(lambda state: replace(state, tokens=(*state.tokens, new)))
-        return f"secret-of-{name}"
-
-    async def lines(self):
-        return [(each.who, each.what, each.result) for each in await self.audit.lines()]
 
 
 @asynccontextmanager

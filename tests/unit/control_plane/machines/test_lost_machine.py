@@ -10,7 +10,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from proto import machines_pb2 as pb
 from tests.harness.small_storage import PassingClock
-from tests.unit.control_plane.machines.test_rules import first, joined
+from tests.unit.control_plane.machines.machine_states import first, joined
 from volume.errors import InvalidRequest
 
 

@@ -28,7 +28,7 @@ from hypothesis.stateful import (
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT, FileSystem, Sync
 from db_instance.files.free_space import bitmap_page, free_runs, used_bits
-from tests.checkers.file_system import check
+from tests.harness.checkers.file_system import check
 from tests.unit.db_instance.files.plain_tree import Node, PlainTree
 from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 from volume.ids import LSN_ZERO, Lsn, PageNumber

@@ -14,7 +14,7 @@ from db_instance.files.free_space import SUPERBLOCK, FreeSpace, bitmap_page
 from db_instance.files.full_groups import TABLE
 from db_instance.files.pages import GROUP_PAGES, PAGE, Run
 from db_instance.files.superblock import is_formatted
-from tests.checkers.file_system import check
+from tests.harness.checkers.file_system import check
 from tests.harness.sparse_volume import filler_pages
 from tests.unit.db_instance.files.volume_in_memory import VolumeInMemory, WholeVolume
 from volume.errors import CorruptPage, UnknownFormat

@@ -7,7 +7,7 @@ import pytest
 
 from db_instance.engines.engine import EngineError, EngineKilled
 from db_instance.engines.postgres import server
-from tests.cluster.engine_host import EngineHost
+from tests.harness.engine_host import EngineHost
 
 
 def _host(folder: Path) -> EngineHost:

@@ -1,0 +1,379 @@
+"""What goes wrong, by dice: processes, disks, and the network between real interfaces.
+
+How stories are played, and what they may do to each other: mischief.py.
+"""
+
+import os
+import random
+import signal
+import threading
+import time
+from typing import Final
+
+from tests.harness.chaos.base_cluster import AnyCluster, ailments
+from tests.harness.chaos.injector import Fault, FaultInjector
+from tests.harness.chaos.namespace_cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES
+from tests.harness.chaos.network import FROM_HOST, TO_HOST
+from tests.harness.dialects import ERRORS
+from tests.harness.ledger import look
+
+_DELAY_S: Final = (0.05, 0.1, 0.2, 0.5)
+_LOSS: Final = (0.02, 0.1, 0.3)
+_DRAINED_S: Final = (5.0, 20.0)
+_UNDRAINED_S_MAX: Final = 50.0
+_AWAY_S: Final = (REPLACE_AFTER_S + 3.0, REPLACE_AFTER_S + 10.0)
+_WELL_S_MAX: Final = 15.0
+_ALIKE_S_MAX: Final = 5.0
+_WHOLE_S_MAX: Final = 20.0
+_SCRUB_S_MAX: Final = 20.0
+_SCRUB_LOOK_S: Final = 0.3
+_FLIP_BYTES: Final = 16
+_COPY_S_MAX: Final = 60.0
+_BACK_S_MAX: Final = 100.0
+
+
+def node_dies(m: FaultInjector) -> bool:
+    return m.keep_down([m.some_node()], m.rng.choice((0.0, 0.5, 3.0)))
+
+
+def zone_dies(m: FaultInjector) -> bool:
+    return m.keep_down(m.some_zone(), m.rng.choice((0.0, 1.0, 5.0)))
+
+
+def zone_and_one_more_die(m: FaultInjector) -> bool:
+    zone = m.some_zone()
+    other = m.rng.choice([name for name in ZONES if name not in zone])
+    return m.keep_down([*zone, other], m.rng.choice((0.0, 1.0, 4.0)))
+
+
+def everything_dies(m: FaultInjector) -> bool:
+    return m.keep_down([*ZONES, CONTROL, *INSTANCES], m.rng.choice((0.0, 1.0)))
+
+
+def writer_dies(m: FaultInjector) -> bool:
+    return m.keep_down([m.cluster.writer()], m.rng.choice((0.0, 0.5, 3.0)))
+
+
+def writer_dies_half_heard(m: FaultInjector) -> bool:
+    """What it wrote last is on one node, or two, and they are down when the next one opens: it cannot know."""
+    writer = m.cluster.writer()
+    heard = m.rng.sample(list(ZONES), m.rng.choice((1, 2)))
+    m.about(writer, "by", *heard)
+    # Nobody tells the others either.
+    undoes = [m.cluster.network.cut([writer, *heard], name) for name in ZONES if name not in heard]
+    m.wait(m.rng.uniform(0.5, 2.0))
+    for name in (writer, *heard):
+        m.machine(name).keep_down()
+    for undo in undoes:
+        undo()
+    m.machine(writer).let_up()
+    m.wait(m.rng.uniform(2.0, 5.0))
+    for name in heard:
+        m.machine(name).let_up()
+    return True
+
+
+def control_dies(m: FaultInjector) -> bool:
+    return m.keep_down([CONTROL], m.rng.choice((0.0, 2.0, 8.0)))
+
+
+def node_stays_away(m: FaultInjector) -> bool:
+    """For longer than the control plane's patience: the spare node takes its place."""
+    return m.keep_down([m.some_node()], m.rng.uniform(*_AWAY_S))
+
+
+def node_is_drained(m: FaultInjector) -> bool:
+    """Its segments move to the spare node, as far as there is time, and then it may have some again."""
+    name = m.some_node()
+    m.about(name)
+    if m.cluster.drain(name) is None:
+        return False
+    m.wait(m.rng.uniform(*_DRAINED_S))
+    assert m.cluster.until(lambda: m.cluster.drain(name, undo=True) is not None, _UNDRAINED_S_MAX)
+    return True
+
+
+def writer_is_replaced_while_it_lives(m: FaultInjector) -> bool:
+    """The control plane lets another instance write. The writer may be paused then, or hear of nobody but its clients."""
+    writer, hindrance = m.cluster.writer(), m.rng.choice(("", "paused", "cut off"))
+    undoes = []
+    if hindrance == "paused":
+        m.machine(writer).send(signal.SIGSTOP)
+        undoes.append(lambda: m.machine(writer).send(signal.SIGCONT))
+    elif hindrance == "cut off":
+        others = [name for name in (*ZONES, CONTROL, *INSTANCES) if name != writer]
+        undoes.append(m.cluster.network.cut(others, writer))
+    successor = m.cluster.fail_over()
+    m.about(writer, hindrance, "to", successor or "nobody")
+    m.for_a_while_then(*undoes)
+    return successor is not None
+
+
+def reader_dies(m: FaultInjector) -> bool:
+    writer = m.cluster.writer()
+    return m.keep_down([name for name in INSTANCES if name != writer], m.rng.choice((0.0, 0.5, 3.0)))
+
+
+def engine_dies(m: FaultInjector) -> bool:
+    """Its first process or another one, and the instance lives on."""
+    name, kind = m.rng.choice(list(INSTANCES)), m.rng.choice(list(m.cluster.dialect.PROCESSES.values()))
+    m.about(name, kind.__name__)
+    instance = m.machine(name).pid
+    victims = kind(instance) if instance is not None else []
+    if not victims:
+        return False
+    try:
+        os.kill(m.rng.choice(victims), signal.SIGKILL)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+def node_is_paused(m: FaultInjector) -> bool:
+    return m.pause(m.some_node())
+
+
+def writer_is_paused(m: FaultInjector) -> bool:
+    return m.pause(m.cluster.writer())
+
+
+def control_is_paused(m: FaultInjector) -> bool:
+    return m.pause(CONTROL)
+
+
+def host_hears_nothing(m: FaultInjector) -> bool:
+    """Or is not heard."""
+    name = m.rng.choice([*ZONES, CONTROL, *INSTANCES])
+    direction = m.rng.choice((TO_HOST, FROM_HOST))
+    m.about(name, direction)
+    return m.for_a_while_then(m.cluster.network.lose(name, direction))
+
+
+def frames_are_lost(m: FaultInjector) -> bool:
+    names = m.rng.sample([*ZONES, CONTROL, *INSTANCES], m.rng.randint(1, 3))
+    loss = m.rng.choice(_LOSS)
+    m.about(*names, f"{loss:.0%}")
+    return m.for_a_while_then(*(m.cluster.network.lose(name, FROM_HOST, loss) for name in names))
+
+
+def frames_are_late(m: FaultInjector) -> bool:
+    names = m.rng.sample([*ZONES, CONTROL, *INSTANCES], m.rng.randint(1, 3))
+    delay_s = m.rng.choice(_DELAY_S)
+    m.about(*names, f"{1000 * delay_s:.0f} ms")
+    return m.for_a_while_then(*(m.cluster.network.delay(name, delay_s) for name in names))
+
+
+def zone_is_cut_off(m: FaultInjector) -> bool:
+    """From the other nodes, the control plane and the writers: in one direction or both."""
+    zone = m.some_zone()
+    others = [name for name in (*ZONES, CONTROL, *INSTANCES) if name not in zone]
+    directions = m.rng.choice(("in", "out", "both"))
+    m.about(*zone, directions)
+    undoes = []
+    if directions != "out":
+        undoes += [m.cluster.network.cut(others, name) for name in zone]
+    if directions != "in":
+        undoes += [m.cluster.network.cut(zone, name) for name in others]
+    return m.for_a_while_then(*undoes)
+
+
+def writer_is_cut_off_from_nodes(m: FaultInjector) -> bool:
+    """From all or some, in one direction or both. Its clients still reach it."""
+    writer, network = m.cluster.writer(), m.cluster.network
+    nodes = m.rng.sample(list(ZONES), m.rng.randint(3, len(ZONES)))
+    directions = m.rng.choice(("in", "out", "both"))
+    m.about(writer, *nodes, directions)
+    undoes = [network.cut(nodes, writer)] if directions != "out" else []
+    if directions != "in":
+        undoes += [network.cut([writer], node) for node in nodes]
+    return m.for_a_while_then(*undoes)
+
+
+def disk_is_full(m: FaultInjector) -> bool:
+    name = m.some_node()
+    m.about(name)
+    m.needs_restart.add(name)
+    m.machine(name).fill_disk()
+    m.for_a_while()
+    m.machine(name).free_disk()
+    return True
+
+
+def bytes_rot(m: FaultInjector) -> bool:
+    """In one layer or hot log of a node that runs, or is down meanwhile. A scrub finds what nobody has read."""
+    name, is_down = m.some_node(), m.rng.random() < 0.5
+    if not _is_well(m):
+        return False
+    with m.gate.closed():
+        if not _is_whole(m):
+            return False
+        if is_down:
+            m.machine(name).keep_down()
+        try:
+            kinds = m.machine(name).data_files()
+            if not kinds:
+                m.about(name, "has no data")
+                return False
+            file = m.rng.choice(m.rng.choice(kinds))
+            m.damaged = name
+            offset = m.rng.randrange(len(file.read_bytes().rstrip(b"\0")) or 1)  # not in the zeros ahead
+            m.about(name, file.name, f"at {offset} of {file.stat().st_size}", "down" if is_down else "")
+            _flip(m.rng, str(file), offset)
+        finally:
+            if is_down:
+                m.machine(name).let_up()
+    threading.Thread(target=_see_to_damage, args=(m, name, m.rng.uniform(1.0, 5.0)), daemon=True).start()
+    return True
+
+
+def disk_is_emptied(m: FaultInjector) -> bool:
+    """The node comes back with nothing."""
+    name = m.some_node()
+    if not _is_well(m):
+        return False
+    with m.gate.closed():
+        if not _is_whole(m):
+            return False
+        m.about(name)
+        m.machine(name).keep_down()
+        m.machine(name).empty_disk()
+        m.machine(name).let_up()
+    return True
+
+
+def cluster_is_backtracked(m: FaultInjector) -> bool:
+    """To when the clients began to rest: what they were told stays, and what was written after it is gone."""
+    with m.gate.closed():
+        quiet_us = time.time_ns() // 1000
+        try:
+            with m.cluster.connect() as connection:
+                connection.execute("INSERT INTO later VALUES (%s)", (quiet_us,))
+        except ERRORS:
+            m.about("nobody writes")
+            return False
+        if not m.cluster.backtrack(quiet_us):
+            return False
+        # Until then the clients would go on with what is given up.
+        assert m.cluster.until(lambda: _is_gone(m, quiet_us), _BACK_S_MAX), "a backtrack does not end"
+    return True
+
+
+def _is_gone(m: FaultInjector, row: int) -> bool:
+    try:
+        with m.cluster.connect() as connection:
+            return connection.execute("SELECT 1 FROM later WHERE id = %s", (row,)).fetchone() is None
+    except ERRORS:
+        return False
+
+
+def cluster_is_cloned(m: FaultInjector) -> bool:
+    """A copy has all that was acknowledged before it was asked for, and is gone afterwards."""
+    with m.copying:
+        if m.is_over:
+            return False
+        known = m.ledger.known()
+        if happened := m.cluster.clone():
+            m.machine(COPY).let_up()
+            if not m.cluster.until(lambda: _look_at_copy(m, known), _COPY_S_MAX):
+                m.about("it did not answer in time")
+            m.machine(COPY).keep_down()
+            m.machine(COPY).empty_disk()
+        assert m.cluster.until(m.cluster.delete_clone, _UNDRAINED_S_MAX), "a copy cannot be deleted"
+        return happened
+
+
+def _look_at_copy(m: FaultInjector, known: set[int]) -> bool:
+    """Try to compare the copy with what has to be there. False: it does not answer."""
+    try:
+        with m.cluster.connect(COPY) as connection:
+            seen, half = look(connection)
+            half += m.cluster.dialect.check(connection) if m.cluster.dialect.CHECK_IS_QUICK else []
+    except ERRORS:
+        return m.is_over
+    m.about(f"{len(seen)} rows")
+    m.violations += [f"a copy: {each}" for each in half]
+    m.violations += [f"a copy lacks {sorted(known - seen)}"] if known - seen else []
+    return True
+
+
+def _is_well(m: FaultInjector) -> bool:
+    """While the clients go on. What keeps it from that goes into the story."""
+    if m.damaged:
+        m.about(f"{m.damaged} is not known to be mended")
+    elif not m.cluster.until(m.cluster.is_well, _WELL_S_MAX):
+        status = m.cluster.status()
+        m.about("; ".join(ailments(status)) if status else "the control plane does not answer")
+    else:
+        return True
+    return False
+
+
+def _is_whole(m: FaultInjector) -> bool:
+    """While the clients rest."""
+    if m.cluster.until(m.cluster.is_whole, _ALIKE_S_MAX):
+        return True
+    m.about("the copies do not become alike")
+    return False
+
+
+def _flip(rng: random.Random, file: str, offset: int) -> None:
+    with open(file, "r+b", buffering=0) as opened:
+        opened.seek(offset)
+        found = opened.read(_FLIP_BYTES)
+        opened.seek(offset)
+        opened.write(bytes(byte ^ rng.randint(1, 255) for byte in found))
+
+
+def _see_to_damage(m: FaultInjector, name: str, after_s: float) -> None:
+    """After a while, and until the node has looked at all it has and has nothing left to mend."""
+    m.wait(after_s)
+    while not m.is_over:
+        # One may have been under way: the second one began after the damage for sure.
+        scrubbed = all(scrub(m.cluster, name) is not None for _ in range(2))
+        if scrubbed and m.cluster.until(m.cluster.is_well, _WHOLE_S_MAX):
+            m.damaged = ""
+            return
+
+
+def scrub(cluster: AnyCluster, name: str) -> list[str] | None:
+    """What it found; None if it did not come to its end."""
+    number = cluster.scrub(name, start=True).get("number", 0)
+    deadline = time.monotonic() + _SCRUB_S_MAX
+    while time.monotonic() < deadline:
+        told = cluster.scrub(name, start=False)
+        if told.get("number", 0) >= number > 0 and not told["running"]:
+            return [str(each) for each in told["found"]]
+        time.sleep(_SCRUB_LOOK_S)
+    return None
+
+
+ALONE: Final = (bytes_rot, disk_is_emptied, cluster_is_backtracked)
+"""Clients rest during these."""
+
+FAULTS: Final[list[tuple[Fault, float]]] = [
+    (node_dies, 4),
+    (zone_dies, 2),
+    (zone_and_one_more_die, 2),
+    (everything_dies, 1),
+    (writer_dies, 3),
+    (writer_dies_half_heard, 3),
+    (reader_dies, 1),
+    (engine_dies, 3),
+    (writer_is_replaced_while_it_lives, 3),
+    (control_dies, 2),
+    (node_stays_away, 3),
+    (node_is_drained, 2),
+    (node_is_paused, 3),
+    (writer_is_paused, 2),
+    (control_is_paused, 1),
+    (host_hears_nothing, 3),
+    (frames_are_lost, 2),
+    (frames_are_late, 2),
+    (zone_is_cut_off, 2),
+    (writer_is_cut_off_from_nodes, 3),
+    (disk_is_full, 2),
+    (bytes_rot, 4),
+    (disk_is_emptied, 3),
+    (cluster_is_backtracked, 2),
+    (cluster_is_cloned, 2),
+]

@@ -1,0 +1,171 @@
+"""Who torments the cluster: plays stories one after the other and at once, and mends everything at the end.
+
+Each fault is a story with an end: what it breaks it mends after a while, or at once when all is to be mended.
+Stories overlap. Nothing here asks whether the cluster can stand it: without a quorum commits just wait; what was
+acknowledged must still be there. The exception is damage: a damaged copy is a lost copy, so a copy is damaged
+only while all six are there and alike, and no other before that one is mended.
+"""
+
+import random
+import signal
+import threading
+import time
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from tests.harness.chaos.clients import Gate
+from tests.harness.chaos.machine import Machine
+from tests.harness.chaos.namespace_cluster import ZONES, Cluster
+from tests.harness.chaos.network import Undo
+from tests.harness.ledger import Ledger
+
+Fault = Callable[["FaultInjector"], bool]
+"""Tells whether it did anything."""
+
+Faults = Sequence[tuple[Fault, float]]
+"""With the weight of each."""
+
+_PAUSE_S: Final = 1.5
+_NEXT_S: Final = (0.5, 6.0)
+_WHILE_S: Final = (0.5, 2.0, 5.0, 10.0)
+_WHOLE_S_MAX: Final = 20.0
+_REPAIR_S_MAX: Final = 120.0
+
+
+@dataclass(slots=True)
+class FaultRecord:
+    kind: str
+    begin: float
+    end: float = 0.0
+    about: str = ""
+    happened: bool = False
+
+
+class FaultInjector:
+    def __init__(self, cluster: Cluster, gate: Gate, ledger: Ledger, rng: random.Random) -> None:
+        self.cluster = cluster
+        self.gate = gate
+        self.ledger = ledger
+        self.violations: list[str] = []
+        """What a story has found that no checker could see at the end."""
+        self._rng = rng
+        self.stories: list[FaultRecord] = []
+        self.damaged = ""
+        """The node that has a copy which is not known to be mended."""
+        self.copying = threading.Lock()
+        """There is one copy of the cluster at a time."""
+        self.needs_restart: set[str] = set()
+        """Nodes whose disk was full. The fault that makes room starts them again; the end of the run does so at the latest."""
+        self._repairing = threading.Event()
+        self._threads: list[threading.Thread] = []
+        self._failures: list[BaseException] = []
+        self._own = threading.local()
+
+    def run(
+        self,
+        faults: Faults,
+        alone: Collection[Fault],
+        seconds: float,
+        tell: Callable[[FaultRecord], None],
+    ) -> None:
+        """Faults by their weight, one after the other, some at the same time, for so long. `alone`: those that nothing else goes on beside."""
+        end = time.monotonic() + seconds
+        kinds, weights = zip(*faults, strict=True)
+        while time.monotonic() < end:
+            time.sleep(self._rng.expovariate(1 / _PAUSE_S))
+            fault = self._rng.choices(kinds, weights)[0]
+            rng, timeout_s = random.Random(self._rng.random()), self._rng.uniform(*_NEXT_S)
+            story = FaultRecord(fault.__name__, time.monotonic())
+            self.stories.append(story)
+            if fault in alone:
+                self._wait_for_stories(_WHOLE_S_MAX)
+            thread = threading.Thread(target=self._play, args=(fault, story, rng, tell), daemon=True)
+            self._threads.append(thread)
+            thread.start()
+            thread.join(None if fault in alone else timeout_s)
+            if self._failures:
+                raise self._failures[0]
+
+    def repair_all(self) -> None:
+        """The end of all faults. Each story mends what it broke."""
+        self._repairing.set()
+        self._wait_for_stories(_REPAIR_S_MAX)
+        for name in self.needs_restart:
+            self.machine(name).keep_down()
+            self.machine(name).let_up()
+        if self._failures:
+            raise self._failures[0]
+        assert not any(thread.is_alive() for thread in self._threads), "a fault does not end"
+
+    def _play(
+        self, fault: Fault, story: FaultRecord, rng: random.Random, tell: Callable[[FaultRecord], None]
+    ) -> None:
+        self._own.story, self._own.rng = story, rng
+        try:
+            story.happened = fault(self)
+        except BaseException as error:
+            self._failures.append(error)
+        story.end = time.monotonic()
+        tell(story)
+
+    def _wait_for_stories(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        for thread in self._threads:
+            if thread is not threading.current_thread():
+                thread.join(max(0.0, deadline - time.monotonic()))
+
+    # For the stories
+
+    @property
+    def is_over(self) -> bool:
+        return self._repairing.is_set()
+
+    @property
+    def rng(self) -> random.Random:
+        """This thread's story's own: what others throw makes no difference to it."""
+        rng: random.Random = self._own.rng
+        return rng
+
+    def machine(self, name: str) -> Machine:
+        return self.cluster.machines[name]
+
+    def about(self, *names: str) -> None:
+        """What this thread's story is about."""
+        self._own.story.about = " ".join(names)
+
+    def some_node(self) -> str:
+        return self.rng.choice(list(ZONES))
+
+    def some_zone(self) -> list[str]:
+        zone = self.rng.choice(sorted(set(ZONES.values())))
+        return [name for name, az in ZONES.items() if az == zone]
+
+    def wait(self, seconds: float) -> None:
+        """Less, if all is to be mended."""
+        self._repairing.wait(seconds)
+
+    def for_a_while(self) -> None:
+        self.wait(self.rng.choice(_WHILE_S))
+
+    def keep_down(self, names: list[str], seconds: float) -> bool:
+        self.about(*names, f"{seconds:.0f} s")
+        for name in names:
+            self.machine(name).keep_down()
+        self.wait(seconds)
+        for name in names:
+            self.machine(name).let_up()
+        return True
+
+    def pause(self, name: str) -> bool:
+        self.about(name)
+        self.machine(name).send(signal.SIGSTOP)
+        self.for_a_while()
+        self.machine(name).send(signal.SIGCONT)
+        return True
+
+    def for_a_while_then(self, *undoes: Undo) -> bool:
+        self.for_a_while()
+        for undo in undoes:
+            undo()
+        return True

@@ -1,0 +1,119 @@
+"""The cluster that is tormented: seven storage nodes in three zones, a control plane, and three db instances.
+
+The control plane decides which instance writes. Clients find it by asking one instance after the other.
+"""
+
+import signal
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+from cluster.engine import EngineName
+from control_plane.state.model import Instance
+from sixfold.control_client import ControlClient
+from tests.harness.chaos.network import command, undo_later
+from tests.harness.chaos.processes import (
+    CONTROL,
+    CONTROL_PORT,
+    INSTANCE_PORT,
+    METRICS_PORT,
+    NODE_PORT,
+    SQL_PORT,
+    Processes,
+)
+from volume.ids import MAIN_VOLUME
+
+ZONES: Final = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3", "s7": "az3"}
+INSTANCES: Final = {"db1": "az1", "db2": "az2", "db3": "az3"}
+COPY: Final = "copy"
+"""A cluster that begins as the first one was, and its instance. There is one now and then."""
+REPLACE_AFTER_S: Final = 5
+_SEGMENT_BYTES: Final = 32 << 20
+"""The database has several groups."""
+_DISK: Final = "3g"
+"""With less than 1 GiB free a storage node says that it lacks room."""
+_LOOK_S: Final = 0.1
+
+
+class Cluster(Processes):
+    SETTING = "Seven storage nodes in three zones, a control plane and three db instances, each in a network namespace of its own"
+    TARGET = "chaos"
+
+    def __init__(self, prefix: str, undoing: ExitStack, replace_after_s: float, engine: EngineName) -> None:
+        """`replace_after_s`: a storage node that is silent for so long is taken to be gone."""
+        self._replace_after_s = replace_after_s
+        super().__init__(prefix, undoing, engine, ZONES, INSTANCES, COPY)
+        for name in ZONES:
+            _mount_disk(self.machines[name].folder, f"{prefix}-{name}", undoing)
+        self.machines[COPY].keep_down()
+        for name in INSTANCES:
+            # A paused instance is killed when its lease ends.
+            self.machines[name].expected_exits = (-signal.SIGKILL,)
+
+    def command(self, name: str, zone: str) -> list[str]:
+        if name in ZONES:
+            words = ["storage_node", "--az", zone, "--listen", self.at(name, NODE_PORT)]
+        elif name in (*INSTANCES, COPY):
+            words = ["db_instance", "--az", zone, "--listen", self.at(name, INSTANCE_PORT)]
+            words += ["--volume", COPY if name == COPY else MAIN_VOLUME]
+            words += ["--control", self.at(CONTROL, CONTROL_PORT), "--sql", self.at(name, SQL_PORT)]
+            words += ["--password-file", str(self.password_file), "--engine", self.engine]
+        else:
+            words = [
+                "control_plane",
+                "--listen",
+                self.at(name, CONTROL_PORT),
+                *self.members(ZONES, INSTANCES),
+            ]
+            words += ["--segment-size", str(_SEGMENT_BYTES), "--replace-after", str(self._replace_after_s)]
+        return [*words, "--metrics", self.at(name, METRICS_PORT)]
+
+    def backtrack(self, time_us: int) -> bool:
+        """Let the cluster go on as it was at that time. False: it does not."""
+        before = self._pasts()
+        self._order(lambda client: client.backtrack(MAIN_VOLUME, time_us))  # an answer may be lost
+        return self._pasts() > before
+
+    def _pasts(self) -> int:
+        """How many volumes the cluster has left behind. Waits for the control plane."""
+        while True:
+            found = self._ask(lambda client: sum(each.past_of == MAIN_VOLUME for each in client.clusters()))
+            if found is not None:
+                return int(found)
+            time.sleep(_LOOK_S)
+
+    def clone(self) -> bool:
+        """Let COPY begin as the cluster is now."""
+        addresses = self.at(COPY, INSTANCE_PORT), self.at(COPY, SQL_PORT)
+        instance = Instance(COPY, self.machines[COPY].zone, *addresses, cluster=COPY)
+        return self._order(lambda client: client.fork(MAIN_VOLUME, COPY, 0)) and self._order(
+            lambda client: client.add_instance(instance)
+        )
+
+    def delete_clone(self) -> bool:
+        """Is it gone?"""
+        found = self._ask(lambda client: [each.volume.name for each in client.clusters()])
+        return found is not None and (
+            COPY not in found or self._order(lambda client: client.delete_cluster(COPY))
+        )
+
+    def drain(self, node: str, *, undo: bool = False) -> int | None:
+        """How many segments are left there; None if the control plane does not answer."""
+        left: int | None = self._ask(lambda client: client.drain(node, undo=undo))
+        return left
+
+    def _order(self, order: Callable[[ControlClient], object]) -> bool:
+        """False: the control plane does not do it, or nobody says."""
+
+        def give(client: ControlClient) -> bool:
+            order(client)
+            return True
+
+        return self._ask(give) is not None
+
+
+def _mount_disk(folder: Path, name: str, undoing: ExitStack) -> None:
+    undo_later(undoing, "umount", "--lazy", str(folder))
+    command("mount", "-t", "tmpfs", "-o", f"size={_DISK}", name, str(folder))

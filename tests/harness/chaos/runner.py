@@ -1,0 +1,129 @@
+"""One run of faults under load, from its command line to its report."""
+
+import argparse
+import random
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+from cluster.engine import EngineName
+from tests.harness.chaos.base_cluster import AnyCluster
+from tests.harness.chaos.checks import Finding, judge, scrub_all, wait_until_served, wait_until_whole
+from tests.harness.chaos.clients import Gate
+from tests.harness.chaos.history import History, figures
+from tests.harness.chaos.injector import Fault, FaultInjector, FaultRecord, Faults
+from tests.harness.chaos.plot import plot
+from tests.harness.chaos.report import WORKLOADS, Run, exits_by_reason, markdown
+from tests.harness.chaos.setup import Load, on_stage, start
+from tests.harness.dialects import add_engine_option
+
+_ROOT: Final = Path(__file__).parents[3]
+_AFTERWARDS_S: Final = 3.0
+"""The load runs this long on the mended cluster, so that the checkers also see commits after the last fault."""
+
+
+def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Namespace:
+    add_engine_option(parser)
+    parser.add_argument("--minutes", type=float, default=2.0, help="of faults (default %(default)s)")
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    parser.add_argument("--fault", choices=[fault.__name__ for fault, _ in faults], help="always this one")
+    parser.add_argument("--output", type=Path, help="folder of the report (default: by engine, in build/)")
+    parser.add_argument(
+        "--keep-logs",
+        type=Path,
+        metavar="DIR",
+        help="copy all processes' logs there; "
+        "those of a run that fails are kept in any case, beside its report",
+    )
+    return parser.parse_args()
+
+
+def play(
+    make: Callable[[str, ExitStack], AnyCluster],
+    faults: Faults,
+    alone: Collection[Fault],
+    options: argparse.Namespace,
+    outputs: Mapping[EngineName, str],
+) -> int:
+    """Returns the program's exit status. `alone`: faults that no other overlaps. `outputs`: the report's usual folder."""
+    output = options.output or _ROOT / outputs[options.engine]
+    chosen = [each for each in faults if options.fault in (None, each[0].__name__)]
+    print(f"seed {options.seed}", flush=True)
+
+    def perform(cluster: AnyCluster) -> int:
+        run = _play(cluster, chosen, alone, options.minutes, options.seed)
+        if not run.passed:
+            cluster.keep_logs(output / "logs")
+        return _report(run, output)
+
+    return on_stage(make, perform, options.keep_logs, options.engine)
+
+
+def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes: float, seed: int) -> Run:
+    history, gate, rng = History(), Gate(), random.Random(seed)
+    ledger = start(cluster)
+    load = Load(cluster, history, gate, ledger, rng)
+    begin = time.monotonic()
+    injector = FaultInjector(cluster, gate, ledger, rng)
+    injector.run(faults, alone, 60 * minutes, lambda story: _tell(story, begin))
+    faults_end = time.monotonic()
+    injector.repair_all()
+    print(f"{time.monotonic() - begin:6.1f}  all is mended", flush=True)
+    serves = wait_until_served(cluster)
+    time.sleep(_AFTERWARDS_S)
+    load.end()
+    end = time.monotonic()
+    findings = [serves, Finding("stories", injector.violations), Finding("logs", cluster.bugs())]
+    if not serves.violations:
+        findings += [wait_until_whole(cluster), scrub_all(cluster)]
+        findings += judge(cluster, ledger, history, load.clients)
+    return Run(
+        seed,
+        begin,
+        faults_end,
+        end,
+        history.samples,
+        injector.stories,
+        findings,
+        cluster.exits(),
+        gate.rests,
+        cluster.engine,
+        cluster.SETTING,
+        cluster.TARGET,
+    )
+
+
+def _tell(story: FaultRecord, begin: float) -> None:
+    times = f"{story.begin - begin:6.1f} {story.end - begin:6.1f}"
+    print(f"{times}  {story.kind} {'' if story.happened else 'was not possible: '}{story.about}", flush=True)
+
+
+def _report(run: Run, output: Path) -> int:
+    output.mkdir(parents=True, exist_ok=True)
+    picture = "chaos.png" if plot(run, output / "chaos.png") else None
+    (output / "chaos.md").write_text(markdown(run, picture))
+    for workload in WORKLOADS:
+        found = figures(each for each in run.samples if each.workload == workload)
+        print(
+            f"{workload}: ok={found.ok} failed={found.failed} unknown={found.unknown}"
+            f" p50={1000 * found.p50_s:.0f} ms p99={1000 * found.p99_s:.0f} ms"
+        )
+    print(f"longest time without a commit: {run.silence_s:.1f} s")
+    for first, times in exits_by_reason(run.exits):
+        print(
+            f"ended by itself at {first.at - run.begin:.1f}, {times} times: "
+            f"{first.name} {first.status} {first.last_words}"
+        )
+    for finding in run.findings:
+        print_finding(finding)
+    if not run.passed:
+        print(f"VIOLATED, seed {run.seed}")
+    return 0 if run.passed else 1
+
+
+def print_finding(finding: Finding) -> None:
+    print(f"{finding.checker}: {'ok' if not finding.violations else 'VIOLATED'} {finding.note}")
+    for violation in finding.violations:
+        print(f"  {violation}")

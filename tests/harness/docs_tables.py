@@ -1,0 +1,221 @@
+"""The parts of docs/ that are generated from the code. `make docs` rewrites them; tests/unit/test_docs.py compares them.
+
+A page marks a generated part with the lines `<!-- make docs: NAME -->` and `<!-- end -->`.
+"""
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from backup import envelope
+from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
+from control_plane.metadata import sqlite_store
+from control_plane.probes.health import GONE_AFTER_S
+from control_plane.state.model import WINDOW_S
+from db_instance.files import superblock
+from db_instance.roles import reader
+from launcher import data_directory, etcd_files
+from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
+from runtime.encryption import encrypted_disk, master_key
+from runtime.objects import keyring
+from runtime.rpc import socket_transport, stream_format
+from runtime.tls import directory as tls_directory
+from sixfold.commands.endpoints import ADDED_PORTS
+from sixfold.local import layout
+from storage_node import compactor, hot_log, manifest, scrub
+from storage_node.layers import layer_file
+from tests.harness.docs_commands import command_reference
+from tests.harness.docs_environment import environment_reference
+from volume import frame, limits, timeline
+from volume_client.local import index
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+PLACE: Final = re.compile(r"(<!-- make docs: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+
+Rows = Iterator[tuple[object, ...]]
+"""The rows of a table, beginning with its heading."""
+
+METRICS_FILES: Final = {
+    "every process": "runtime/metrics.py",
+    "control plane": "control_plane/status/gauges.py",
+    "control plane, by `stranger` or `person`": "control_plane/auth/audit.py",
+    "control plane, by backup": "control_plane/backup/rpc.py",
+    "control plane, usage by cluster": "control_plane/metering/rpc.py",
+    "control plane, by region": "control_plane/regions/report.py",
+    "control plane, by cluster": "control_plane/capacity/rpc.py",
+    "control plane, clocks": "control_plane/probes/deployment_clock.py",
+    "gateway, by cluster": "endpoints/gateway/metrics.py",
+    "storage node": "storage_node/metrics.py",
+    "instance": "db_instance/metrics.py",
+    "writer": "volume_client/metrics.py",
+}
+_METRIC_TYPES: Final = {
+    "gauge": "gauge",
+    "counter": "counter",
+    "GaugeMetricFamily": "gauge",
+    "CounterMetricFamily": "counter",
+    "metric": "histogram",
+}
+"""By the name of the function that makes the metric."""
+
+
+def port_rows() -> Rows:
+    spec = layout.with_readers(layout.cluster_spec(), 1)
+    added_node = layout.next_storage(spec, "az1", is_free=lambda _: True)
+    first, *_, last = (spec.base_port + offset for offset in ADDED_PORTS)
+    yield "Endpoint or process", "SQL", "Internal", "Metrics"
+    yield "cluster endpoint (the writer)", spec.endpoint, "", ""
+    yield "reader endpoint", spec.of_role("endpoints")[0].address, "", ""
+    yield "custom endpoints", f"{layout.HOST}:{first} to {last}", "", ""
+    gateway, metrics = (f"{layout.HOST}:{spec.base_port + it}" for it in (GATEWAY_PORT, GATEWAY_METRICS_PORT))
+    yield "[gateway](../guides/gateway.md)", gateway, "", metrics
+    yield "[RDS API](../aws/rds-api.md) and console (HTTP)", "", spec.process("api").address, ""
+    for process in (*spec.instances, spec.control, *spec.of_role("storage")):
+        yield process.id, process.sql, process.address, process.metrics
+    yield (
+        f"{added_node.id}, an added storage node (the next free ports)",
+        "",
+        added_node.address,
+        added_node.metrics,
+    )
+
+
+def limit_rows() -> Rows:
+    yield "Quantity", "Limit", "What happens at the limit"
+    yield "size of a volume, WAL included", _size(limits.VOLUME_BYTES_MAX), "no file can grow"
+    yield (
+        "reserved space in a volume",
+        _size(limits.VOLUME_RESERVE_BYTES),
+        "statements that make a table larger fail",
+    )
+    yield "size of a protection group", _size(limits.SEGMENT_SIZE_BYTES), "the volume gets another group"
+    yield "instances of a cluster, writer included", INSTANCES_MAX, "`add-reader` fails"
+    yield "clones on one machine", CLONES_MAX, "`clone` and `restore` fail"
+    yield "custom endpoints", len(ADDED_PORTS), "`endpoints --add` fails"
+    yield (
+        "free disk space needed to keep history",
+        _size(compactor._HISTORY_BYTES),
+        "the oldest history is deleted early",
+    )
+    yield (
+        "reserved space on each disk",
+        _size(limits.RESERVE_BYTES),
+        "statements that make a table larger fail",
+    )
+    yield (
+        "local overlay of a reader",
+        _size(reader.PRIVATE_BYTES_MAX),
+        "the reader restarts, and its clients must reconnect",
+    )
+    yield (
+        "retention window, unless `window` changes it",
+        _time(WINDOW_S),
+        "older states remain only in snapshots and backups",
+    )
+    yield "network isolation of a writer", _time(limits.LEASE_S), "its lease expires, and it stops serving"
+    yield "isolation of a reader from writer and storage", _time(reader.READER_LEASE_S), "it stops serving"
+    yield (
+        "time for which a storage node is unreachable",
+        _time(GONE_AFTER_S),
+        "its segments are rebuilt on a spare node",
+    )
+    yield "time between scrubs", _time(scrub.EVERY_S), "the node checks all its data"
+
+
+def format_rows() -> Rows:
+    yield "Data", "Location", "Format", "Defined in"
+    for what, where, module, constant in (
+        ("processes and settings", "`cluster.json`", data_directory, "FORMAT"),
+        ("metadata (SQLite)", "`control/metadata.db`", sqlite_store, "FORMAT"),
+        ("[etcd membership](../operate/control-planes.md)", "`etcd/seat.json`", etcd_files, "FORMAT"),
+        ("hot log", "`s1/hot/*.log`", hot_log, "HOT_LOG_FORMAT"),
+        ("manifest", "`s1/segments/*/manifest`", manifest, "MANIFEST_FORMAT"),
+        ("layer", "`s1/segments/*/*.layer`", layer_file, "LAYER_FORMAT"),
+        ("frame of records", "hot log, network", frame, "FRAME_FORMAT"),
+        ("timeline", "manifest, network", timeline, "TIMELINE_FORMAT"),
+        ("file system", "pages of the volume", superblock, "_VERSION"),
+        ("local cache (discarded if its format differs)", "`db1/cache/`", index, "INDEX_FORMAT"),
+        ("backup index", "[backup location](../operate/backup.md)", envelope, "INDEX_FORMAT"),
+        ("base backup and log chunk", "backup location", envelope, "ARCHIVE_FORMAT"),
+        ("credentials for object stores", "`object-keys.json`", keyring, "_FORMAT"),
+        ("TLS policy and revocations", "`tls/policy.json`", tls_directory, "POLICY_FORMAT"),
+        ("encrypted file", "each file of an encrypted `s1/`", encrypted_disk, "ENCRYPTED_FORMAT"),
+        ("wrapped key", "`encryption.json`; `key` in a backup", master_key, "KEY_FORMAT"),
+        ("stream", "network", stream_format, "STREAM_FORMAT"),
+        ("messages of `proto/`", "network", socket_transport, "PROTOCOL"),
+    ):
+        yield what, where, getattr(module, constant), f"`{module.__name__.replace('.', '/')}.py`"
+
+
+def metric_rows() -> Rows:
+    yield "Metric", "Source", "Type", "Help text"
+    for process, file in METRICS_FILES.items():
+        for name, kind, meaning in sorted(_metrics_in(ROOT / file)):
+            suffix = "_total" if kind == "counter" else ""
+            yield f"`sixfold_{name.removeprefix('sixfold_')}{suffix}`", process, kind, meaning
+
+
+def _metrics_in(file: Path) -> Iterator[tuple[str, str, str]]:
+    """Name, type and meaning of each metric in a source file. tests/clients/test_metrics.py checks that none is missed."""
+    for node in ast.walk(ast.parse(file.read_text())):
+        match node:
+            case ast.Call(function, [ast.Constant(str(name)), ast.Constant(str(meaning)), *_]):
+                if kind := _METRIC_TYPES.get(ast.unparse(function).rpartition(".")[2]):
+                    yield name, kind, meaning
+            case ast.Tuple(
+                [ast.Constant(str(name)), ast.Constant(str(meaning)), ast.Attribute() | ast.Name()]
+            ):
+                yield name, "counter", meaning  # a storage node lists its counters as tuples
+            case ast.AnnAssign(
+                ast.Name("_GAUGES"), _, table
+            ):  # the control plane's: meaning and label by name
+                yield from ((name, "gauge", each[0]) for name, each in ast.literal_eval(table).items())
+
+
+def _size(size_bytes: int) -> str:
+    gib = size_bytes / limits.GIB
+    return f"{gib:g} GiB" if gib < 1024 else f"{gib / 1024:g} TiB"
+
+
+def _time(seconds: float) -> str:
+    return f"{seconds:g} s" if seconds < 3600 else f"{seconds / 3600:g} h"
+
+
+TABLES: Final = {
+    "ports": lambda: _markdown(port_rows()),
+    "limits": lambda: _markdown(limit_rows()),
+    "formats": lambda: _markdown(format_rows()),
+    "metrics": lambda: _markdown(metric_rows()),
+    "commands": command_reference,
+    "environment": environment_reference,
+}
+"""The function that returns each generated part as Markdown, by the name in its marker."""
+
+
+def _markdown(rows: Rows) -> str:
+    """Blank lines surround the table, because MkDocs would take an adjacent marker for one of its rows."""
+    heading, *body = rows
+    lines = (f"| {' | '.join(map(str, row))} |\n" for row in (heading, ["---"] * len(heading), *body))
+    return f"\n{''.join(lines)}\n"
+
+
+def with_current_tables(text: str) -> str:
+    return PLACE.sub(lambda place: place[1] + TABLES[place[2]]() + place[3], text)
+
+
+def pages() -> list[Path]:
+    return sorted((ROOT / "docs").rglob("*.md"))
+
+
+def main() -> None:
+    for page in pages():
+        old = page.read_text()
+        if (new := with_current_tables(old)) != old:
+            page.write_text(new)
+            print(f"rewrote {page.relative_to(ROOT)}")
+
+
+if __name__ == "__main__":
+    main()

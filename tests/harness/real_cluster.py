@@ -1,0 +1,179 @@
+"""A cluster of real processes on loopback, as a user has it: the command line starts, breaks and mends it."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from cluster.engine import EngineName
+from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
+from launcher.pids import find, has_ended
+from runtime.addresses import host_and_port
+from sixfold.commands.status import status_object, status_of
+from sixfold.local.layout import cluster_spec
+from tests.harness.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
+from tests.harness.ports import free_ports
+from volume.ids import MAIN_VOLUME
+from volume.limits import MIB
+
+_DEADLINE_S: Final = 200.0
+"""Longer than `sixfold up` waits, which then tells what is missing."""
+
+_ROOT: Final = Path(__file__).parents[2]
+_SEGMENT_BYTES: Final = 10_240 * MIB
+_CONNECT_S: Final = 5
+_PORTS: Final = 42
+"""All that `sixfold up` takes lie in so many ports (sixfold/local/layout.py)."""
+
+
+class Cluster:
+    def __init__(
+        self, folder: Path, deadline_s: float = _DEADLINE_S, engine: EngineName = EngineName.POSTGRES
+    ) -> None:
+        self.engine = EngineName(engine)
+        self.dialect = DIALECTS[self.engine]
+        self._deadline_s = deadline_s
+        self.folder = DataDirectory(folder / ".sixfold")
+        self.port = free_ports(_PORTS)
+        """Where the cluster endpoint listens; the other addresses follow."""
+        self.dsn = f"host=127.0.0.1 port={self.port} user=sixfold dbname=main connect_timeout=5"
+        """For PostgreSQL's drivers."""
+
+    def run(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "sixfold", *arguments]
+        environment = {**os.environ, "PYTHONPATH": str(_ROOT), "SIXFOLD_CONTROL": ""}
+        return subprocess.run(
+            command,
+            cwd=self.folder.path.parent,
+            env=environment,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=self._deadline_s,
+        )
+
+    def must(self, *arguments: str, stdin: str | None = None) -> str:
+        """Run a command that has to succeed. Returns what it prints."""
+        result = self.run(*arguments, stdin=stdin)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    def configure(self, *options: str, control: tuple[str, ...] = ()) -> None:
+        """Before the first `up`: more words for the command lines of the db instance and the control plane."""
+        spec = cluster_spec(self.port, _SEGMENT_BYTES, self.engine)
+        by_role = {"instance": options, "control": control}
+        processes = (replace(each, options=by_role.get(each.role, ())) for each in spec.processes)
+        self.folder.make()
+        self.folder.save(replace(spec, processes=tuple(processes)))
+
+    def up(self, *options: str) -> None:
+        self.must("up", "--detach", "--base-port", str(self.port), "--engine", self.engine, *options)
+
+    def down(self) -> None:
+        self.run("down")
+
+    def kill(self, target: str) -> None:
+        self.must("kill", target)
+
+    def pause(self, target: str) -> None:
+        self.must("pause", target)
+
+    def resume(self, target: str) -> None:
+        self.must("resume", target)
+
+    def start(self, target: str) -> None:
+        self.must("start", target)
+
+    def kill_everything(self, pids: dict[str, int] | None = None) -> None:
+        """kill -9, all at once. `pids`: as they were found before, when there is no time to ask."""
+        supervisor = find(self.folder, SUPERVISOR)  # `status` does not list it
+        self.kill_at_once([*([supervisor.pid] if supervisor else []), *(pids or self.pids()).values()])
+
+    def kill_at_once(self, pids: list[int]) -> None:
+        """kill -9. Returns when all have ended: on a busy machine that takes a while."""
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
+        self.until(lambda: all(map(has_ended, pids)))
+
+    # Looking
+
+    def status(self) -> dict[str, Any]:
+        """What `sixfold status --json` prints, without a process for each look."""
+        return status_object(status_of(self.folder))
+
+    def pids(self) -> dict[str, int]:
+        return {each["id"]: each["pid"] for each in self.status()["processes"] if each["pid"]}
+
+    def spec(self) -> DeploymentSpec:
+        return self.folder.load()
+
+    def logs(self) -> dict[str, str]:
+        """What each process has written, by its name: its events, and what it printed besides."""
+        found = {}
+        for process in self.spec().processes:
+            files = (self.folder.log_file(process.id), self.folder.stderr_file(process.id))
+            found[process.id] = "".join(file.read_text(errors="replace") for file in files if file.exists())
+        return found
+
+    def all_copies_are_alike(self) -> bool:
+        """Six segments of each group, and all of a group are complete to the same LSN."""
+        scls: dict[int, list[int]] = {}
+        for segment in self.status()["segments"]:
+            scls.setdefault(segment["group"], []).append(segment["scl"])
+        return bool(scls) and all(len(each) == 6 and len(set(each)) == 1 for each in scls.values())
+
+    def connect(self, address: str = "") -> Connection:
+        """To the writer, or to HOST:PORT. With either engine, `execute` returns a cursor, and statements commit at once."""
+        host, port = host_and_port(address) if address else ("127.0.0.1", self.port)
+        return self.dialect.connect(host, port, _CONNECT_S)
+
+    def writer_of(self, cluster: str) -> Connect:
+        return partial(self.connect, self.spec().endpoint_of(cluster))
+
+    def instances_of(self, cluster: str = MAIN_VOLUME) -> dict[str, Connect]:
+        return {each.id: partial(self.connect, each.sql) for each in self.spec().instances_of(cluster)}
+
+    def answers(self) -> bool:
+        try:
+            with self.connect() as connection:
+                connection.execute("SELECT 1")
+        except ERRORS as error:
+            if not self.dialect.is_gone(error):
+                raise
+            return False
+        return True
+
+    def damage(self, cluster: str = MAIN_VOLUME) -> list[str]:
+        """What the engine's own checker finds on the writer."""
+        return damage(self.writer_of(cluster))
+
+    def unequal_readers(self, cluster: str = MAIN_VOLUME) -> list[str]:
+        """Wait until all readers have the writer's rows and GTIDs. Returns what is still wrong. No client may write."""
+        readers = self.instances_of(cluster)
+        readers.pop(status_of(self.folder, cluster).writer, None)
+        return unequal_readers(self.writer_of(cluster), readers, self._deadline_s)
+
+    def until(self, condition: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + self._deadline_s
+        while not condition():
+            assert time.monotonic() < deadline, f"the condition did not come true in time: {self.status()}"
+            time.sleep(0.2)
+
+
+@contextmanager
+def running(folder: Path, control: tuple[str, ...] = ()) -> Iterator[Cluster]:
+    """`control`: more words for the command line of the control plane."""
+    cluster = Cluster(folder)
+    cluster.configure(control=control)
+    try:
+        cluster.up()
+        yield cluster
+    finally:
+        cluster.down()
