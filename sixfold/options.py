@@ -120,3 +120,11 @@ def check_no_conflict(folder: DataDirectory) -> None:
 def _with_port(text: str) -> str:
     written = parse_address(text)
     return address_at(written.host, written.port or BASE_PORT + CONTROL_PORTS[0])
+
+
+At = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TIME", help="Use the state at this point in time, such as '10:05' or '5 minutes ago'."
+    ),
+]

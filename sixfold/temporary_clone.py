@@ -1,20 +1,27 @@
-"""Deletes a clone when the command that needs it exits, however it exits.
+"""A clone that is deleted when the command that needs it exits, however it exits.
 
 After `kill -9`, a separate process deletes the clone. If that process dies too, as in a reboot, or reaches no control plane,
 the clone's time to live expires. The command renews that time for as long as it runs.
 """
 
+import secrets
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 from typing import Final
 
+from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest
+from sixfold.catch_up import catch_up
+from sixfold.clones import explaining_early_times
 from sixfold.control_client import ControlClient, ControlTarget
+from sixfold.display.output import console
+from sixfold.local.readiness import wait_until_ready
 from sixfold.options import control_address
+from sixfold.parsing.times import moment_us, to_millisecond
 from volume.errors import VolumeError
 
 TTL_S: Final = 3600
@@ -26,7 +33,7 @@ _CLEANER: Final = 'trap "" HUP INT TERM; read -r line || exec "$@"'
 
 
 @contextmanager
-def deleted_at_exit(client: ControlClient, name: str, dir: Path, control: str | None) -> Iterator[None]:
+def _deleted_at_exit(client: ControlClient, name: str, dir: Path, control: str | None) -> Iterator[None]:
     """Delete the named clone when the block exits. The block must create it with the time to live TTL_S."""
     where = ["--control", control] if control else ["--dir", str(dir)]
     cleaner = subprocess.Popen(
@@ -51,3 +58,18 @@ def _renew(control: ControlTarget, name: str, done: threading.Event) -> None:
     while not done.wait(_RENEW_S):
         with suppress(VolumeError), ControlClient(control) as client:
             client.change_cluster(ChangeClusterRequest(name=name, ttl_s=TTL_S))
+
+
+@contextmanager
+def temporary_clone(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
+    """Create a temporary clone of the cluster as of `at`, yield its name, and delete it afterwards."""
+    name = f"{source}-at-{secrets.token_hex(6)}"
+    with ControlClient(control_address(dir, control)) as client, _deleted_at_exit(client, name, dir, control):
+        catch_up(client, source, at)
+        with explaining_early_times(client, source):
+            made = client.create_cluster(source, name, moment_us(at), TTL_S)
+        with redirect_stdout(sys.stderr):
+            wait_until_ready(DataDirectory(dir), made.instance, client, name)
+            if console.is_terminal:
+                console.out(f"Reading {source} as of {to_millisecond(made.landed.time_us)}.")
+        yield name

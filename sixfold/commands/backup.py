@@ -17,11 +17,11 @@ from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment
 from runtime.objects.opening import open_objects
+from sixfold.backups.snapshots import delete_snapshot, list_snapshots
+from sixfold.backups.verify import RestoreTest, verify
 from sixfold.catch_up import catch_up
-from sixfold.commands.backup_snapshots import delete_snapshot, list_snapshots
-from sixfold.commands.backup_verify import RestoreTest, verify
-from sixfold.commands.status import backup_line
 from sixfold.control_client import ControlClient
+from sixfold.display.backup_status import backup_line
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import parse_size

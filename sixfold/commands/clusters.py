@@ -5,22 +5,15 @@ plane creates it.
 """
 
 import math
-import secrets
-import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stdout
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from cluster.engine import EngineName, engine_called
 from launcher.data_directory import DataDirectory
-from proto.status_pb2 import ClusterStatus
-from sixfold.catch_up import catch_up
-from sixfold.commands.capacity import (
+from sixfold.capacity import (
     Gateway,
     MaxAcu,
     MinAcu,
@@ -29,25 +22,20 @@ from sixfold.commands.capacity import (
     capacity_request,
     check_new_capacity,
 )
+from sixfold.catch_up import catch_up
+from sixfold.clones import clone_and_report, explaining_early_times, wait_for_new_cluster
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console
 from sixfold.engines import fetch_for, how_to_reach, parse_engine
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import status_with_retry, until_writer_serves, wait_until_ready
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
-from sixfold.parsing.times import format_duration, parse_duration, parse_time, to_second
-from sixfold.temporary_clone import TTL_S, deleted_at_exit
-from volume.errors import LsnCollected, no_such_cluster
+from sixfold.local.readiness import status_with_retry, until_writer_serves
+from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, control_address
+from sixfold.parsing.times import format_duration, moment_us, parse_duration, to_millisecond, to_second
+from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
-At = Annotated[
-    str | None,
-    typer.Option(
-        metavar="TIME", help="Use the state at this point in time, such as '10:05' or '5 minutes ago'."
-    ),
-]
 NewName = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
 
 
@@ -75,21 +63,10 @@ def create(
         if control is None:
             fetch_for(DataDirectory(dir), chosen)
         made = client.create_empty_cluster(new, chosen, spec)
-        found = _until_ready(client, made.instance, new, dir, control)
+        found = wait_for_new_cluster(client, made.instance, new, dir, control)
     console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
     for line in how_to_reach(found, DataDirectory(dir)):
         console.out(line)
-
-
-def _until_ready(
-    client: ControlClient, instance: str, new: str, dir: Path, control: str | None
-) -> ClusterStatus:
-    try:
-        return wait_until_ready(DataDirectory(dir), instance, client, new)
-    except CommandFailed as error:
-        raise CommandFailed(
-            f"{error}; remove {new} with `{command('delete', new, dir=dir, control=control)}`"
-        ) from error
 
 
 def clone(
@@ -118,40 +95,11 @@ def clone(
     subscriptions, foreign servers, WAL archiving and scheduled jobs. The
     command lists these, and how to enable them.
     """
-    began_s, ttl_s = time.monotonic(), 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
+    ttl_s = 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
     if ttl is not None and not ttl_s:
         raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
-        catch_up(client, cluster, at)
-        with _explaining_early_times(client, cluster):
-            made = client.create_cluster(cluster, new, moment_us(at), ttl_s, spec)
-        ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
-        found = _until_ready(client, made.instance, new, dir, control)
-        landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
-        console.out(f"Created {new}, a clone of {cluster} as of {landed}, in {took_s:.1f} s.")
-        for end_s in ends:
-            console.out(f"It will be deleted at {to_second(end_s)}.")
-        print_disabled(found)
-        for line in how_to_reach(found, DataDirectory(dir)):
-            console.out(line)
-    if as_json:
-        print_json(new, made.landed.time_us, found)
-
-
-@contextmanager
-def past(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
-    """Create a temporary clone of the cluster as of `at`, yield its name, and delete it afterwards."""
-    name = f"{source}-at-{secrets.token_hex(6)}"
-    with ControlClient(control_address(dir, control)) as client, deleted_at_exit(client, name, dir, control):
-        catch_up(client, source, at)
-        with _explaining_early_times(client, source):
-            made = client.create_cluster(source, name, moment_us(at), TTL_S)
-        with redirect_stdout(sys.stderr):
-            wait_until_ready(DataDirectory(dir), made.instance, client, name)
-            if console.is_terminal:
-                console.out(f"Reading {source} as of {to_millisecond(made.landed.time_us)}.")
-        yield name
+    clone_and_report(cluster, new, dir, control, at=at, ttl_s=ttl_s, capacity=spec, as_json=as_json)
 
 
 def snapshot(
@@ -162,7 +110,7 @@ def snapshot(
     control: Control = None,
 ) -> None:
     """Create a snapshot of a cluster's current or past state. It is kept until you delete it."""
-    with ControlClient(control_address(dir, control)) as client, _explaining_early_times(client, cluster):
+    with ControlClient(control_address(dir, control)) as client, explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
         landed = client.fork(cluster, name, moment_us(at))
     console.out(f"Created snapshot {name} of {cluster} as of {to_millisecond(landed)}.")
@@ -209,7 +157,7 @@ def backtrack(
         raise typer.BadParameter("--json cannot be combined with --dry-run")
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
         console.out(f"Requested time: {_with_offset(time_us / 1000000.0)}.")
-        with _explaining_early_times(client, cluster):
+        with explaining_early_times(client, cluster):
             if dry_run:
                 landed = client.find_point(cluster, time_us)
                 console.out(f"Would backtrack {cluster} to {to_millisecond(landed)}.")
@@ -253,38 +201,8 @@ def window(
         console.out(f"The earliest restorable time is {to_second(found.readable_since_s)}.")
 
 
-def moment_us(text: str | None) -> int:
-    """Parse a point in time into microseconds since 1970.
-
-    Without a time, return 0, which means the latest.
-    """
-    return 0 if text is None else round(1e6 * parse_time(text, datetime.now().astimezone()).timestamp())
-
-
-@contextmanager
-def _explaining_early_times(client: ControlClient, source: str) -> Iterator[None]:
-    """Turn the error for a time that is too early into one that names the earliest restorable time."""
-    try:
-        yield
-    except LsnCollected as error:
-        begins = [
-            each.volume.readable_since_s
-            for each in client.clusters()
-            if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
-        ]
-        if not begins:
-            raise
-        raise CommandFailed(
-            f"the earliest restorable time of {source} is {to_second(min(begins))}"
-        ) from error
-
-
 def _with_offset(time_s: float) -> str:
     """Format a local time with its UTC offset, so that it is unambiguous across zones and daylight saving
     time.
     """
     return str(datetime.fromtimestamp(time_s, UTC).astimezone())
-
-
-def to_millisecond(time_us: int) -> str:
-    return f"{datetime.fromtimestamp(time_us / 1e6):%Y-%m-%d %H:%M:%S.%f}"[:-3]

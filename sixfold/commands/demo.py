@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from cluster.engine import EngineName
-from sixfold.commands.demo_client import Client
+from sixfold.demo_client import Client
 from sixfold.display.output import console
 from sixfold.engines import EngineOption, fetch
 from sixfold.errors import CommandFailed

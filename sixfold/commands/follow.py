@@ -20,18 +20,18 @@ from proto import regions_pb2 as pb
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.opening import open_objects
 from runtime.password_file import password_in_environment, write_password
-from sixfold.commands.regions import until_regions
-from sixfold.commands.restore import restore_from
-from sixfold.commands.up import BasePort, MySql, Postgres, Set, engine_options
+from sixfold.backups.restore import restore_from
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
+from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.parsing.region_urls import parse_region
+from sixfold.regions import until_regions
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME

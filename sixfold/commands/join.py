@@ -18,12 +18,13 @@ from runtime.encryption.master_key import KeySource
 from runtime.objects.opening import write_privately
 from runtime.password_file import write_password
 from runtime.user_files import UserFile, chunks_of, decode_text
-from sixfold.commands.up import Api, Detach, MySql, Postgres, engine_options, run
 from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
+from sixfold.local.launch import run
 from sixfold.local.layout import BASE_PORTS
 from sixfold.local.machine_up import check_machine_ports
+from sixfold.local.options import Api, Detach, MySql, Postgres, engine_options
 from sixfold.master_key import MasterKeyCommand, check_outside, key_source, store_data_key, use_master_key
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, token_in_environment
 from sixfold.parsing.hosts import (

@@ -8,7 +8,6 @@ import typer
 from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
-from sixfold.commands.regions import leave_region
 from sixfold.control_client import ControlClient
 from sixfold.display.machine_status import how_to_replace
 from sixfold.display.output import console, counted
@@ -16,6 +15,7 @@ from sixfold.display.region_status import follows
 from sixfold.errors import CommandFailed
 from sixfold.local.stop import stop
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.regions import leave_region
 from volume.errors import MachineRemoved, PeerUnavailable
 
 LOOK_EVERY_S: Final = 0.5

@@ -1,8 +1,7 @@
-"""`sixfold regions`, `switchover`, `promote` and `leave`: commands about a global database."""
+"""`sixfold regions`, `switchover` and `promote`: commands about a global database."""
 
 import json
 import time
-from collections.abc import Callable
 from typing import Annotated, Final
 
 import typer
@@ -15,9 +14,10 @@ from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time, region_notes, regions_table
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import READY_S_MAX, status_with_retry
+from sixfold.local.readiness import status_with_retry
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.parsing.times import parse_duration
+from sixfold.regions import until_regions
 
 _NO_LIMIT: Final = ("off", "none")
 
@@ -117,24 +117,6 @@ def promote(
         typer.echo(f"Warning: {warning}", err=True)
 
 
-def leave_region(client: ControlClient, region: str | None) -> None:
-    """Permanently detach this region, or remove the named secondary region."""
-    last = client.ask_region(pb.LeaveRequest(region=region or ""))
-    if region and region != last.own:
-        console.out(
-            f"Removed {region}. If it is still running, it serves stale reads until you run `sixfold"
-            " leave` there."
-        )
-        return
-    console.out(f"Detached {last.own}. It now accepts writes.")
-    print_disabled(status_with_retry(client))
-    if last.charter and last.charter.region(last.own):
-        console.out(
-            f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
-            f" `sixfold leave {last.own}` there."
-        )
-
-
 def _until_begun(client: ControlClient, region_state: RegionState) -> PrimaryTerm:
     assert region_state.charter is not None
     primary_term = region_state.charter.primary_term
@@ -144,12 +126,3 @@ def _until_begun(client: ControlClient, region_state: RegionState) -> PrimaryTer
         f"{primary_term.primary} is the primary, but is not accepting connections yet",
     )
     return primary_term
-
-
-def until_regions(client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str) -> None:
-    give_up_at = time.monotonic() + READY_S_MAX
-    while not condition(found := status_with_retry(client).regions):
-        if found.trouble or time.monotonic() > give_up_at:
-            states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
-            raise CommandFailed(f"{failure} ({found.trouble or states})")
-        client.wait_for_change()

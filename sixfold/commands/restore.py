@@ -1,56 +1,33 @@
-"""`sixfold restore`: creates a cluster from a snapshot or a backup.
-
-In an empty data directory, the command starts a deployment, and the restored cluster becomes its `main`. That
-deployment's control plane never creates an empty volume, so an interrupted restore cannot be mistaken for a
-cluster.
-"""
+"""`sixfold restore`: creates a cluster from a snapshot or a backup."""
 
 import asyncio
 import time
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
-from backup.contents import BackupIndex, ClusterProperties
-from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
-from backup.store import BackupStore
-from control_plane.state.rules import check_name
-from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
+from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
-from runtime.encryption.master_key import KeySource
-from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
-from runtime.objects.opening import open_objects
-from sixfold.commands.clusters import At, clone, moment_us, to_millisecond
-from sixfold.commands.up import BasePort, MySql, Postgres, Set, engine_options, what_next
-from sixfold.control_client import ControlClient
+from sixfold.backups.restore import NO_SETTINGS, inspect_backup, restore_from
+from sixfold.clones import clone_and_report
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
-from sixfold.display.output import console, size_text
-from sixfold.engines import fetch_for, how_to_reach, login_of
-from sixfold.errors import CommandFailed
-from sixfold.local.readiness import problem_of, status_with_retry
-from sixfold.local.settings import Settings, check_engines, new_spec
-from sixfold.local.source_binaries import with_source_binaries
-from sixfold.local.starting import start_processes
-from sixfold.local.stop import stop
+from sixfold.display.output import console
+from sixfold.engines import how_to_reach, login_of
+from sixfold.local.launch import what_next
+from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.master_key import (
     MasterKeyCommand,
     MasterKeyFile,
     backup_access,
     key_source,
     source_of,
-    use_master_key,
 )
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
-from volume.commit_stamps import wall_us
+from sixfold.options import DEFAULT_DIR, At, Control, Dir
+from sixfold.parsing.times import moment_us, to_millisecond
 from volume.ids import MAIN_VOLUME
-
-_STUCK_S: Final = 180.0
-"""How long the command waits for a stalled restore. The restore itself continues afterwards."""
-
-_NO_SETTINGS: Final = Settings()
 
 
 def restore(
@@ -87,17 +64,17 @@ def restore(
     names = names or []
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
     key = key_source(master_key_file, master_key_command)
-    if len(names) > 2 or (url is None and (len(names) != 2 or at or key or settings != _NO_SETTINGS)):
+    if len(names) > 2 or (url is None and (len(names) != 2 or at or key or settings != NO_SETTINGS)):
         raise typer.BadParameter("expected `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
     if at and len(names) == 2:
         raise typer.BadParameter("a snapshot has a fixed point in time: omit either --at or the snapshot")
     if as_json and not names:
         raise typer.BadParameter("--json requires the name of the new cluster")
     if url is None:
-        clone(names[1], dir=dir, cluster=names[0], control=control, as_json=as_json)
+        clone_and_report(names[0], names[1], dir, control, as_json=as_json)
     elif not names:
         access = backup_access(url, key or source_of(DataDirectory(dir)))
-        asyncio.run(_look_into(access, moment_us(at) if at else None, ""))
+        asyncio.run(inspect_backup(access, moment_us(at) if at else None, ""))
     else:
         began_s = time.monotonic()
         with text_output(as_json=as_json):
@@ -105,149 +82,6 @@ def restore(
             _tell_result(names[-1], found, time.monotonic() - began_s, dir, control)
         if as_json:
             print_json(names[-1], found.restore.time_us, found)
-
-
-def restore_from(
-    url: str,
-    new: str,
-    dir: Path,
-    settings: Settings = _NO_SETTINGS,
-    control: str | None = None,
-    at: str | None = None,
-    snapshot: str = "",
-    key: KeySource | None = None,
-) -> ClusterStatus:
-    """Restore, and return once the new cluster serves. `key` opens the backup, and encrypts a new data
-    directory.
-    """
-    check_name(new, "restore")
-    folder, cluster = DataDirectory(dir), new
-    if key and control is None and folder.exists() and not folder.is_encrypted:
-        raise CommandFailed(f"the deployment in {folder.path} is not encrypted: restore into a new --dir")
-    access = backup_access(url, key or source_of(folder))
-    if key and control is not None and ARCHIVE_KEY not in access.keys:
-        raise CommandFailed(
-            "omit the master key: this backup needs none, and a running deployment accepts none"
-        )
-    time_us = moment_us(at) if at else None
-    if time_us is not None and time_us > 1e6 * time.time():
-        raise CommandFailed(
-            f"{to_millisecond(time_us)} is in the future; omit --at to restore to the latest restorable time"
-        )
-    if control is None:
-        restore_plan = asyncio.run(_look_into(access, time_us, snapshot))
-        if not folder.exists():
-            settings = with_source_binaries(settings, restore_plan.facts.engine, access.url)
-        use_master_key(folder, None if folder.exists() and folder.is_encrypted else key)
-        cluster = _start(folder, new, restore_plan.facts, settings)
-    elif settings != _NO_SETTINGS:
-        raise CommandFailed(
-            "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
-        )
-    watch = command("status", dir=dir, control=control, cluster=cluster)
-    with ControlClient(control_address(dir, control)) as client:
-        status_with_retry(client)  # raises if the control plane is too old for this
-        client.restore(access, cluster, time_us, snapshot)
-        try:
-            return _until_it_answers(client, folder, cluster, watch)
-        except KeyboardInterrupt:
-            console.out(f"The restore continues in the background. `{watch}` shows its progress.")
-            raise typer.Exit(INTERRUPTED) from None
-        except CommandFailed:
-            if control is None and status_with_retry(client).restore.state == "failed":
-                stop(folder, folder.load())  # the deployment has no cluster
-            raise
-
-
-async def _look_into(access: ObjectStoreAccess, time_us: int | None, snapshot: str) -> RestorePlan:
-    """Print the backup's contents and the restore point, and return the restore plan."""
-    archive = BackupStore(open_objects(access))
-    index = await archive.index()
-    _tell_contents(access.url, index)
-    restore_plan = await (
-        plan_snapshot_restore(archive, index, snapshot)
-        if snapshot
-        else plan_restore(archive, index, time_us, round(1e6 * time.time()))
-    )
-    layers = sum(layer.size_bytes for group in restore_plan.base.layers for layer in group)
-    size = size_text(layers + sum(piece.size_bytes for piece in restore_plan.pieces))
-    moment = to_millisecond(wall_us(restore_plan.mark.time_us))
-    which = "The latest restorable time is" if restore_plan.is_end else "The restore point is"
-    console.out(f"{which} {moment}: {size} per copy.")
-    return restore_plan
-
-
-def _tell_contents(url: str, index: BackupIndex) -> None:
-    first_us = min((earliest_us(span) for span in index.spans if span.bases), default=None)
-    since = f", restorable from {to_millisecond(first_us + 999)}" if first_us else ""
-    console.out(f"{url} contains the backup of {index.cluster}{since}.")
-    for each in index.snapshots:
-        console.out(f"  snapshot {each.name}: {to_millisecond(wall_us(each.base.time_us))}")
-
-
-def _start(folder: DataDirectory, new: str, facts: ClusterProperties, settings: Settings) -> str:
-    """Start the deployment unless it is running, and return the control plane's name for the new cluster."""
-    engine = facts.engine
-    if folder.exists():
-        start_processes(folder, settings)
-        spec = folder.load()
-        with ControlClient(control_address(folder.path)) as client:
-            found = status_with_retry(client)
-        if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
-            fetch_for(folder, engine)
-            return spec.cluster_called(new)
-        stop(folder, spec)  # an earlier restore left no cluster
-        spec = spec.with_engine(engine)
-        folder.save(spec)
-    else:
-        spec = new_spec(engine, settings)
-        _check_empty(folder, spec)
-        spec = spec.without(spec.control.id).with_process(replace(spec.control, options=(AWAITS_RESTORE,)))
-    check_engines(folder, replace(settings, engine=engine))
-    folder.make()
-    folder.save(
-        replace(spec, name=new, segment_size=facts.segment_size, settings=facts.settings, locale=facts.locale)
-    )
-    start_processes(folder, settings)
-    return MAIN_VOLUME
-
-
-def _check_empty(folder: DataDirectory, spec: DeploymentSpec) -> None:
-    """Reject leftover files, because old segments could have the new volume's number."""
-    for process in spec.processes:
-        if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
-            raise CommandFailed(
-                f"{folder.path} contains files of an earlier deployment in {process.id}: choose another --dir"
-            )
-
-
-def _until_it_answers(
-    client: ControlClient, folder: DataDirectory, cluster: str, watch: str
-) -> ClusterStatus:
-    give_up_at = time.monotonic() + _STUCK_S
-    with console.status("restoring") as spinner:
-        while True:
-            found = status_with_retry(client, cluster)
-            state, problem = found.restore.state, found.restore.problem
-            if state in ("", "failed"):
-                raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
-            if state != "preparing":
-                waits = [
-                    problem_of(folder, each, found) for each in found.processes if each.role == "instance"
-                ]
-                if waits and not any(waits):
-                    return found
-                problem = problem or next(filter(None, waits), "no instance has started")
-            if found.restore.damaged:
-                raise CommandFailed(f"{problem}. Put the object back, or restore to another point in time")
-            if not problem:
-                give_up_at = time.monotonic() + _STUCK_S
-            elif time.monotonic() > give_up_at:
-                raise CommandFailed(
-                    f"the restore is stalled: {problem}. It keeps retrying; `{watch}` shows its progress"
-                )
-            spinner.update(problem.replace("[", r"\[") or "storage nodes are reading the backup's log")
-            client.wait_for_change()
 
 
 def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, control: str | None) -> None:

@@ -9,7 +9,7 @@ from launcher import pids
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from runtime.addresses import host_and_port
-from sixfold.commands.status import ask_instances, status_of
+from sixfold.cluster_status import ask_instances, status_of
 from sixfold.control_client import ControlClient
 from sixfold.display.region_status import follows
 from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
@@ -53,11 +53,10 @@ def sql(
     elif instance is not None or reader:
         raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
-        from sixfold.commands.clusters import (
-            past,  # imported only here, so that other statements start quickly
-        )
+        # Imported only here, so that other statements start quickly.
+        from sixfold.temporary_clone import temporary_clone
 
-        with past(cluster, at, dir, control) as copy:
+        with temporary_clone(cluster, at, dir, control) as copy:
             done = run(copy)
     raise typer.Exit(0 if done else 1)
 

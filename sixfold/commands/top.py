@@ -11,7 +11,7 @@ from rich.text import Text
 from cluster.engine import engine_called
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
-from sixfold.commands.status import status_of
+from sixfold.cluster_status import status_of
 from sixfold.display.machine_status import machines_table
 from sixfold.display.output import console, size_text
 from sixfold.display.status_tables import instances_table, processes_table

@@ -185,3 +185,15 @@ def _dates(text: str) -> set[date]:
 
 def to_second(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s):%Y-%m-%d %H:%M:%S}"
+
+
+def moment_us(text: str | None) -> int:
+    """Parse a point in time into microseconds since 1970.
+
+    Without a time, return 0, which means the latest.
+    """
+    return 0 if text is None else round(1e6 * parse_time(text, datetime.now().astimezone()).timestamp())
+
+
+def to_millisecond(time_us: int) -> str:
+    return f"{datetime.fromtimestamp(time_us / 1e6):%Y-%m-%d %H:%M:%S.%f}"[:-3]

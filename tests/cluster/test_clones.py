@@ -12,8 +12,8 @@ import psycopg
 import pytest
 
 from control_plane.config import instance_of
-from sixfold.commands.clusters import moment_us
 from sixfold.control_client import ControlClient
+from sixfold.parsing.times import moment_us
 from sixfold.testing.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster
 from volume.errors import InvalidRequest

@@ -16,7 +16,8 @@ from cluster.engine import EngineName
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_ended
 from runtime.addresses import host_and_port
-from sixfold.commands.status import status_object, status_of
+from sixfold.cluster_status import status_of
+from sixfold.commands.status import status_object
 from sixfold.local.layout import cluster_spec
 from tests.harness.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
 from tests.harness.ports import free_ports

@@ -285,6 +285,15 @@ def test_every_part_of_the_control_plane_has_a_place_in_the_order() -> None:
     assert parts - {"__init__"} == set(DOWNWARD["control_plane"])
 
 
+def test_only_the_entry_point_imports_commands() -> None:
+    """Commands do not import each other, not even through another module. cli.py loads them by name."""
+    for file in _FILES:
+        for line, name in _imports(file):
+            assert not name.startswith("sixfold.commands"), (
+                f"{file}:{line} imports {name}: move what both need out of sixfold/commands/"
+            )
+
+
 def test_the_image_has_every_package() -> None:
     """deploy/Dockerfile copies what .dockerignore lets through."""
     let_through = (_ROOT / ".dockerignore").read_text().split()

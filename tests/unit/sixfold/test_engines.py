@@ -10,10 +10,10 @@ from deploy.container.settings import CannotStart, up_command
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands.status import draw
-from sixfold.commands.up import what_next
 from sixfold.display.output import console
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
+from sixfold.local.launch import what_next
 from sixfold.local.settings import Settings, check_engines, prepare
 from sixfold.local.starting import start
 from sixfold.parsing.region_urls import parse_region

@@ -13,9 +13,9 @@ from launcher import pids
 from launcher.command_lines import machine_command_line
 from launcher.data_directory import MACHINE, DataDirectory, Stage
 from proto.status_pb2 import ClusterStatus, Process
-from sixfold.commands.up import run, what_next
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
+from sixfold.local.launch import run, what_next
 from sixfold.local.layout import cluster_spec, next_storage
 from sixfold.local.readiness import last_lines, readiness_problem
 from sixfold.local.settings import Settings, check_engines, prepare

@@ -22,7 +22,6 @@ from launcher.data_directory import DataDirectory
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
-from sixfold.commands.clusters import to_millisecond
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted, size_text
 from sixfold.engines import CLIENTS, bindir_of
@@ -30,6 +29,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry
 from sixfold.master_key import use_master_key
 from sixfold.options import control_address
+from sixfold.parsing.times import to_millisecond
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
 from volume.quorum import COPIES

@@ -12,8 +12,8 @@ from backup.restore_plan import snapshot_called
 from backup.retention import without_ended_holds
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
-from sixfold.commands.clusters import to_millisecond
 from sixfold.display.output import console, size_text
+from sixfold.parsing.times import to_millisecond
 from volume.commit_stamps import wall_us
 
 

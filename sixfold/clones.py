@@ -1,0 +1,80 @@
+"""The steps that `create`, `clone`, `restore`, `backtrack` and `sql --at` share."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from launcher.data_directory import DataDirectory
+from proto.capacity_pb2 import Capacity
+from proto.status_pb2 import ClusterStatus
+from sixfold.catch_up import catch_up
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.disabled import print_disabled, print_json, text_output
+from sixfold.display.output import console
+from sixfold.engines import how_to_reach
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import wait_until_ready
+from sixfold.options import control_address
+from sixfold.parsing.times import moment_us, to_millisecond, to_second
+from volume.errors import LsnCollected
+
+
+def wait_for_new_cluster(
+    client: ControlClient, instance: str, new: str, dir: Path, control: str | None
+) -> ClusterStatus:
+    try:
+        return wait_until_ready(DataDirectory(dir), instance, client, new)
+    except CommandFailed as error:
+        raise CommandFailed(
+            f"{error}; remove {new} with `{command('delete', new, dir=dir, control=control)}`"
+        ) from error
+
+
+def clone_and_report(
+    source: str,
+    new: str,
+    dir: Path,
+    control: str | None,
+    *,
+    at: str | None = None,
+    ttl_s: int = 0,
+    capacity: Capacity | None = None,
+    as_json: bool,
+) -> None:
+    """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
+    began_s = time.monotonic()
+    with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
+        catch_up(client, source, at)
+        with explaining_early_times(client, source):
+            made = client.create_cluster(source, new, moment_us(at), ttl_s, capacity)
+        ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
+        found = wait_for_new_cluster(client, made.instance, new, dir, control)
+        landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
+        console.out(f"Created {new}, a clone of {source} as of {landed}, in {took_s:.1f} s.")
+        for end_s in ends:
+            console.out(f"It will be deleted at {to_second(end_s)}.")
+        print_disabled(found)
+        for line in how_to_reach(found, DataDirectory(dir)):
+            console.out(line)
+    if as_json:
+        print_json(new, made.landed.time_us, found)
+
+
+@contextmanager
+def explaining_early_times(client: ControlClient, source: str) -> Iterator[None]:
+    """Turn the error for a time that is too early into one that names the earliest restorable time."""
+    try:
+        yield
+    except LsnCollected as error:
+        begins = [
+            each.volume.readable_since_s
+            for each in client.clusters()
+            if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
+        ]
+        if not begins:
+            raise
+        raise CommandFailed(
+            f"the earliest restorable time of {source} is {to_second(min(begins))}"
+        ) from error

@@ -1,0 +1,89 @@
+"""Starts a deployment for `up` and `join`, and prints how to use it."""
+
+import shlex
+import signal
+import sys
+from pathlib import Path
+
+from cluster.engine import Login
+from cluster.processes import DesiredState
+from launcher.data_directory import DataDirectory, DeploymentSpec
+from proto import status_pb2 as pb
+from proto.capacity_pb2 import Capacity
+from sixfold.api_access import lines_to_paste
+from sixfold.capacity import apply
+from sixfold.client_programs import how_to_type
+from sixfold.cluster_status import status_of
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.output import console
+from sixfold.display.pause_status import pause_lines
+from sixfold.display.status_warnings import warnings
+from sixfold.engines import how_to_connect, how_to_reach, login_of
+from sixfold.local import machine_up
+from sixfold.local.foreground import run_in_foreground
+from sixfold.local.settings import Settings
+from sixfold.local.starting import start
+from sixfold.local.stop import stop
+from sixfold.options import DEFAULT_DIR, control_address
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+
+def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
+    """Start the deployment, print the next steps, and stay in the foreground unless `detach` is set."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
+    folder = DataDirectory(dir)
+    started, missing = start(folder, settings)
+    if capacity is not None:
+        _give_capacity(folder, capacity, started=started)
+    spec = folder.load()
+    found = status_of(folder)
+    notes = warnings(found)
+    if spec.machine and not found.machines:  # no control plane responds
+        found.endpoint = spec.endpoint
+        found.machines.add(host=spec.machine.host)
+    state = "running" if started else f"already running in {folder.path}"
+    console.out(missing or f"Sixfold is {state}. Connect with:")
+    for line in what_next(spec, folder, login_of(found.instances), found):
+        console.out(line)
+    for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
+        console.out(line)
+    for process in spec.processes:
+        if process.wanted in (DesiredState.KILLED, DesiredState.PAUSED):
+            start_it = command("start", process.id, dir=dir)
+            console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
+    for warning in notes:
+        console.print(warning, soft_wrap=True)
+    for line in pause_lines(found)[:1] if found.paused else ():
+        console.out(line)
+    if started and not detach:
+        run_in_foreground(folder, spec)
+
+
+def _give_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
+    try:
+        with ControlClient(control_address(folder.path)) as client:
+            apply(client, MAIN_VOLUME, capacity, is_here=True, restart=started)
+    except InvalidRequest:
+        if started:
+            stop(folder, folder.load())
+        raise
+
+
+def what_next(
+    spec: DeploymentSpec, folder: DataDirectory, login: Login, found: pb.ClusterStatus | None = None
+) -> list[str]:
+    """Return the commands to try next, ready to copy."""
+    where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"
+    return [
+        *(
+            how_to_reach(found, folder)
+            if found and found.machines
+            else how_to_connect(spec.engine, spec.endpoint, login, folder)
+        ),
+        f'  {how_to_type(Path(sys.argv[0]))} sql{where} "SELECT 1"',
+        f"  {how_to_type(Path(sys.argv[0]))} status{where}",
+        f"  {how_to_type(Path(sys.argv[0]))} down{where}",
+        *lines_to_paste(spec, folder),
+    ]

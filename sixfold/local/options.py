@@ -1,0 +1,75 @@
+"""The options of the commands that start a deployment: `up`, `join`, `restore` and `follow`."""
+
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from cluster.engine import EngineName
+from sixfold.api_access import parse_api
+from sixfold.local.layout import BASE_PORT_MAX, BASE_PORTS
+from sixfold.local.settings import Settings
+
+# Headings of option groups in --help.
+ENGINE_PANEL: Final = "Database engine"
+NETWORK_PANEL: Final = "Network and machines"
+Set = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=VALUE",
+        help="Set a PostgreSQL or MySQL parameter. Repeatable. It is saved until NAME= removes it; \"NAME=''\" sets an empty value.",
+        rich_help_panel=ENGINE_PANEL,
+    ),
+]
+Postgres = Annotated[
+    str | None,
+    typer.Option(
+        metavar="BINDIR",
+        help="Directory with your own PostgreSQL binaries, version 15 or newer.",
+        rich_help_panel=ENGINE_PANEL,
+    ),
+]
+MySql = Annotated[
+    str | None,
+    typer.Option(
+        metavar="BINDIR",
+        help="Directory with your own MySQL binaries, version 8.4 or newer.",
+        rich_help_panel=ENGINE_PANEL,
+    ),
+]
+BasePort = Annotated[
+    int | None,
+    typer.Option(
+        min=1024,
+        max=BASE_PORT_MAX,
+        help=f"SQL port; all other ports are offsets from it. Default: {BASE_PORTS[EngineName.POSTGRES]},"
+        f" or {BASE_PORTS[EngineName.MYSQL]} for MySQL.",
+        rich_help_panel=NETWORK_PANEL,
+    ),
+]
+Detach = Annotated[
+    bool, typer.Option("--detach", help="Run in the background, and return when the database is ready.")
+]
+Api = Annotated[
+    str | None,
+    typer.Option(
+        parser=parse_api,
+        metavar="ADDRESS",
+        help="Address of the AWS APIs and the web console: PORT or HOST:PORT. It is saved. Default: the"
+        " base port plus 17, on loopback.",
+        rich_help_panel=NETWORK_PANEL,
+    ),
+]
+
+
+def engine_options(set: list[str] | None, postgres: str | None, mysql: str | None) -> Settings:
+    """Parse the options that `up` shares with `restore` and `follow`."""
+    for setting in set or []:
+        name, equals, _ = setting.partition("=")
+        if not equals or not name.strip():
+            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, such as max_connections=200")
+    return Settings(
+        engine_settings=tuple(set or []),
+        postgres=postgres and str(Path(postgres).resolve()),
+        mysql=mysql and str(Path(mysql).resolve()),
+    )
