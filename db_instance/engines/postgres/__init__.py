@@ -1,1 +1,1 @@
-"""PostgreSQL, unmodified, as the engine of an instance. Begin with server.py."""
+"""Unmodified PostgreSQL as the engine of an instance. Start reading at server.py."""

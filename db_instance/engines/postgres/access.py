@@ -1,7 +1,7 @@
-"""Who may log in to PostgreSQL, and how: the text of pg_hba.conf. Pure.
+"""Builds pg_hba.conf, which says who may log in to PostgreSQL, and how. Pure.
 
-The options only tighten the rules. Each rule for all users of some addresses gets stricter lines before it, with the same
-databases and addresses. So they also work with a file of the user.
+The cluster's parameters only tighten the rules. Stricter lines are inserted before each rule for all users, with
+that rule's databases and addresses. This also works with a file that the user has supplied.
 """
 
 import re
@@ -24,17 +24,21 @@ _FOR_ALL: Final = re.compile(
     r"^[ \t]*(host\w*)[ \t]+(\S+)[ \t]+all[ \t]+(\S+(?:[ \t]+[\da-f]*[.:][\da-f.:]+)?)[ \t]+(?!reject)([a-z].*)",
     re.MULTILINE,
 )
-"""Kind, databases, address with its mask, and method."""
+"""Matches a rule for all users. Its groups are the connection type, the databases, the address with its mask, and
+the method."""
 
 
 class HbaRules(NamedTuple):
+    """The restrictions that the cluster's parameters add to pg_hba.conf."""
+
     superusers: tuple[str, ...] = ()
-    """Nothing changes for them: readers, regions and commands log in as one."""
+    """The rules for these roles stay unchanged, because readers, regions and commands log in as one of them."""
     admin: str = ""
-    """It needs its password. It counts as a member of TOKEN_ROLE merely because it may grant that role."""
+    """The admin account, which always needs its password. It counts as a member of TOKEN_ROLE merely because it may
+    grant that role."""
     admin_uses_tokens: bool = False
     bind_port: int = 0
-    """Where tokens are checked; 0 if they are off."""
+    """The port of the LDAP server that checks IAM tokens; 0 if they are disabled."""
     needs_tls: bool = False
 
     @property
@@ -67,6 +71,6 @@ def _lines_before(access: HbaRules, kind: str, databases: str, address: str, met
 
 
 def _quoted(name: str) -> str:
-    """Even in quotes, a name that begins with a slash is a regular expression."""
+    """Quote a role name. Even in quotes, a name that begins with a slash would be read as a regular expression."""
     text = f"/^{re.escape(name)}$" if name.startswith("/") else name
     return '"' + text.replace('"', '""') + '"'

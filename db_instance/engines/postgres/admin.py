@@ -1,7 +1,7 @@
-"""The admin account and Aurora's roles in PostgreSQL. The functions raise psycopg.Error.
+"""Creates the admin account and Aurora's roles in PostgreSQL. The functions raise psycopg.Error.
 
-The comment on `rds_superuser` says which options the account was made from. It changes together with the password, and it
-reaches readers, clones and other regions together with the account.
+The comment on `rds_superuser` records which parameters the account was created from. It changes together with the
+password, and reaches readers, clones and other regions together with the account.
 """
 
 from typing import Final
@@ -18,14 +18,14 @@ EXTENSIONS: Final = (
     *("amcheck", "bloom", "earthdistance", "pg_buffercache", "pg_freespacemap", "pg_prewarm"),
     *("pg_stat_statements", "pg_visibility", "pgrowlocks", "pgstattuple", "sslinfo", "vector"),
 )
-"""Aurora's master user may create these, besides those that PostgreSQL trusts."""
+"""Aurora's master user may create these extensions, in addition to PostgreSQL's trusted ones."""
 
 _ADMIN_ROLE: Final = "rds_superuser"
 _RIGHTS: Final = (
     *("pg_monitor", "pg_signal_backend", "pg_checkpoint", "pg_read_all_data", "pg_write_all_data"),
     *("pg_create_subscription", "pg_use_reserved_connections", "pg_maintain"),
 )
-"""Older versions of PostgreSQL lack the last three."""
+"""The predefined roles that the admin gets. Older versions of PostgreSQL lack the last three."""
 
 _UNLOGGED: Final = (
     "SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1;"
@@ -40,7 +40,7 @@ async def has_accounts(session: AsyncConnection, options: ClusterParameters) -> 
 
 
 async def make_accounts(session: AsyncConnection, options: ClusterParameters) -> None:
-    """After an interruption, call this again."""
+    """Create or update the roles that the parameters ask for. After an interruption, call this again."""
     await _make_role(session, TOKEN_ROLE)
     admin = options.admin
     if admin is None or (mark := await _mark(session)) == admin.mark:
@@ -57,9 +57,10 @@ async def make_accounts(session: AsyncConnection, options: ClusterParameters) ->
 
 
 async def set_own_password(session: AsyncConnection, password: str) -> None:
-    """Of the session's user, as whom readers log in. Nobody waits for a standby, or is stopped by a read-only default.
+    """Set the password of the session's user, as whom readers log in.
 
-    A password that is right stays as it is: a new salt would spoil the keys with which gateways move sessions.
+    This neither waits for a standby nor fails on a read-only default. A correct password is left as it is, because
+    a new salt would invalidate the SCRAM keys with which gateways move sessions.
     """
     found = await session.execute("SELECT rolpassword FROM pg_authid WHERE rolname = session_user")
     if any(is_scram_of(stored or "", password) for (stored,) in await found.fetchall()):
@@ -83,7 +84,7 @@ async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
     for right in _RIGHTS:
         if await _has_role(session, right):
             statements += [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(Identifier(right), role)]
-    if session.info.server_version >= 16_00_00:  # before, CREATEROLE could grant every role
+    if session.info.server_version >= 16_00_00:  # before 16, CREATEROLE could grant every role
         statements += [
             SQL(f"GRANT {TOKEN_ROLE} TO {{}} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE").format(user)
         ]

@@ -1,4 +1,4 @@
-"""Applies the cluster's options to one run of PostgreSQL: writes its settings and rules for logins, and lets it read them."""
+"""Applies the cluster's parameters to one run of PostgreSQL: writes its settings and pg_hba.conf, and reloads them."""
 
 import asyncio
 import hashlib
@@ -28,7 +28,7 @@ from runtime.clock import Clock
 
 _POLL_S: Final = 0.02
 _STAMP: Final = "sixfold.stamp"
-"""A setting that tells which files the server has read."""
+"""A custom setting whose value identifies the files that the server has loaded."""
 
 _ROLES: Final = f"""
 SELECT ARRAY(SELECT rolname::text FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid) AS superusers,
@@ -45,11 +45,11 @@ SELECT lower(name), pending_restart, coalesce(sourcefile LIKE '%%/postgresql.aut
 _FILE_ERRORS: Final = """
 SELECT concat(sourcefile, ': ', error, ' ', name) FROM pg_file_settings WHERE error ~ '^(syntax|unrecognized|could not)'
 """
-"""With one of these, the server takes no setting at all."""
+"""Finds the errors that make the server reject all settings."""
 
 
 class PostgresParameters:
-    """`chosen`: the settings of --set."""
+    """Applies the cluster's parameters to one run of the server. `chosen` are the settings of --set."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class PostgresParameters:
         clock: Clock,
     ) -> None:
         self.at_start: dict[str, str] = {}
-        """The settings that the options ask for at the server's start."""
+        """The settings that the parameters asked for at the server's start."""
         self._tokens = TokenServer(place.key_file, place.people)
         self._sandbox = sandbox
         self._sessions = sessions
@@ -71,7 +71,7 @@ class PostgresParameters:
         self._desired = DesiredParameters()
         self._access = HbaRules()
         self._stamp = self._read_stamp = ""
-        """Of the files that were written last, and of those that the server is known to have read."""
+        """The stamps of the files that were written last, and of those that the server is known to have loaded."""
 
     async def prepare(self, desired: DesiredParameters) -> None:
         self.at_start = of_options(desired.options)
@@ -80,7 +80,8 @@ class PostgresParameters:
         self._read_stamp = self._write()
 
     def trusted_extensions(self) -> dict[str, Path]:
-        """Copies of control files, by the path at which the server sees them. They let the admin create the extensions."""
+        """Return copies of control files that let the admin create the extensions, by the path at which the server
+        sees them."""
         names = admin.EXTENSIONS if self._desired.options.admin else ()
         return {
             str(file): self._sandbox.folder.write(file.name, file.read_bytes() + b"\ntrusted = true\n")
@@ -106,15 +107,15 @@ class PostgresParameters:
             raise EngineError(error.diag.message_primary or str(error)) from error
 
     def name_as_writer(self) -> None:
-        """The server reads it at its next SIGHUP."""
+        """Name this instance as the writer in the topology settings. The server loads them at its next SIGHUP."""
         self._desired = as_next_writer(self._desired)
         self._write()
 
     async def follow_roles(self) -> None:
-        """The rules for logins name some roles, and SQL can change those at any time."""
+        """Update pg_hba.conf if the roles that it names have changed. SQL can change them at any time."""
         if self._access.tightens and not self._turn.locked():
             async with self._turn:
-                with suppress(psycopg.Error, EngineError):  # the next call tries again
+                with suppress(psycopg.Error, EngineError):  # the next call retries
                     await self._look_at_roles()
                     await self._reload()
 
@@ -139,7 +140,7 @@ class PostgresParameters:
         )
 
     def _write(self) -> str:
-        """Write the files if they differ. Returns their stamp."""
+        """Write the files if they have changed, and return their stamp."""
         options, access = self._desired.options, self._access
         settings = {**of_options(options), **topology_settings(self._desired)}
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
@@ -149,7 +150,7 @@ class PostgresParameters:
         return stamp
 
     async def _reload(self) -> None:
-        """Return once new sessions get what the files say."""
+        """Reload the configuration, and return once new sessions use it."""
         while (stamp := self._write()) != self._read_stamp:
             async with await self._sessions.connect() as session:
                 found = await session.execute(

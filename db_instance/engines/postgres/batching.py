@@ -1,7 +1,8 @@
 """Lets a reader's WAL receiver wake up once for each batch of WAL, instead of once for each commit.
 
-Batching begins under load, and continues while the writer keeps sending although WAL is held back. Otherwise the load is
-over or clients wait for the reader. WAL is then delivered at once until the next attempt, after a growing back-off.
+Batching begins under load, and continues while the writer keeps sending although WAL is held back. Otherwise the
+load is over or clients are waiting for the reader. WAL is then delivered at once until the next attempt, after a
+growing back-off.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ _BACK_OFF_S_MAX: Final = 1.0
 
 
 class WalBatching:
-    """Batches WAL for the successive WAL receivers of one server. `postmaster`: that server's process id."""
+    """Batches WAL for the successive WAL receivers of one server. `postmaster` is that server's process id."""
 
     def __init__(self, postmaster: int, clock: Clock) -> None:
         self._postmaster = postmaster
@@ -41,7 +42,7 @@ class WalBatching:
         self._task: asyncio.Task[None] | None = None
 
     def follow(self, receiver: int) -> None:
-        """`receiver`: the process id of a WAL receiver that streams, as PostgreSQL shows it; 0 if there is none."""
+        """Batch for this WAL receiver. `receiver` is its process id as PostgreSQL shows it, or 0 if none is streaming."""
         if receiver and receiver != self._receiver:
             self.close()
             self._receiver, self._task = receiver, asyncio.create_task(self._serve(receiver))
@@ -61,7 +62,7 @@ class WalBatching:
 
 
 async def batch_under_load(receiver: WalReceiver, clock: Clock) -> None:
-    """Run until cancelled."""
+    """Measure the rate of WAL, and batch it while the rate is high, until cancelled."""
     back_off_s = _BACK_OFF_S_MIN
     while True:
         await receiver.readable()

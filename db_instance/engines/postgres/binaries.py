@@ -1,8 +1,8 @@
-"""The programs of PostgreSQL that an instance runs: those installed with Sixfold, or those that the user names.
+"""Finds and checks PostgreSQL's programs: those installed with Sixfold, or those that the user names.
 
     python -m db_instance.engines.postgres.binaries BINDIR NAME=VALUE ...
 
-checks programs and settings before a cluster remembers them. An empty BINDIR means the installed programs.
+checks programs and settings before a deployment stores them. An empty BINDIR means the installed programs.
 """
 
 import mmap
@@ -25,16 +25,18 @@ _TIMEOUT_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Binaries:
+    """An installation of PostgreSQL: its `bin` directory and its version."""
+
     folder: Path
     major: int
     icu: str = ""
-    """The version of the ICU library that sorts text; empty if the programs were built without ICU."""
+    """The version of the ICU collation library; empty if the programs were built without ICU."""
 
     def program(self, name: str) -> str:
         return str(self.folder / name)
 
     def library(self, name: str) -> Path:
-        """A library that comes with the server."""
+        """Return the path of a shared library that comes with the server."""
         for folder in ("lib", "lib*/postgresql", "lib*/pgsql", "lib64", f"../lib*/postgresql{self.major}"):
             for found in self.folder.parent.glob(f"{folder}/{name}.so"):
                 return found.resolve()
@@ -43,7 +45,7 @@ class Binaries:
         )
 
     def control_files(self, extensions: Iterable[str]) -> list[Path]:
-        """Of those that are installed."""
+        """Return the control files of those of the extensions that are installed."""
         folders = ("share", "share/postgresql", "share/pgsql", f"../../../share/postgresql/{self.major}")
         files = (
             self.folder.parent / each / f"extension/{name}.control" for name in extensions for each in folders
@@ -52,7 +54,7 @@ class Binaries:
 
 
 def find_binaries(folder: Path | None) -> Binaries:
-    """Check the folder with `postgres`, `initdb` and the other programs. None means the installed programs."""
+    """Check the directory with `postgres`, `initdb` and the other programs. None means the installed programs."""
     if folder is None and not POSTGRES.is_in(POSTGRES.installed):
         raise EngineError(
             f"PostgreSQL is not in {POSTGRES.installed}: `sixfold up` downloads it when it starts a cluster"
@@ -70,12 +72,12 @@ def find_binaries(folder: Path | None) -> Binaries:
         raise EngineError(
             f"--postgres {server.parent}: this is PostgreSQL {major}; version {_OLDEST_MAJOR} or newer is needed"
         )
-    # `postgres` may be a link into another folder. The libraries are beside the real file.
+    # `postgres` may be a link into another directory. The libraries are beside the real file.
     return Binaries(server.resolve().parent, major, _icu_of(server))
 
 
 def _icu_of(server: Path) -> str:
-    """The names of ICU's functions end with the version."""
+    """Return the server's ICU version, which is the suffix of the names of ICU's functions."""
     with server.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as program:
         found = re.search(rb"ucol_open_(\d+)", program)
         return found[1].decode() if found else ""
@@ -88,7 +90,7 @@ def check_settings(binaries: Binaries, settings: Mapping[str, str]) -> None:
     for name in settings:
         if (reason := refused(name)) is not None:
             raise EngineError(f"--set {name}: {reason}")
-    # `postgres -C` reads all settings, prints one of them and ends. It needs a folder, but no database in it.
+    # `postgres -C` reads all settings, prints one of them and exits. It needs a directory, but no database in it.
     command = [str(binaries.folder / "postgres"), "-C", "port", "-D", "/", "-c", "config_file=/dev/null"]
     command += ["-c", "log_line_prefix="]
     for name, value in settings.items():

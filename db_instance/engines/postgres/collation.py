@@ -1,8 +1,9 @@
-"""Keeps queries away from indexes that another version of the sorting rules has built.
+"""Keeps queries from using indexes that were built with another collation version.
 
-PostgreSQL notes the version of each collation, but only warns when the version changes. We mark the affected indexes as
-invalid, and note the new version in the same transaction. PostgreSQL keeps such an index up to date but reads nothing from
-it, and REINDEX makes it valid again. `indcheckxmin` tells our marks from those of CREATE INDEX CONCURRENTLY.
+PostgreSQL records the version of each collation, but only warns when it changes. The instance marks the affected
+indexes as invalid, and records the new version in the same transaction. PostgreSQL maintains such an index but
+reads nothing from it, and REINDEX makes it valid again. `indcheckxmin` distinguishes these marks from those of
+CREATE INDEX CONCURRENTLY.
 """
 
 from collections.abc import Collection
@@ -42,9 +43,10 @@ SELECT current_database(), nspname, relname
 async def mark_stale_indexes(
     sessions: Sessions, *, new_icu: bool = False, only: Collection[str] = ()
 ) -> tuple[StaleIndex, ...]:
-    """Returns all indexes that wait for a rebuild. Raises psycopg.Error.
+    """Mark stale indexes as invalid, and return all that await a rebuild. Raises psycopg.Error.
 
-    `new_icu`: also note the versions of collations that no index uses. `only`: the databases to look at; empty for all.
+    With `new_icu`, also record the versions of collations that no index uses. `only` names the databases to check;
+    it is empty for all.
     """
     async with await sessions.connect() as session:
         cursor = await session.execute(f"SELECT datname FROM pg_database WHERE {IS_OPEN} ORDER BY 1")

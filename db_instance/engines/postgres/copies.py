@@ -1,14 +1,16 @@
 """Shell scripts and SQL that prepare PostgreSQL to serve clients on a copy of a volume. Pure.
 
-A clone is an independent server. So it gives up everything that its source still uses: replication slots, subscriptions,
-synchronous standbys, the archive, foreign servers and the jobs of pg_cron.
+A clone is an independent server, so it gives up everything that its source still uses: replication slots,
+subscriptions, synchronous standbys, the WAL archive, foreign servers and the jobs of pg_cron.
 
-After a backtrack, PostgreSQL needs a WAL timeline that its cluster never used. Otherwise a reader, or a restore from an
-archive, could follow the abandoned WAL without noticing. PostgreSQL chooses the number itself: the first one above its
-present timeline that has no history file. So every used number gets an empty history file until PostgreSQL has chosen.
+After a backtrack, PostgreSQL needs a WAL timeline that its cluster has never used. Otherwise a reader, or a restore
+from a WAL archive, could follow the abandoned WAL without noticing. PostgreSQL chooses the number itself: the first
+one above its current timeline that has no history file. So every used number gets an empty history file until
+PostgreSQL has chosen.
 
-A backtrack also deletes replication slots. Their consumers have seen changes that are gone now, and would skip the same
-amount of new ones. It disables subscriptions, because their publishers do not send the undone changes again.
+A backtrack also deletes replication slots, because their consumers have seen changes that are now undone, and would
+skip the same amount of new ones. It disables subscriptions, because their publishers do not send the undone changes
+again.
 """
 
 import re
@@ -29,25 +31,25 @@ _OF_SOURCE: Final = (
     "primary_slot_name",
     "cron.use_background_workers",
 )
-"""The beginnings of the settings that a clone does not inherit."""
+"""The name prefixes of the settings that a clone does not inherit."""
 
 LEAVE_SOURCE: Final = (
     f"{DELETE_EMPTY_HISTORY} && {DELETE_SLOTS} && "
     # Release 0.1.0 leaves the empty path behind if a clone fails.
     f"sed -i -E \"/^({'|'.join(_OF_SOURCE)}|dynamic_library_path = ''$)/Id\" postgresql.auto.conf"
 )
-"""Before the first start of a clone."""
+"""The script that runs before the first start of a clone."""
 
 WITHOUT_CRON: Final = {"cron.database_name": "none until this copy has disabled its jobs"}
-"""For the first start of a copy. Before version 1.6, pg_cron has no setting that holds its jobs back."""
+"""Settings for the first start of a copy. Before version 1.6, pg_cron has no setting that suspends its jobs."""
 
 CRON_IS_LOADED: Final = "SELECT 1 FROM pg_show_all_settings() WHERE name = 'cron.database_name'"
 
 RAW_SESSION: Final = "SET session_replication_role = replica; SET client_encoding = 'SQL_ASCII'"
-"""Triggers do not fire, and a name in another database's encoding causes no error."""
+"""With these settings, triggers do not fire, and a name in another database's encoding causes no error."""
 
 DATABASES: Final = "SELECT datname FROM pg_database WHERE oid <> 4 AND datconnlimit <> -2 ORDER BY 1"
-"""All but template0, and those that are half dropped."""
+"""Lists all databases except template0 and those that are half dropped."""
 
 
 class LinkKind(NamedTuple):
@@ -55,7 +57,7 @@ class LinkKind(NamedTuple):
 
     kind: str
     find: str
-    """Returns the name, the database and the statement that enables the object again."""
+    """A query for each object's name, its database, and the statement that re-enables it."""
     disable: str
     advice: str = ""
 
@@ -116,12 +118,13 @@ SUBSCRIBERS: Final = "SELECT pid FROM pg_stat_subscription WHERE pid IS NOT NULL
 
 
 def inherited(chosen: Mapping[str, str]) -> dict[str, str]:
-    """The settings of --set that also hold in a clone."""
+    """Return the settings of --set that also apply to a clone."""
     return {name: value for name, value in chosen.items() if not name.lower().startswith(_OF_SOURCE)}
 
 
 def settings_of_source(chosen: Mapping[str, str], altered: str) -> list[DisabledLink]:
-    """The settings of --set and of ALTER SYSTEM that a clone gives up. Their values may contain secrets."""
+    """List the settings of --set and ALTER SYSTEM that a clone gives up, without their values, which may contain
+    secrets."""
     names = {name.lower() for name in (*chosen, *re.findall(r"^(\S+) = ", altered, re.MULTILINE))}
     advice = "To use it, give it a value of this cluster's own with ALTER SYSTEM."
     return [
@@ -142,6 +145,6 @@ def unchecked(database: str) -> DisabledLink:
 
 
 def take_timelines(present: int, used: int) -> str:
-    """The next promotion of a server on the timeline `present` begins one above `used`."""
+    """Return a script after which the next promotion from the timeline `present` chooses the timeline `used` + 1."""
     taken = " ".join(f"pg_wal/{number:08X}.history" for number in range(present + 1, used + 1))
     return f"{DELETE_SLOTS} && umask 022 && touch pg_wal {taken}"

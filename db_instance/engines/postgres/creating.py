@@ -1,4 +1,4 @@
-"""Makes a new database on an empty volume."""
+"""Creates a new database on an empty volume."""
 
 import os
 import shlex
@@ -16,12 +16,13 @@ from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
 
 
 async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) -> None:
-    """After an interruption, call this again."""
+    """Run `initdb`, and move the result to the volume. After an interruption, call this again."""
     # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()
-    # The volume need not store the WAL of all this. So a new WAL file begins, and PostgreSQL deletes the old one.
+    # The volume need not store the WAL of these steps. After a switch to a new WAL file, PostgreSQL deletes the old
+    # one.
     statements = f"{INSTALL}\nCREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
-    if place.password:  # PostgreSQL would store a password that looks like a hash as that hash
+    if place.password:  # PostgreSQL would take a hash-like password for a hash
         verifier = verifier_of(EngineName.POSTGRES, place.password, os.urandom(SALT_BYTES))
         statements += f"ALTER ROLE {login.user} PASSWORD {quote(verifier)}\n"
     script = sandbox.folder.write("new.sql", statements.encode())
@@ -44,7 +45,11 @@ async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) ->
 
 
 def _sorting(binaries: Binaries, locale: str) -> list[str]:
-    """Sorting must not depend on the machine's C library: a failover to another machine would break indexes."""
+    """Return the locale options of `initdb`.
+
+    The collation must not depend on the machine's C library, or a failover to another machine would corrupt
+    indexes.
+    """
     # LC_CTYPE says which characters are letters. Full text search uses it.
     words = ["--locale=C", "--lc-ctype=C.UTF-8"]
     if locale != "C" and (locale or binaries.icu):

@@ -16,7 +16,7 @@ _STANDBY: Final = "standby.signal"
 _LEFTOVERS: Final = ("postmaster.pid", _STANDBY, "recovery.signal", "promote")
 
 _OF_WRITER: Final = ("pg_replslot", "pg_notify", "pg_stat_tmp")
-"""Folders with content that only the writer may use. pg_basebackup does not copy them either."""
+"""Directories whose content only the writer may use. pg_basebackup does not copy it either."""
 
 _SETTINGS: Final = "postgresql.auto.conf"
 """The file that ALTER SYSTEM writes. If a setting has several lines, the last one counts."""
@@ -26,22 +26,25 @@ _STATUS_LINE: Final = 7
 
 
 class DataDirectory(EngineDataDirectory):
+    """Reads the files in PostgreSQL's data directory, and prepares it for the next start."""
+
     async def major(self) -> int | None:
-        """The major version of PostgreSQL that made the database; None if there is no database yet."""
+        """Return the major version of PostgreSQL that created the database; None if there is no database yet."""
         text = await self.read("PG_VERSION")
         return int(text) if text else None
 
     async def altered(self) -> str:
-        """What ALTER SYSTEM has set."""
+        """Return the content of postgresql.auto.conf, which ALTER SYSTEM writes."""
         return (await self.read(_SETTINGS)).decode(errors="replace")
 
     async def names(self, catalog: int) -> list[str]:
-        """The names of databases or superusers at the last checkpoint (catalog_files.py)."""
+        """Return the names of databases or superusers as of the last checkpoint (catalog_files.py)."""
         number = file_number(await self.read("global/pg_filenode.map"), catalog)
         return names_in(await self.read(f"global/{number}"), catalog)
 
     async def control_data(self, binaries: Binaries) -> dict[str, str]:
-        """The output of `pg_controldata`. Raises EngineError if this version of PostgreSQL cannot use the directory."""
+        """Return the output of `pg_controldata`. Raises EngineError if this version of PostgreSQL cannot use the
+        directory."""
         major = await self.major()
         if major != binaries.major:
             raise EngineError(
@@ -54,38 +57,38 @@ class DataDirectory(EngineDataDirectory):
         return read_control_data(text)
 
     async def history(self, timeline: int) -> str:
-        """The content of a timeline's history file; empty if there is none."""
+        """Return the content of a timeline's history file; empty if there is none."""
         return (await self.read(f"pg_wal/{timeline:08X}.history")).decode().strip()
 
     async def last_timeline(self, control: Mapping[str, str]) -> int:
-        """The newest timeline in pg_wal. On a standby, the control file names it only after a later restartpoint."""
+        """Return the newest timeline in pg_wal. On a standby, the control file names it only after a later restartpoint."""
         timeline = newest_timeline(control)
         while await self.history(timeline + 1):
             timeline += 1
         return timeline
 
     async def prepare(self, *, standby: bool, keep_empty_history: bool = False) -> None:
-        """Delete the files of the last server that would mislead the next one."""
+        """Delete the files of the previous server that would mislead the next one."""
         await self.run(
             _prepared(standby=standby) + ("" if keep_empty_history else f" && {DELETE_EMPTY_HISTORY}")
         )
 
     async def prepare_reader(self, connection: str) -> None:
-        """Prepare a view of the writer's directory for a server that follows the writer."""
+        """Prepare a read snapshot of the writer's directory for a standby that replicates from the writer."""
         belongings = " ".join(f"{folder}/*" for folder in _OF_WRITER)
         await self.run(f"{_prepared(standby=True)} && rm -rf {belongings} && {_following(connection)}")
 
     async def follow(self, connection: str) -> None:
-        """Repeat the WAL of another server. A running server reads this setting again when it gets SIGHUP."""
+        """Set `primary_conninfo`. A running server loads the new value when it gets SIGHUP."""
         await self.run(_following(connection))
 
     async def status(self) -> str:
-        """ "ready": clients are served. "standby": the server repeats WAL. Anything else: neither of them."""
+        """Return the status in postmaster.pid: "ready" if clients are served, "standby" if the server only replays WAL."""
         lines = (await self.read("postmaster.pid")).decode().splitlines()
         return lines[_STATUS_LINE].strip() if len(lines) > _STATUS_LINE else ""
 
     async def ask_for_promotion(self) -> None:
-        """The standby looks for this file when it gets SIGUSR1."""
+        """Create the promote signal file, which the standby checks for when it gets SIGUSR1."""
         await self.run("touch promote")
 
 

@@ -1,7 +1,9 @@
-"""Finds the sessions in which AWS's drivers look for the next writer, and waits until they have asked again.
+"""Finds the sessions in which AWS's drivers search for the next writer ("searchers"), and waits until they have
+polled again.
 
-The Python wrapper asks each instance ten times a second. If such a session ends, the wrapper never opens another one to
-the same host. So a reader must tell it the news before it restarts as the writer. The functions raise psycopg.Error.
+The Python wrapper polls each instance ten times a second. If such a session is closed, the wrapper never opens
+another one to the same host. So a reader must announce its promotion before it restarts as the writer. The
+functions raise psycopg.Error.
 """
 
 from typing import Final
@@ -27,19 +29,25 @@ SELECT CASE WHEN EXISTS (SELECT FROM pg_locks WHERE locktype = 'virtualxid'
                      OR query ~ '^(BEGIN|COMMIT)$|pg_is_in_recovery' AND backend_start > now() - interval '1 min'))
        END AS asked_s, extract(epoch FROM now()) AS now_s, false AS must_leave
 """
-"""`asked_s`: since then every searcher has asked. It is null without searchers, and 0 while some session logs in.
+"""Every searcher has polled since `asked_s`. That column is null without searchers, and 0 while a session is
+logging in.
 
-Without autocommit, a searcher's last statement is a mere COMMIT. Then only its age tells it from most other sessions.
+Without autocommit, a searcher's last statement is just COMMIT. Then only its age distinguishes it from most other
+sessions.
 """
 
 
 async def has_searchers(monitor: Monitor) -> bool:
-    """The monitor's session stays open, so it outlasts a server that refuses new ones."""
+    """Return True if any searcher is connected. The monitor's session stays open, so it works while the server
+    refuses new ones."""
     return (await monitor.ask(_SEARCHERS)).asked_s is not None
 
 
 async def until_all_have_asked(monitor: Monitor, clock: Clock) -> None:
-    """Half a second, or longer if a searcher is slow. A session that is silent for a second is no searcher."""
+    """Wait until all searchers have read the topology: half a second, or longer if one is slow.
+
+    A session that is silent for a second is not a searcher.
+    """
     rounds, since_s = 0, (await monitor.ask(_SEARCHERS)).now_s
     while rounds < _ROUNDS:
         await clock.sleep(_ROUND_S)

@@ -1,4 +1,4 @@
-"""What the names of PostgreSQL's files mean. Pure."""
+"""Classifies PostgreSQL's files by their names. Pure."""
 
 import re
 from typing import Final
@@ -9,10 +9,10 @@ from db_instance.files.file_names import FileNames, Purpose
 _FOLDERS: Final = {b"pg_wal": Purpose.LOG, b"base": Purpose.TABLE, b"pg_tblspc": Purpose.TABLE}
 
 _OF_SERVER: Final = (b"pg_", b"PG_VERSION")
-"""Files with these prefixes lie among the tables, but PostgreSQL stops if it cannot write them."""
+"""Files with these prefixes are stored among the tables, but PostgreSQL stops if it cannot write them."""
 
 _TEMPORARY: Final = re.compile(rb"t\d+_\d+(_(fsm|vm|init))?(\.\d+)?")
-"""As in t3_16384.1: session 3, relation 16384, second gigabyte."""
+"""Matches the files of temporary relations, as in t3_16384.1: session 3, relation 16384, second gigabyte."""
 
 FILE_NAMES: Final = FileNames(
     block_bytes=8192,

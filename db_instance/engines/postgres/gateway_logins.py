@@ -18,12 +18,14 @@ SELECT current_setting('ssl')::bool AS has_tls, current_setting('max_connections
        current_setting('ssl_ciphers') AS ciphers, current_setting('ssl_ecdh_curve') AS curve,
        {MUST_LEAVE}
 """
-"""An MD5 hash would be a key to log in, so it stays here."""
+"""This returns only SCRAM verifiers. An MD5 hash is enough to log in, so it must not leave the server."""
 
 
 class GatewayLogins:
+    """Queries the server for the LoginRules that a gateway asks for."""
+
     def __init__(self, monitor: Monitor, chosen: Iterable[str]) -> None:
-        """`chosen`: the names of the settings of --set."""
+        """`chosen` are the names of the settings of --set."""
         self._monitor = monitor
         self._is_users_own = bool({"hba_file", "ssl_cert_file"} & {name.lower() for name in chosen})
         self._turn = asyncio.Lock()

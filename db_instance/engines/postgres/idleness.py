@@ -1,7 +1,7 @@
-"""Tells without a query that no client has come to a PostgreSQL that had none.
+"""Detects without a query that an idle PostgreSQL is still idle.
 
-The postmaster starts a process for every client and every worker, and waits for its exit. So while the postmaster's CPU
-time stays the same, no process has started or exited.
+The postmaster starts a process for every client and every worker, and waits for its exit. So while the postmaster's
+CPU time stays the same, no process has started or exited.
 """
 
 from collections.abc import Awaitable, Callable
@@ -11,7 +11,7 @@ from runtime.processor_time import children_of, process_cpu_ns
 
 
 class Idleness:
-    """Remembers whether the last query has found a server idle. `postmaster`: its process id."""
+    """Remembers whether the last query has found a server idle. `postmaster` is its process id."""
 
     def __init__(self, postmaster: int) -> None:
         self._postmaster = postmaster
@@ -21,14 +21,14 @@ class Idleness:
         """The postmaster's children before the last query that has found no client."""
 
     def lasts(self) -> bool:
-        """Is the server still idle, as the last query has found it?"""
+        """Return True if the last query has found the server idle, and it still is."""
         return self._idle_at_ns is not None and process_cpu_ns(self._postmaster) == self._idle_at_ns
 
     async def observe(self, query: Callable[[], Awaitable[Activity]]) -> Activity:
-        """Run the query, and note its result.
+        """Run the query, and record its result.
 
-        A client that is logging in has a process, but no row in pg_stat_activity. So the server counts as idle only if an
-        earlier query has found no client among the same processes.
+        A client that is logging in has a process, but no row in pg_stat_activity. So the server counts as idle only
+        if an earlier query has found no client among the same processes.
         """
         cpu_ns, self._idle_at_ns = process_cpu_ns(self._postmaster), None
         children = children_of(str(self._postmaster))

@@ -1,4 +1,4 @@
-"""PostgreSQL's files in the instance's local folder: settings and certificate. Every start writes the settings anew."""
+"""PostgreSQL's files in the instance's local directory: settings and certificate. Every start rewrites the settings."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -16,15 +16,17 @@ from runtime.cgroups import usable_bytes
 
 
 class PostgresLocalDirectory(LocalDirectory):
+    """The local directory with PostgreSQL's configuration files and certificate."""
+
     def __init__(self, path: Path, owner: Owner) -> None:
         super().__init__(path, owner)
         self.memory_bytes = usable_bytes()
         self._access = HbaRules()
         self._rules = "pg_hba.conf", ""
-        """The file with the rules for logins, and its text without the options."""
+        """The name of the HBA file, and its text before the cluster's parameters tighten it."""
 
     def write_options(self, settings: str, access: HbaRules) -> None:
-        """Before `write_settings`, and whenever the options change."""
+        """Write the cluster's parameters. Call this before `write_settings`, and whenever they change."""
         self._access = access
         if access.tightens:
             self.make_certificate()
@@ -47,14 +49,14 @@ class PostgresLocalDirectory(LocalDirectory):
     def write_settings(
         self, addresses: tuple[str, ...], port: int, chosen: Mapping[str, str], fixed: Mapping[str, str]
     ) -> list[str]:
-        """Write the files that PostgreSQL reads at its start. Returns the words for its command line.
+        """Write the files that PostgreSQL reads at its start, and return its command-line arguments.
 
-        `chosen`: settings that the user has given with --set. `fixed`: settings that override them.
+        `chosen` are the settings of --set. `fixed` are the settings that override them.
         """
         remote = not all(ip_address(address).is_loopback for address in addresses)
         defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(self.memory_bytes)}MB"})
         defaults += "".join(configuration({"include_if_exists": name}) for name in (OPTIONS_FILE, HOLD_FILE))
-        # The file on the volume contains what `initdb` has found out, such as the time zone.
+        # The file on the volume contains what `initdb` has detected, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())
         self.write("pg_ident.conf", b"")
         if remote or any(name.lower() == "ssl" for name in chosen):
@@ -66,7 +68,7 @@ class PostgresLocalDirectory(LocalDirectory):
         self._write_rules()
         return options(
             {
-                **({"ssl": "on"} if remote else {}),  # else the options may turn it on
+                **({"ssl": "on"} if remote else {}),  # else the parameters may turn it on
                 "ssl_cert_file": f"{LOCAL}/server.crt",
                 "ssl_key_file": f"{LOCAL}/server.key",
                 "hba_file": f"{LOCAL}/pg_hba.conf",
@@ -82,7 +84,7 @@ class PostgresLocalDirectory(LocalDirectory):
 
     @contextmanager
     def clients_refused(self) -> Iterator[None]:
-        """A server that reads its settings meanwhile admits only its instance."""
+        """Within this block, a server that loads its configuration admits only its instance."""
         files = (self.path / "pg_hba.conf", self.path / "hba_file")
         rules = {file.name: file.read_bytes() for file in files if file.exists()}
         for name in rules:

@@ -1,4 +1,4 @@
-"""Asks a running PostgreSQL what it does: connections, WAL and, on a reader, whether anything arrives from the writer."""
+"""Queries a running PostgreSQL for its activity: connections, WAL and, on a reader, the state of replication."""
 
 from typing import Any, Final
 
@@ -60,13 +60,15 @@ SELECT {_COMMON},
 
 
 class Monitor:
+    """Runs monitoring queries on one session, which stays open unless it would block users' statements."""
+
     def __init__(self, sessions: Sessions, clock: Clock) -> None:
         self.paused = False
-        """Of a reader: PostgreSQL or a user has paused the replay."""
+        """Reader only: True if PostgreSQL or a user has paused the replay."""
         self.follows = False
-        """Of a reader: it is connected to the writer, or its users hold up the replay."""
+        """Reader only: True if it is streaming from the writer, or if its users block the replay."""
         self.receiver = 0
-        """Of a reader: the process id of its WAL receiver while that streams, else 0."""
+        """Reader only: the process id of its WAL receiver while that streams, else 0."""
         self._sessions = sessions
         self._clock = clock
         self._session: psycopg.AsyncConnection | None = None
@@ -91,7 +93,8 @@ class Monitor:
 
     async def of_reader(self, writer_position: int) -> Activity:
         row, now_s = await self.ask(_OF_READER), self._clock.monotonic()
-        # PostgreSQL connects to the writer only when it has nothing else to repeat. Until then, silence is no fault.
+        # PostgreSQL connects to the writer only when it has nothing else to replay. Until then, silence is not a
+        # fault.
         if row.position != self._position or row.held_up:
             self._position, self._heard_s = row.position, now_s
         elif row.message_age_s is not None:
@@ -118,7 +121,7 @@ class Monitor:
         )
 
     async def ask(self, query: str, values: tuple[object, ...] = ()) -> Any:
-        """The first row. The query must have the column MUST_LEAVE."""
+        """Run a query and return its first row. The query must have the column MUST_LEAVE."""
         if self._session is None:
             self._session = await self._sessions.connect()
         row: Any = None

@@ -1,7 +1,7 @@
 """Checks that the first start on a copy of a volume replays all WAL that the copy has.
 
-PostgreSQL ends recovery without an error wherever its WAL seems to end. So the instance finds the last record itself
-before the start, and looks for it in the server's history afterwards.
+PostgreSQL ends recovery without an error wherever its WAL seems to end. So the instance finds the last record
+itself before the start, and looks for it in the server's timeline history afterwards.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from db_instance.engines.postgres.wal_files import (
 )
 
 _FAILURE: Final = "recovery-failure"
-"""A file on the volume: why the check has failed. A promotion deletes the skipped WAL, so a second check would pass."""
+"""A marker file that says why the check has failed. A promotion deletes the skipped WAL, so a second check would pass."""
 
 _END: Final = "SELECT pg_walfile_name(lsn), lsn::text FROM pg_current_wal_insert_lsn() AS lsn"
 
@@ -40,7 +40,7 @@ class RecoveryCheck:
             raise EngineError(failure)
 
     async def find_last_record(self, control: Mapping[str, str], histories_used: int) -> None:
-        """Call this before any server runs on the copy. `histories_used`: as in `take_timelines`."""
+        """Find the last WAL record, before any server runs on the copy. `histories_used` is `used` of `take_timelines`."""
         # A promotion that is interrupted before it reaches the control file leaves a timeline that no client has used.
         reachable = max(histories_used, await self._data.last_timeline(control))
         names = (await self._output("ls", str(self._data.path / "pg_wal"))).split()
@@ -60,7 +60,10 @@ class RecoveryCheck:
                     return
 
     async def _count_written(self, files: list[tuple[int, str]]) -> int:
-        """Recycled segments follow the written ones. A binary search reads few of them, since they may be in a backup."""
+        """Count the written segments, which precede the recycled ones.
+
+        A binary search reads few of them, since they may have to be fetched from a backup.
+        """
         low, high = 0, len(files)
         while low < high:
             start, name = files[middle := (low + high) // 2]
@@ -75,7 +78,8 @@ class RecoveryCheck:
         return output
 
     async def confirm(self, connection: psycopg.AsyncConnection) -> None:
-        """Call this once recovery has ended. It does nothing unless `find_last_record` has found a record."""
+        """Check that recovery has replayed the record that `find_last_record` has found, if any. Call this after
+        recovery."""
         if self._last is None:
             return
         ((file, lsn),) = await (await connection.execute(_END)).fetchall()

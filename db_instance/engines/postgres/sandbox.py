@@ -12,8 +12,10 @@ from db_instance.engines.sandbox import Sandbox
 
 
 class PostgresSandbox(Sandbox):
+    """Runs PostgreSQL's programs, and recognises their errors in the log."""
+
     name = "PostgreSQL"
-    # Clients that are refused or disconnected are only an effect.
+    # Messages about refused or disconnected clients are effects, not causes.
     errors = re.compile(
         r"(?:FATAL|PANIC|error): +(?!the database system is|terminating |configuration file).*"
         r"|(?:invalid value for|unrecognized configuration) parameter.*"

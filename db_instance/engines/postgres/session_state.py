@@ -1,8 +1,9 @@
-"""The SQL functions with which a gateway asks a session for its state (endpoints/gateway/postgres/state.py).
+"""The SQL functions with which a gateway reads a session's state (endpoints/gateway/postgres/state.py).
 
-PostgreSQL lists no custom settings such as app.tenant, so their names are guessed. A proof follows that none is missing: when
-a transaction first changes a setting, it saves the old value in its memory. So after all known settings were set again,
-RESET ALL needs more memory exactly if the session has set another one. All of that is rolled back.
+PostgreSQL does not list custom settings such as app.tenant, so their names are guessed. A check then proves that
+none is missing: when a transaction first changes a setting, it saves the old value in its memory. So after all
+known settings were set again, RESET ALL needs more memory if and only if the session has set another one. All of
+that is rolled back.
 
 The text has no SQL comments, because single-user mode gets it as one line.
 """
@@ -11,7 +12,7 @@ from typing import Final
 
 _AS_OWNER: Final = "SECURITY DEFINER SET search_path = pg_catalog, pg_temp"
 _SEQUENCES_MAX: Final = 2000
-"""Each one that is asked takes a lock."""
+"""The most sequences that are examined, because each one takes a lock."""
 
 _MEMORY: Final = f"""
 CREATE OR REPLACE FUNCTION pg_catalog.sixfold_transaction_bytes() RETURNS bigint LANGUAGE plpgsql STABLE {_AS_OWNER} AS $$
@@ -48,7 +49,8 @@ BEGIN
   RETURN NULL;
 END $$;
 """
-"""NULL if a setting is missing. One statement takes all measurements, because each statement's snapshot has another size."""
+"""The function returns NULL if a setting is missing. One statement takes all measurements, because each statement's
+snapshot has a different size."""
 
 _SEQUENCES: Final = f"""
 CREATE OR REPLACE FUNCTION pg_catalog.sixfold_hidden_state() RETURNS jsonb LANGUAGE plpgsql {_AS_OWNER}
@@ -109,7 +111,7 @@ BEGIN
   RETURN is_whole;
 END $$;
 """
-"""RESTART gives a sequence a new file, which the rollback drops again. So only the session remembers the value."""
+"""RESTART gives a sequence a new file, which the rollback drops again. So only the session keeps the value."""
 
 _STATE: Final = r"""
 CREATE OR REPLACE FUNCTION pg_catalog.sixfold_function_sources() RETURNS text LANGUAGE sql
@@ -162,6 +164,7 @@ END $$;
 UPDATE pg_catalog.pg_proc SET proacl = NULL
  WHERE pronamespace = 'pg_catalog'::regnamespace AND proname LIKE 'sixfold%' AND proacl IS NOT NULL
 """
-"""It runs with the session's own rights. `path` is the session's search_path, which the function hides."""
+"""The function runs with the session's own privileges. `path` is the session's search_path, which the function
+overrides."""
 
 SESSION_FUNCTIONS: Final = " ".join((_MEMORY + _SETTINGS + _SEQUENCES + _STATE).split())

@@ -1,7 +1,8 @@
-"""The instance's own connections to its PostgreSQL. They need no particular role or database.
+"""The instance's own connections to its PostgreSQL. They depend on no particular role or database.
 
-A *door* is a superuser together with a database that admits the superuser. The instance tries the names that it has learnt,
-then those in the catalog's files. If users have closed every door, OPEN_A_DOOR runs in single-user mode.
+A connection needs a login: a superuser, and a database that admits that superuser. The instance tries the names
+that it has learned, and then those in the catalog files. If users have disabled every login, RESTORE_LOGIN runs in
+single-user mode.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -18,7 +19,7 @@ from db_instance.engines.postgres.settings import own_session
 
 APPLICATION: Final = "sixfold instance"
 MAINTENANCE: Final = "postgres"
-"""The database that PostgreSQL makes for tools. Only there may the instance stay connected."""
+"""The database that PostgreSQL creates for tools. The instance may stay connected only to this one."""
 
 IS_OPEN: Final = "datallowconn AND datconnlimit <> -2"
 """A condition on pg_database. The limit -2 marks a database that is half dropped."""
@@ -31,7 +32,7 @@ RESTORE_LOGIN: Final = (
 )
 
 _BUSY: Final = ("too many clients", "connection slots", "the database system is")
-"""Refusals that hold for every door. libpq gives no error code for a refused connection."""
+"""Refusals that apply to every login. libpq gives no error code for a refused connection."""
 
 
 class DoorsClosed(psycopg.OperationalError):
@@ -39,11 +40,13 @@ class DoorsClosed(psycopg.OperationalError):
 
 
 class Sessions:
+    """Opens superuser connections through the server's UNIX socket."""
+
     def __init__(self, folder: PostgresLocalDirectory, data: DataDirectory, port: int, major: int) -> None:
         self.hint = Login()
-        """The newest names that SQL or the writer has told."""
+        """The most recent login that SQL or the writer has reported."""
         self._door = Login(database=MAINTENANCE)
-        """The door that was open last."""
+        """The login that succeeded last."""
         self._folder = folder
         self._data = data
         self._port = port
@@ -51,7 +54,7 @@ class Sessions:
         self._options = " ".join(f"--{name}={value}".replace(" ", "\\ ") for name, value in settings.items())
 
     async def connect(self) -> psycopg.AsyncConnection:
-        """Enter any database as a superuser. Raises psycopg.OperationalError."""
+        """Connect to any database as a superuser. Raises psycopg.OperationalError."""
         refusals: dict[Login, psycopg.OperationalError] = {}
         async for door in self._doors():
             if door in refusals:
@@ -68,7 +71,7 @@ class Sessions:
         raise DoorsClosed(str(next(iter(refusals.values()))))
 
     async def connect_to(self, database: str) -> psycopg.AsyncConnection:
-        """Enter one database, with the role that `connect` has found."""
+        """Connect to one database, with the role that `connect` has found."""
         return await self._enter(Login(self._door.user, database))
 
     async def _doors(self) -> AsyncIterator[Login]:
@@ -92,10 +95,10 @@ class Sessions:
 
 
 def refuses_everybody(error: psycopg.OperationalError) -> bool:
-    """Would a connection with another role or database have failed, too?"""
+    """Return True if a connection with another role or database would have failed, too."""
     return "FATAL" not in str(error) or any(words in str(error) for words in _BUSY)
 
 
 def least_disturbing(databases: Iterable[str]) -> list[str]:
-    """The order in which to try databases. A session in a template delays CREATE DATABASE."""
+    """Sort databases into the order in which to try them. A session in a template delays CREATE DATABASE."""
     return sorted(databases, key=lambda name: (name != MAINTENANCE, name == "template0", name == "template1"))

@@ -1,12 +1,12 @@
 """PostgreSQL's settings on a Sixfold volume. Pure.
 
-Settings, from weak to strong:
+Their sources, from the lowest precedence to the highest:
 
-    DEFAULTS    this instance's postgresql.conf
-                the cluster's options, in OPTIONS_FILE
-                ALTER SYSTEM, which the volume remembers
-    --set       the server's command line
-    WRITER      the server's command line, or READER; --set refuses those of FIXED
+1. DEFAULTS, in this instance's postgresql.conf.
+2. The cluster's parameters, in OPTIONS_FILE.
+3. ALTER SYSTEM, which is stored on the volume.
+4. --set, on the server's command line. It refuses the settings of FIXED.
+5. WRITER or READER, also on the command line.
 
 So --set can correct a wrong ALTER SYSTEM, even if PostgreSQL does not start with it.
 """
@@ -20,10 +20,10 @@ from cluster.postgres_settings import FIXED
 
 WRITER: Final[Mapping[str, str]] = {
     **FIXED,
-    # Without this, a recovery ends with a PANIC when it finds such a tablespace.
+    # Without this, recovery PANICs when it finds such a tablespace.
     "allow_in_place_tablespaces": "on",
     "recovery_min_apply_delay": "0",
-    # The instance connects through the socket. Only the instance may enter the socket's folder.
+    # The instance connects through the socket, whose directory only the instance may enter.
     "unix_socket_group": "",
     "unix_socket_permissions": "0777",
 }
@@ -34,9 +34,9 @@ READER: Final[Mapping[str, str]] = {
         for name, value in WRITER.items()
         if name not in ("primary_conninfo", "recovery_min_apply_delay")
     },
-    # After half of this time the reader asks an idle writer for a sign of life.
+    # After half of this time, the reader asks an idle writer for a keepalive.
     "wal_receiver_timeout": "4s",
-    # A reader's own changes are deleted when it ends, so they need not reach a disk.
+    # A reader's local overlay is discarded when it exits, so its changes need not reach a disk.
     "fsync": "off",
     "hot_standby": "on",
     "wal_retrieve_retry_interval": "100ms",
@@ -44,26 +44,26 @@ READER: Final[Mapping[str, str]] = {
 """The fixed settings of a reader. `primary_conninfo` is in postgresql.auto.conf, because it changes while the reader runs."""
 
 FOLLOWER: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
-"""The fixed settings of the writer in a following region."""
+"""The fixed settings of the writer in a secondary region."""
 
 HOLD_FILE: Final = "hold.conf"
-"""In LOCAL: the setting that lets commits wait for another region."""
+"""The file in LOCAL with the setting that makes commits wait for another region."""
 
 OPTIONS_FILE: Final = "options.conf"
-"""In LOCAL: what the cluster's options ask for."""
+"""The file in LOCAL with the cluster's parameters."""
 
 DEFAULTS: Final[Mapping[str, str]] = {
-    # A block reaches the volume whole or not at all, so WAL needs no copies of whole pages.
+    # A block reaches the volume atomically, so WAL needs no full-page images.
     "full_page_writes": "off",
     "max_connections": "500",
-    # For 15 readers and some backups.
+    # Enough for 15 readers and some backups.
     "max_wal_senders": "20",
-    # New WAL files are sparse: zeros need not travel to six disks.
+    # New WAL files are sparse, so that zeros are not sent to six disks.
     "wal_init_zero": "off",
     "wal_recycle": "on",
     # The default is the size of one WAL file. Ours are small, so a COPY would often wait for a sync.
     "wal_buffers": "16MB",
-    # The next start after a crash repeats the WAL since the last checkpoint.
+    # Crash recovery replays the WAL since the last checkpoint.
     "max_wal_size": "256MB",
     "min_wal_size": "128MB",
     "checkpoint_timeout": "1min",
@@ -83,25 +83,26 @@ def is_on(chosen: ClusterParameters, name: str) -> bool:
 
 
 def of_options(chosen: ClusterParameters) -> dict[str, str]:
-    """The settings of the options, and what Aurora's own ones mean to PostgreSQL."""
+    """Return the settings of the cluster's parameters, and the PostgreSQL equivalents of Aurora's own ones."""
     logical = {"wal_level": "logical"} if is_on(chosen, "rds.logical_replication") else {}
     return {**logical, **dict(chosen.settings)}
 
 
 def implied(chosen: Mapping[str, str], altered: str) -> dict[str, str]:
-    """Settings that PostgreSQL demands together with those of the user. `altered`: the file that ALTER SYSTEM writes."""
+    """Return the settings that PostgreSQL requires together with the user's. `altered` is the file that ALTER
+    SYSTEM writes."""
     levels = ["replica", *re.findall(r"^wal_level = '(\w+)'", altered, re.MULTILINE)]
     levels += [value for name, value in chosen.items() if name.lower() == "wal_level"]
     return {"max_wal_senders": "0"} if levels[-1].lower() == "minimal" else {}
 
 
 def alters_ssl(altered: str) -> bool:
-    """Then the server may not start without a certificate."""
+    """Return True if ALTER SYSTEM has set `ssl`. The server may then fail to start without a certificate."""
     return re.search(r"^ssl = ", altered, re.MULTILINE) is not None
 
 
 def own_session(major: int) -> dict[str, str]:
-    """Settings of the instance's sessions. They override what users have set for the server, a database or a role."""
+    """Return the settings of the instance's sessions. They override those of the server, a database or a role."""
     return {
         "client_encoding": "UTF8",
         "default_transaction_isolation": "read committed",
@@ -121,7 +122,7 @@ def own_session(major: int) -> dict[str, str]:
 
 
 def configuration(settings: Mapping[str, str]) -> str:
-    """Text of a postgresql.conf."""
+    """Format settings as the text of a postgresql.conf."""
     return "".join(f"{name} = '{_quoted(value)}'\n" for name, value in settings.items())
 
 
@@ -130,5 +131,5 @@ def _quoted(value: str) -> str:
 
 
 def options(settings: Mapping[str, str]) -> list[str]:
-    """Words for the server's command line."""
+    """Format settings as arguments for the server's command line."""
     return [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]

@@ -1,7 +1,8 @@
-"""PostgreSQL's WAL between regions. `engine.LogShipping` describes the methods.
+"""Replication of PostgreSQL's WAL between regions.
 
-A position is a number of bytes of WAL; a parting is "TIMELINE:BYTES". Each region has a replication slot for every other
-one. The primary's slots move as followers receive WAL. A follower moves its slots itself: they are needed once it is promoted.
+A position is a byte offset in the WAL, and a divergence point is "TIMELINE:BYTES". Each region has a replication
+slot for every other one. The primary's slots advance as secondary regions receive WAL. A secondary region advances
+its slots itself; it needs them once it is promoted.
 """
 
 import asyncio
@@ -27,13 +28,13 @@ DELETE_SLOTS_OF_USERS: Final = (
 )
 
 _MARK: Final = "region"
-"""A file on the volume: its mark and, if the region became the primary under this mark, its first own timeline."""
+"""A marker file with the volume's mark and, if the region became the primary under this mark, its first own timeline."""
 
 _MARGIN_BYTES: Final = 64 * MIB
-"""A region that goes back lands a little before the parting, and needs the WAL from there on."""
+"""A region that fails back is rewound to slightly before the divergence point, and needs the WAL from there on."""
 
 _KEPT_BYTES_MAX: Final = 16 * GIB
-"""For a region that is away."""
+"""The most WAL that is retained for an unreachable region."""
 
 _POSITION: Final = """
 (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0')::bigint
@@ -58,7 +59,7 @@ FROM pg_control_checkpoint() LEFT JOIN pg_stat_wal_receiver
 
 
 def slot_of(region: str) -> str:
-    """The name of the region's slots, and of its connection to the primary."""
+    """Return the name of the region's slots, and of its connection to the primary."""
     return _SLOT + region.replace("-", "_")
 
 
@@ -67,6 +68,8 @@ def is_of_region(slot: str) -> bool:
 
 
 class WalShipping:
+    """Implements `engine.LogShipping` with physical replication slots and timelines."""
+
     def __init__(self, data: DataDirectory, sandbox: PostgresSandbox, monitor: Monitor) -> None:
         self.server_runs = False
         self.loses_commits = False
@@ -84,7 +87,7 @@ class WalShipping:
         return (await self._data.note(_MARK)).partition(" ")[0]
 
     async def global_database(self) -> str:
-        """The id of the global database that the mark belongs to."""
+        """Return the id of the global database that the mark belongs to."""
         return (await self.mark()).partition("/")[0]
 
     async def set_mark(self, mark: str, *, parts: bool, loses_commits: bool = False) -> None:
@@ -96,7 +99,7 @@ class WalShipping:
             self._own_timeline = int((await self._data.note(_MARK)).split()[1])
 
     async def must_diverge(self) -> bool:
-        """Must the next start begin a timeline?"""
+        """Return True if the next start must begin a new timeline."""
         return bool(self._own_timeline) and not await self._data.history(self._own_timeline)
 
     async def can_follow(self, partings: Sequence[str]) -> bool:
@@ -112,7 +115,7 @@ class WalShipping:
         return serves_readers(control)
 
     async def _has_record(self, timeline: int, position: int) -> bool:
-        """Does a whole record begin at the position, or after it?"""
+        """Return True if a complete record begins at or after the position."""
         program = self._sandbox.binaries.folder / "pg_waldump"
         if await output_of(program, "--version") is None:
             raise EngineError(f"{program} does not run")
@@ -123,7 +126,7 @@ class WalShipping:
         control = await self._control()
         if control["Database cluster state"] != "shut down":
             return ""
-        # The last record begins here. A follower repeats whole records, so it is past this byte only at the end.
+        # The last record begins here. A secondary replays whole records, so it is past this byte only at the end.
         return str(lsn_bytes(control["Latest checkpoint location"]) + 1)
 
     async def keep_log(self, positions: Mapping[str, str]) -> None:
@@ -182,7 +185,7 @@ class WalShipping:
         return await self._data.control_data(self._sandbox.binaries)
 
     async def _ask(self, columns: str, *values: object) -> Any:
-        """Without other regions no further question comes, so the session must not stay."""
+        """Run a query. Without other regions no further one follows, so the session is then closed."""
         leaves = MUST_LEAVE if self._has_others else "true AS must_leave"
         try:
             async with self._turn:

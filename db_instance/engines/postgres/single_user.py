@@ -1,4 +1,4 @@
-"""Runs PostgreSQL in single-user mode: without a network, and whatever roles and databases allow."""
+"""Runs PostgreSQL in single-user mode: without a network, and regardless of which logins are allowed."""
 
 import shlex
 from collections.abc import Mapping
@@ -15,12 +15,12 @@ from db_instance.engines.postgres.settings import WRITER, own_session
 async def run_alone(
     sandbox: PostgresSandbox, data: DataDirectory, chosen: Mapping[str, str], line: str
 ) -> None:
-    """Recover, run one line of SQL in any database, and end cleanly. Raises EngineError."""
+    """Recover, run one line of SQL in any database, and shut down cleanly. Raises EngineError."""
     await data.prepare(standby=False)
     fixed = {**WRITER, **own_session(sandbox.binaries.major), "exit_on_error": "on"}
     single = ["postgres", "--single", "-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed), "--"]
     failure, tried = EngineError("the volume has no database"), set[str]()
-    # An attempt with an outdated name recovers all the same. Afterwards the files have the present names.
+    # An attempt with an outdated name still runs recovery. Afterwards the files have the current names.
     while untried := [name for name in least_disturbing(await data.names(DATABASES)) if name not in tried]:
         tried.add(untried[0])
         session = f"echo {shlex.quote(line)} | {shlex.join([*single, untried[0]])} >/dev/null"

@@ -1,7 +1,8 @@
-"""How to start PostgreSQL on a volume, decided from what `pg_controldata` prints. Pure.
+"""Decides from the output of `pg_controldata` how to start PostgreSQL on a volume. Pure.
 
-After a crash, the server starts as a standby, repeats its WAL and is promoted at once. A plain recovery would end with a
-checkpoint, for which clients wait. And a standby can recover while an older writer may still answer its clients.
+After a crash, the server starts as a standby, replays its WAL and is promoted at once. Plain crash recovery would
+finish with a checkpoint, for which clients wait. A standby can also recover while an older writer may still answer
+its clients.
 """
 
 from collections.abc import Mapping
@@ -18,11 +19,13 @@ _SIZES: Final = {
 
 
 class StartPlan(Enum):
+    """How a writer starts: without recovery, as a standby that is promoted, or with plain crash recovery."""
+
     CLEAN = auto()
-    """The last server ended cleanly, so none of its processes can still answer clients."""
+    """The last server shut down cleanly, so none of its processes can still answer clients."""
     STANDBY = auto()
     PLAIN = auto()
-    """After a crash, if a standby would refuse to start or fail."""
+    """Used after a crash if a standby would refuse to start, or would fail."""
 
 
 def read_control_data(text: str) -> dict[str, str]:
@@ -46,28 +49,31 @@ def how_to_start(control: Mapping[str, str]) -> StartPlan:
 
 
 def was_standby(control: Mapping[str, str]) -> bool:
-    """The last server followed another region, or ended before its promotion."""
+    """Return True if the last server replicated another region, or exited before its promotion."""
     return control["Database cluster state"] in ("in archive recovery", "shut down in recovery")
 
 
 def serves_readers(control: Mapping[str, str]) -> bool:
-    """Can a reader start on this view? Between a promotion of the writer and its next checkpoint, the reader would PANIC."""
+    """Return True if a reader can start on this state. Between the writer's promotion and its next checkpoint, it
+    would PANIC."""
     end = control["Minimum recovery ending location"]
     return was_standby(control) or not any(int(half, 16) for half in end.split("/"))
 
 
 def can_be_standby(control: Mapping[str, str]) -> bool:
-    """Can the server start as a standby, once its replication slots are deleted?"""
+    """Return True if the server can start as a standby once its replication slots are deleted."""
     return how_to_start(control) is not StartPlan.PLAIN and control["wal_level setting"] != "minimal"
 
 
 def sizes_of_writer(control: Mapping[str, str]) -> dict[str, int]:
-    """The settings that must be at least as large on a reader. Otherwise PostgreSQL pauses the reader's replay for good."""
+    """Return the settings that must be at least as large on a reader. Otherwise PostgreSQL pauses its replay
+    permanently."""
     return {setting: int(control[line]) for setting, line in _SIZES.items()}
 
 
 def like_writer(control: Mapping[str, str], chosen: Mapping[str, str]) -> dict[str, str]:
-    """The settings that a standby takes from its writer. ALTER SYSTEM may have set values that the writer does not use yet."""
+    """Return the settings that a standby takes from its writer. ALTER SYSTEM may have set values that the writer
+    does not use yet."""
     sizes = {
         setting: str(size)
         for setting, size in sizes_of_writer(control).items()
@@ -77,7 +83,7 @@ def like_writer(control: Mapping[str, str], chosen: Mapping[str, str]) -> dict[s
 
 
 def newest_timeline(control: Mapping[str, str]) -> int:
-    """The newest timeline on which PostgreSQL has written WAL."""
+    """Return the newest timeline on which PostgreSQL has written WAL."""
     return max(
         int(control["Latest checkpoint's TimeLineID"]), int(control["Min recovery ending loc's timeline"])
     )

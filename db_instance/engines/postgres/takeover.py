@@ -3,7 +3,8 @@
     clone, restore, a region that leaves    slots, subscriptions, archive, foreign servers, jobs of pg_cron
     backtrack, promotion of a region        slots and subscriptions: the other side has seen commits that are gone
 
-Every step may be interrupted. Files on the volume say what is still to do, and change only when it is done.
+Every step may be interrupted. Marker files on the volume say what remains to be done, and change only when it is
+done.
 """
 
 import json
@@ -23,27 +24,27 @@ from runtime.logs import get_logger
 events = get_logger("instance")
 
 _OWNER: Final = "owner"
-"""A file on the volume: the number of the cluster that the database belongs to, if it began as a copy."""
+"""A marker file with the number of the cluster that the database belongs to, if it began as a copy."""
 _LEFT: Final = "left"
-"""The owner of a region that has left its global database."""
+"""The value of _OWNER in a region that has left its global database."""
 
 _PENDING: Final = "takeover"
-"""A file on the volume: what the next writer must take into account; empty if nothing."""
+"""A marker file with the event that the next writer must handle; empty if there is none."""
 _BACKTRACKED: Final = "backtracked"
 _FOLLOWED: Final = "followed "
-"""The id of a global database follows. A region that leaves it gets a new id."""
+"""This prefix is followed by the id of a global database. A region that leaves it gets a new id."""
 
 _RECORD: Final = "disabled"
-"""A file on the volume: JSON with what was disabled, and for which owner and history."""
+"""A marker file in JSON that lists what was disabled, and for which owner and history."""
 _REPORTED_MAX: Final = 50
 
 
 class Takeover:
-    """The part of a writer's start that makes a copied or backtracked database this cluster's own."""
+    """The part of a writer's start that detaches a copied or backtracked database from other servers."""
 
     def __init__(self, data: DataDirectory, sessions: Sessions, shipping: WalShipping) -> None:
         self.new_owner = ""
-        """Not empty in the first start of a copy."""
+        """The new value of _OWNER during the first start of a copy; otherwise empty."""
         self.stops_subscriptions = False
         self._data = data
         self._sessions = sessions
@@ -53,7 +54,7 @@ class Takeover:
 
     @property
     def disabled(self) -> tuple[DisabledLink, ...]:
-        """The list for status reports, which has a bound."""
+        """The disabled links for status reports, at most _REPORTED_MAX and a count of the rest."""
         if (more := len(self._disabled) - _REPORTED_MAX) <= 0:
             return tuple(self._disabled)
         rest = DisabledLink(
@@ -65,7 +66,7 @@ class Takeover:
         return bool(await self._data.note(_OWNER))
 
     async def note_secondary(self) -> None:
-        """Call this before the volume follows another region."""
+        """Record that the volume belongs to a secondary region. Call this before it replicates."""
         if await self._data.note(_PENDING) != (followed := await self._followed()):
             await self._data.write_note(_PENDING, followed)
         if await self._data.note(_RECORD):
@@ -75,7 +76,8 @@ class Takeover:
         return _FOLLOWED + await self._shipping.global_database()
 
     async def plan(self, owner: int, histories_used: int) -> bool:
-        """Find out what this start must do; nothing changes yet. Returns whether the cluster is a copy of another one."""
+        """Determine what this start must do, without changing anything. Return True if the cluster is a copy of
+        another one."""
         noted, self._pending = await self._data.note(_OWNER), await self._data.note(_PENDING)
         if owner and noted != str(owner):
             self.new_owner = str(owner)
@@ -89,20 +91,21 @@ class Takeover:
         return bool(owner) or _LEFT in (noted, self.new_owner)
 
     async def leave_source(self, chosen: Mapping[str, str]) -> None:
-        """Before the first start of a copy. `chosen`: the settings of --set."""
+        """Remove the source's slots and settings before the first start of a copy. `chosen` are the settings of --set."""
         settings = copies.settings_of_source(chosen, await self._data.altered())
         await self._record([*settings, *await self._slots()])
         await self._data.run(copies.LEAVE_SOURCE)
 
     async def note_backtrack(self) -> None:
-        """Before the slots are deleted. Once the server has begun its timeline, nothing else shows the backtrack."""
+        """Record a backtrack before the slots are deleted. Once the server has begun its timeline, nothing else
+        shows it."""
         if not self.new_owner:
             await self._record(await self._slots())
             await self._data.write_note(_PENDING, _BACKTRACKED)
             self._pending, self.stops_subscriptions = _BACKTRACKED, True
 
     async def disable_links(self) -> None:
-        """The part that needs SQL. Raises psycopg.OperationalError."""
+        """Disable the links that only SQL can disable. Raises psycopg.OperationalError."""
         async with await self._sessions.connect() as session:
             await session.execute(copies.RAW_SESSION)
             links = copies.SUBSCRIPTIONS_OF_COPY if self.new_owner else copies.SUBSCRIPTIONS_WITH_GAP
@@ -112,7 +115,7 @@ class Takeover:
             await self._disable_in(database)
 
     async def complete(self) -> None:
-        """After `disable_links`, once no subscription has a worker."""
+        """Record that the takeover is complete. Call this after `disable_links`, once no subscription has a worker."""
         if self.new_owner:
             await self._data.write_note(_OWNER, self.new_owner)
         if self._pending:
@@ -145,7 +148,7 @@ class Takeover:
         return [copies.deleted_slot(name) for name in names if not is_of_region(name)]
 
     async def _record(self, found: Iterable[DisabledLink]) -> None:
-        """Call this before the change: after an interruption, the change could not be seen any more."""
+        """Record links before they are disabled: after an interruption, they could not be found any more."""
         if new := [each for each in found if each not in self._disabled]:
             record = {self._key: [each._asdict() for each in (*self._disabled, *new)]}
             await self._data.write_note(_RECORD, json.dumps(record))
@@ -155,6 +158,6 @@ class Takeover:
 
 
 async def _rows(session: psycopg.AsyncConnection, query: str) -> list[list[str]]:
-    """In a RAW_SESSION, text arrives as bytes."""
+    """Run a query and decode its rows, because text arrives as bytes in a RAW_SESSION."""
     rows = await (await session.execute(query)).fetchall()
     return [[value.decode(errors="replace") for value in row] for row in rows]

@@ -1,6 +1,6 @@
-"""Checks IAM tokens for PostgreSQL, which passes them on with its method `ldap`.
+"""Checks IAM tokens for PostgreSQL, which forwards them with its authentication method `ldap`.
 
-This is an LDAP server on loopback that knows one request, the simple bind (RFC 4511, 4.2).
+This is an LDAP server on loopback that supports one request, the simple bind (RFC 4511, 4.2).
 """
 
 import asyncio
@@ -20,7 +20,7 @@ events = get_logger("instance")
 _SEQUENCE, _INTEGER, _TEXT, _RESULT, _BIND, _BOUND, _PASSWORD = 0x30, 0x02, 0x04, 0x0A, 0x60, 0x61, 0x80
 _SUCCESS, _INVALID_CREDENTIALS = 0, 49
 _LONG: Final = 0x80
-"""In the first byte of a length: its other bits count the bytes that follow."""
+"""A flag in the first byte of a BER length: the other bits count the length bytes that follow."""
 
 _REQUEST_BYTES_MAX: Final = 16384
 _REQUEST_S: Final = 5.0
@@ -28,13 +28,15 @@ _REASON_BYTES_MAX: Final = 100
 
 
 class TokenServer(TokenCheck):
+    """An LDAP server that accepts a bind if its password is a valid IAM token."""
+
     def __init__(self, key_file: Path | None, access_client: AccessClient | None = None) -> None:
         super().__init__(key_file, access_client)
         self._server: asyncio.Server | None = None
         self._pending_connections = PendingConnections()
 
     async def port(self) -> int:
-        """The first call starts the server."""
+        """Return the server's port. The first call starts the server."""
         self._server = self._server or await asyncio.start_server(self._answer, "127.0.0.1", 0)
         return int(self._server.sockets[0].getsockname()[1])
 
@@ -52,7 +54,7 @@ class TokenServer(TokenCheck):
                 if reason := await self.refusal(user, token.decode(errors="replace")):
                     events.info("token.refused", user=user, reason=reason)
                 writer.write(_bound(number[:4], reason))
-                await reader.read(_REQUEST_BYTES_MAX)  # PostgreSQL says goodbye
+                await reader.read(_REQUEST_BYTES_MAX)  # PostgreSQL unbinds
 
 
 async def _read_message(reader: asyncio.StreamReader) -> bytes:
@@ -65,7 +67,7 @@ async def _read_message(reader: asyncio.StreamReader) -> bytes:
 
 
 def _parts(data: bytes, *tags: int) -> list[bytes]:
-    """The contents of the first elements, which must have these tags. Raises ValueError."""
+    """Return the contents of the first elements, which must have these tags. Raises ValueError."""
     found = []
     for wanted in tags:
         (tag, size), data = data[:2], data[2:]
@@ -79,7 +81,7 @@ def _parts(data: bytes, *tags: int) -> list[bytes]:
 
 
 def _bound(number: bytes, refusal: str) -> bytes:
-    """PostgreSQL writes the refusal to its log."""
+    """Encode a bind response. PostgreSQL writes the refusal to its log."""
     code = bytes([_INVALID_CREDENTIALS if refusal else _SUCCESS])
     reason = refusal.encode("ascii", "replace")[:_REASON_BYTES_MAX]
     result = _element(_RESULT, code) + _element(_TEXT, b"") + _element(_TEXT, reason)

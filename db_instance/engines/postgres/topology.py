@@ -1,7 +1,7 @@
-"""What AWS's drivers ask of Aurora PostgreSQL: two functions, and a row in pg_settings.
+"""The objects that AWS's drivers expect in Aurora PostgreSQL: two functions, and a row in pg_settings.
 
-The objects are in pg_catalog of every database, also of the templates. So new databases have them, and no dump does.
-The functions read settings that each instance writes for its own server.
+They are in pg_catalog of every database, including the templates, so new databases have them and dumps do not. The
+functions read settings that each instance writes for its own server.
 """
 
 import json
@@ -17,7 +17,7 @@ from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
 
 INSTALLED: Final = "aurora-functions"
-"""A file in the data directory: all databases have the objects of this edition."""
+"""A file in the data directory with the edition of the objects that all databases have."""
 EDITION: Final = "2"
 """Edition 1 lacks the functions of session_state.py."""
 
@@ -47,15 +47,15 @@ CREATE OR REPLACE VIEW pg_catalog.pg_settings AS
   SELECT 'rds.extensions', 'aurora_stat_utils', NULL, 'Customized Options', 'Lets the drivers of AWS recognise Aurora.',
          NULL, 'internal', 'string', 'default', NULL, NULL, NULL, 'aurora_stat_utils', 'aurora_stat_utils', NULL, NULL, false
 """
-"""pg_settings hides settings that no library defines, so the view needs a row of its own. The UPDATE undoes default
-privileges of users: pg_dump would write them."""
+"""pg_settings hides settings that no library defines, so the view needs an extra row. The UPDATE undoes users'
+default privileges, which pg_dump would write."""
 
 _FOR_DRIVERS: Final = " ".join(_OBJECTS.split())
 INSTALL: Final = f"{_FOR_DRIVERS}; {SESSION_FUNCTIONS}"
-"""One line, for single-user mode."""
+"""All statements on one line, for single-user mode."""
 
 _UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role = replica"
-"""Clients do not queue behind this session, and users' event triggers do not fire."""
+"""With these settings, clients do not queue behind this session, and users' event triggers do not fire."""
 
 
 def topology_settings(desired: DesiredParameters) -> dict[str, str]:
@@ -69,9 +69,11 @@ def topology_settings(desired: DesiredParameters) -> dict[str, str]:
 
 
 def as_next_writer(desired: DesiredParameters) -> DesiredParameters:
-    """What a reader tells searching drivers (driver_sessions.py) before it restarts as the writer.
+    """Return the topology that a reader shows to searching drivers (driver_sessions.py) before it restarts as the
+    writer.
 
-    It also lists its address as one number. The wrapper takes that for a new host, and so opens a new session.
+    It also lists the reader's address as a single number. The wrapper takes that for a new host, and so opens a new
+    session.
     """
     siblings = desired.siblings
     with suppress(ValueError, KeyError):
@@ -80,7 +82,8 @@ def as_next_writer(desired: DesiredParameters) -> DesiredParameters:
 
 
 async def install_everywhere(sessions: Sessions) -> None:
-    """For a database of an older release. After an interruption, call this again. Raises psycopg.Error."""
+    """Install the objects in the databases of an older release. After an interruption, call this again. Raises
+    psycopg.Error."""
     admit = SQL("ALTER DATABASE {} ALLOW_CONNECTIONS {}")
     async with await sessions.connect() as session:
         found = await session.execute("SELECT 1 FROM pg_database WHERE datname = 'template0'")

@@ -1,4 +1,4 @@
-"""Proves that this instance could start a writer with the present settings, while the old writer still serves."""
+"""Checks that this instance could start a writer with the current settings, while the old writer still serves."""
 
 import os
 import shlex
@@ -17,7 +17,7 @@ from db_instance.engines.postgres.settings import WRITER, alters_ssl, implied
 from runtime.clock import RealClock
 
 START_FILES: Final = ("PG_VERSION", "postgresql.conf", "postgresql.auto.conf", "global/pg_control")
-"""What PostgreSQL reads before it opens the database."""
+"""The files that PostgreSQL reads before it opens the database."""
 
 _TRIAL_S_MAX: Final = 10.0
 
@@ -25,7 +25,7 @@ _TRIAL_S_MAX: Final = 10.0
 async def try_start(
     binaries: Binaries, chosen: Mapping[str, str], files: Mapping[str, bytes], local: Path
 ) -> None:
-    """Raise EngineError with PostgreSQL's reason if it would not start. `files`: the writer's START_FILES."""
+    """Raise EngineError with PostgreSQL's reason if it would not start. `files` are the writer's START_FILES."""
     if set(files) != set(START_FILES):
         raise EngineError("the writer's settings are incomplete")
     with tempfile.TemporaryDirectory(prefix="trial-", dir=local) as folder:
@@ -36,7 +36,7 @@ async def try_start(
         if alters_ssl(altered):
             sandbox.folder.make_certificate()
         options = shlex.join(["-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed)])
-        # The first program loads the libraries. The second one asks for the shared memory.
+        # The first command loads the libraries. The second one allocates the shared memory.
         await sandbox.run(
             f"postgres -C shared_memory_size {options} >/dev/null && postgres --check {options}"
         )

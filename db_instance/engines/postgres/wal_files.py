@@ -33,13 +33,13 @@ class WalPosition(NamedTuple):
 
 
 def lsn_bytes(lsn: str) -> int:
-    """The number that PostgreSQL prints as in 0/1A2B3C."""
+    """Convert a WAL position from PostgreSQL's notation, as in 0/1A2B3C, to a number."""
     high, low = lsn.split("/")
     return int(high, 16) << 32 | int(low, 16)
 
 
 def segments_in(names: Iterable[str], segment_bytes: int) -> dict[WalPosition, str]:
-    """The segments among these file names, by the position at which each one begins."""
+    """Return the segments among these file names, by the position at which each one begins."""
     return {
         WalPosition(int(name[:8], 16), (int(name[8:16], 16) << 32) + int(name[16:], 16) * segment_bytes): name
         for name in names
@@ -48,7 +48,8 @@ def segments_in(names: Iterable[str], segment_bytes: int) -> dict[WalPosition, s
 
 
 def is_recycled(name: bytes, size: int, head: bytes) -> bool:
-    """Is this a segment that still begins with WAL of an earlier position? PostgreSQL writes segments from their start."""
+    """Return True if this segment still begins with WAL of an earlier position. PostgreSQL writes segments from
+    their start."""
     if len(head) < _PAGE.size:
         return False
     address = _PAGE.unpack_from(head)[0]
@@ -56,9 +57,9 @@ def is_recycled(name: bytes, size: int, head: bytes) -> bool:
 
 
 def last_record(segment: bytes, start: int) -> int | None:
-    """The position of the last record that recovery can reach in the segment that begins at `start`.
+    """Return the position of the last record that recovery can reach in the segment that begins at `start`.
 
-    Only records that lie entirely in the segment count. Returns None if there is none.
+    Only records that lie entirely in the segment count. The result is None if there is none.
     """
     if len(segment) < _FIRST_PAGE.size:
         return None
@@ -89,7 +90,8 @@ def _aligned(size: int) -> int:
 
 
 def is_replayed(record: WalPosition, end: WalPosition, history: str) -> bool:
-    """Does the WAL that ends at `end` contain the record? `history`: the history file of the timeline of `end`."""
+    """Return True if the WAL that ends at `end` contains the record. `history` is the history file of the timeline
+    of `end`."""
     ends = {
         int(timeline): lsn_bytes(lsn)
         for timeline, lsn in re.findall(r"^(\d+)\s+(\S+)", history, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""A reader's WAL receiver, seen from outside: its process and a duplicate of its TCP socket."""
+"""Controls a reader's WAL receiver from outside, through its process and a duplicate of its TCP socket."""
 
 import asyncio
 import os
@@ -21,10 +21,13 @@ _DATA_SEGMENTS_IN: Final = struct.Struct("152xI")
 
 
 class WalReceiver:
-    """The writer sees the receiver's exit only after `close`. Methods raise OSError once the receiver has exited."""
+    """A handle on a WAL receiver's process and socket.
+
+    The writer sees the receiver's exit only after `close`. Methods raise OSError once the receiver has exited.
+    """
 
     def __init__(self, pid: int) -> None:
-        """Raises PermissionError without the right to trace the process."""
+        """Raises PermissionError without the permission to trace the process."""
         self._process = linux.pidfd_open(pid)
         try:
             self._socket = _tcp_socket(pid, self._process)
@@ -33,7 +36,7 @@ class WalReceiver:
             raise
 
     def segments(self) -> int:
-        """The number of TCP segments with data that have arrived, modulo 2**32."""
+        """Return the number of TCP segments with data that have arrived, modulo 2**32."""
         info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGMENTS_IN.size)
         return int(_DATA_SEGMENTS_IN.unpack(info)[0])
 
@@ -47,7 +50,7 @@ class WalReceiver:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
     def wake(self) -> None:
-        """SIGUSR1 sets the receiver's latch, and it then reads all that has arrived."""
+        """Wake the receiver. SIGUSR1 sets its latch, and it then reads all that has arrived."""
         linux.pidfd_send_signal(self._process, signal.SIGUSR1)
 
     async def readable(self) -> None:
@@ -72,7 +75,7 @@ async def _readable(descriptor: int) -> None:
 
 
 def child_of(parent: int, inner_pid: int) -> int:
-    """Translate the id that a child has in the engine's PID namespace. Raises OSError."""
+    """Translate a child's id in the engine's PID namespace to its id in ours. Raises OSError."""
     for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
         with suppress(FileNotFoundError, ProcessLookupError):
             lines = Path(f"/proc/{child}/status").read_bytes().splitlines()
@@ -83,7 +86,7 @@ def child_of(parent: int, inner_pid: int) -> int:
 
 def _tcp_socket(pid: int, process: int) -> socket.socket:
     for file in Path(f"/proc/{pid}/fd").iterdir():
-        # Only sockets: closing a file of the mount would wait for this thread.
+        # Duplicate only sockets: closing a file on the mount would deadlock this thread.
         with suppress(FileNotFoundError):
             if os.readlink(file).startswith("socket:"):
                 with closing(socket.socket(fileno=linux.pidfd_getfd(process, int(file.name)))) as found:
