@@ -1,1 +1,1 @@
-"""MySQL as an engine."""
+"""Unmodified MySQL as the engine of an instance. Start reading at server.py."""

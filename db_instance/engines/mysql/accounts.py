@@ -1,11 +1,11 @@
-"""The accounts of a new database.
+"""The SQL statements that create a new database's accounts.
 
-    root               the instance itself, through a socket that no client can reach
-    sixfold_replica    readers and other regions; its random password is in a file on the volume
-    sixfold            the users' administrator. The admin of the cluster's options has the same rights
+- root: the instance itself, through a socket that no client can reach.
+- sixfold_replica: readers and other regions. Its random password is in a file on the volume.
+- sixfold: the users' administrator. The admin of the cluster's parameters has the same privileges.
 
-The administrator cannot change the first two, because they have SYSTEM_USER. It can neither change settings nor write
-without the binary log, and it cannot give itself these rights by writing to the schema `mysql`.
+The administrator cannot change the first two, because they have SYSTEM_USER. It can neither change settings nor
+write without the binary log, and it cannot give itself these privileges by writing to the schema `mysql`.
 """
 
 import os
@@ -22,19 +22,20 @@ from volume.errors import InvalidRequest
 ROOT: Final = "root"
 REPLICA: Final = "sixfold_replica"
 PASSWORD_NOTE: Final = "replica-password"
-"""The name of the file in the data directory."""
+"""The file in the data directory that holds the password of REPLICA."""
 
 ADMIN_MARK: Final = (
     f"(SELECT max(user_attributes->>'$.metadata.comment') FROM mysql.user WHERE user = '{REPLICA}')"
 )
-"""Says which options the admin was made from. No user can change it, and it reaches readers after the account."""
+"""An expression for the mark of the parameters that the admin was created from. No user can change the mark, and it
+reaches readers after the account."""
 
 _WRITING: Final = (
     "INSERT, UPDATE, DELETE, CREATE, DROP, ALTER, INDEX, REFERENCES, CREATE VIEW, CREATE ROUTINE, ALTER ROUTINE,"
     " TRIGGER, CREATE TEMPORARY TABLES"
 )
 
-# RELOAD is missing, too: RESET BINARY LOGS AND GTIDS needs it, after which readers would skip new transactions.
+# RELOAD is withheld, too: it allows RESET BINARY LOGS AND GTIDS, after which readers would skip new transactions.
 _ADMINISTERING: Final = (
     f"{_WRITING}, SELECT, EVENT, EXECUTE, LOCK TABLES, SHOW VIEW, SHOW DATABASES, SHOW_ROUTINE, PROCESS, CREATE TABLESPACE,"
     " CREATE USER, CREATE ROLE, DROP ROLE, ROLE_ADMIN, APPLICATION_PASSWORD_ADMIN, SET_ANY_DEFINER,"
@@ -44,13 +45,16 @@ _ADMINISTERING: Final = (
 
 
 def first_statements(password: str, replica_password: str) -> list[str]:
-    """`password`: the administrator's, for clients on other machines. Without it, only loopback is admitted."""
+    """Return the statements that initialise a database.
+
+    `password` is the administrator's, for clients on other machines. Without it, only loopback is admitted.
+    """
     login = Login()
     accounts = {f"{login.user}@'127.0.0.0/8'": ""}
     if password:
         accounts[f"{login.user}@'%'"] = _proof(password)
     statements = [
-        "SET collation_server = @@global.collation_server",  # this session begins with that of the build
+        "SET collation_server = @@global.collation_server",  # the session starts with the build's default
         f"CREATE DATABASE {login.database}",
         f"CREATE USER {REPLICA} IDENTIFIED BY {escape_str(replica_password)} REQUIRE SSL PASSWORD EXPIRE NEVER",
         f"GRANT REPLICATION SLAVE, SYSTEM_USER, CONNECTION_ADMIN, GROUP_REPLICATION_STREAM ON *.* TO {REPLICA}",
@@ -62,7 +66,7 @@ def first_statements(password: str, replica_password: str) -> list[str]:
 
 
 def password_statements(password: str) -> list[str]:
-    """Let the administrator in from other machines, with this password. They may run again."""
+    """Return idempotent statements that admit the administrator from other machines, with this password."""
     account, proof = f"{Login().user}@'%'", _proof(password)
     return [
         f"CREATE USER IF NOT EXISTS {account} {proof}",
@@ -72,7 +76,7 @@ def password_statements(password: str) -> list[str]:
 
 
 def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
-    """They may run again after an interruption. cluster/parameters.py has checked the names."""
+    """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names."""
     account, proof = (
         f"`{admin.user}`@'%'",
         f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}",
@@ -88,7 +92,10 @@ def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
 
 
 def _proof(password: str) -> str:
-    """The server gets only the verifier. So neither sql_mode nor a character set changes the password, and no log shows it."""
+    """Return an IDENTIFIED clause with only the password's verifier.
+
+    So neither sql_mode nor a character set changes the password, and no log shows it.
+    """
     try:
         verifier = verifier_of(EngineName.MYSQL, password, os.urandom(SALT_BYTES))
     except InvalidRequest as error:

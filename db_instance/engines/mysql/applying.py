@@ -1,4 +1,4 @@
-"""Applies the cluster's options to one run of MySQL."""
+"""Applies the cluster's parameters to one run of MySQL."""
 
 import re
 from collections.abc import Mapping
@@ -13,17 +13,17 @@ from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
 
 _ONLY_AT_START: Final = (1193, 1238)
-"""MySQL's errors for an option that is no variable, and for a variable that cannot change."""
+"""MySQL's errors for an option that is not a variable, and for a read-only variable."""
 _READ_ONLY: Final = 1290
 _NO_ANSWER: Final = (0, 1040, 1053, 2003, 2006, 2013)
 
 
 class MysqlParameters:
-    """`chosen`: the settings of --set."""
+    """Applies the cluster's parameters with SET GLOBAL. `chosen` are the settings of --set."""
 
     def __init__(self, server: Mysqld, folder: LocalDirectory, chosen: Mapping[str, str]) -> None:
         self.in_effect: dict[str, str] = {}
-        """The settings of the options that the server has."""
+        """The settings of the cluster's parameters that the server currently has."""
         self._server = server
         self._folder = folder
         self._chosen = frozenset(chosen)
@@ -32,7 +32,7 @@ class MysqlParameters:
         self.in_effect = {name: value for name, value in desired.options.settings if name not in self._chosen}
 
     async def apply(self, desired: DesiredParameters, defaults: Mapping[str, str]) -> AppliedParameters:
-        """`defaults`: the values of settings that the options do not name any more."""
+        """Apply the changes. `defaults` has the values for settings that the parameters no longer name."""
         options, wanted = desired.options, dict(desired.options.settings)
         problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
         waiting = []
@@ -67,7 +67,7 @@ class MysqlParameters:
 
 
 def _typed(text: str) -> int | float | str:
-    """SQL takes a number only as a number, and knows no units."""
+    """Convert a setting's value for SET GLOBAL, which accepts neither quoted numbers nor units."""
     if size := re.fullmatch(r"(-?[0-9]+)([KMGT]?)", text.upper()):
         return int(size[1]) << 10 * " KMGT".index(size[2] or " ")
     return float(text) if re.fullmatch(r"[0-9]*\.[0-9]+", text) else text

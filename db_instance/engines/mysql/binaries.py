@@ -1,8 +1,9 @@
-"""The programs of MySQL that an instance runs: those that Sixfold has fetched, or those that the user names.
+"""Finds and checks MySQL's programs: those that Sixfold has downloaded, or those that the user names.
 
     python -m db_instance.engines.mysql.binaries BINDIR NAME=VALUE ...
 
-checks programs and settings before a cluster remembers them, and prints the version. An empty BINDIR means the fetched programs.
+checks programs and settings before a deployment stores them, and prints the version. An empty BINDIR means the
+downloaded programs.
 """
 
 import re
@@ -40,18 +41,20 @@ _TIMEOUT_S: Final = 30.0
 _COMPLAINT: Final = re.compile(
     r"\[ERROR\] \[MY-\d+\] \[\w+\] (.*)|\[Warning\] \[MY-\d+\] \[\w+\] (option .*)"
 )
-"""MySQL only warns of a value that it has replaced with another one."""
+"""This also matches warnings, because MySQL only warns about a value that it has adjusted."""
 
 
 @dataclass(frozen=True, slots=True)
 class MysqlBinaries:
+    """An installation of MySQL: its `bin` directory and its version."""
+
     folder: Path
-    """It has `mysqld`."""
+    """The directory with `mysqld`."""
     version: MysqlVersion
 
     @property
     def settings(self) -> dict[str, str]:
-        """Where the server's own files are. A build may have been moved from the place that it was made for."""
+        """The settings that locate the server's own files. A build may have been moved from its configured prefix."""
         base = self.folder.parent
         candidates = {
             "plugin_dir": ("lib/plugin", "lib*/mysql/plugin"),
@@ -65,7 +68,7 @@ class MysqlBinaries:
 
 
 def find_binaries(folder: Path | None) -> MysqlBinaries:
-    """Check the folder with `mysqld`. None means the fetched programs."""
+    """Check the directory with `mysqld`. None means the downloaded programs."""
     if folder is None and not MYSQL.is_in(MYSQL.installed):
         raise EngineError(f"MySQL is not in {MYSQL.installed}: download it with `sixfold up --engine mysql`")
     server = (folder or MYSQL.installed / "bin") / "mysqld"

@@ -1,4 +1,4 @@
-"""Disconnects the clients whose locks hold up replication, as Aurora and PostgreSQL's hot standby do."""
+"""Disconnects the clients whose locks block replication, as Aurora and PostgreSQL's hot standby do."""
 
 from contextlib import suppress
 from typing import Final

@@ -1,4 +1,4 @@
-"""Separates a clone, a restored cluster or a backtracked cluster from the servers that its source talks to."""
+"""Detaches a clone, a restored cluster or a backtracked cluster from the servers that its source talks to."""
 
 import uuid
 from collections.abc import Mapping
@@ -10,8 +10,8 @@ from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlError, SqlSession
 
 _PURGED: Final = "purged-gtid"
-"""A file on the volume: a GTID that is in no binary log. A replica of the abandoned history lacks it, so MySQL refuses that
-replica with error 1236. Otherwise the replica would keep the undone rows and continue without an error."""
+"""A marker file with a GTID that is in no binary log. A replica of the abandoned history lacks it, so MySQL refuses
+that replica with error 1236. Otherwise the replica would keep the undone rows and continue without an error."""
 
 _IDLE_EVENTS: Final = """(SELECT count(*) FROM information_schema.events
   WHERE status = 'ENABLED' AND @@event_scheduler <> 'ON')"""
@@ -34,18 +34,19 @@ _FEDERATED: Final = DisabledLink(
 
 
 def without_federated(settings: Mapping[str, str]) -> dict[str, str]:
-    """The settings that turn a copy's FEDERATED engine off. Empty if it is off anyway, or if the user insists on it."""
+    """Return the settings that turn a copy's FEDERATED engine off; none if it is off anyway, or if the user has set
+    FORCE."""
     values = [value.upper() for name, value in settings.items() if name.endswith("federated")]
     return {"federated": "OFF"} if set(values) - {"OFF", "0", "FORCE"} else {}
 
 
 async def abandon_replicas(data: MysqlData) -> None:
-    """Call this when the cluster begins a new history. `refusing_old_replicas` completes it."""
+    """Choose the purged GTID when the cluster begins a new history. `refusing_old_replicas` applies it."""
     await data.write_note(_PURGED, f"{uuid.uuid4()}:1")
 
 
 async def refusing_old_replicas(data: MysqlData) -> list[str]:
-    """Statements for each start of a writer, before it admits clients."""
+    """Return the statements that add the purged GTID. A writer runs them at each start, before it admits clients."""
     if not (gtid := await data.note(_PURGED)):
         return []
     return [
@@ -57,7 +58,7 @@ async def refusing_old_replicas(data: MysqlData) -> list[str]:
 async def disabled_in_copy(
     session: SqlSession, settings: Mapping[str, str], *, is_copy: bool, refuses_replicas: bool
 ) -> tuple[DisabledLink, ...]:
-    """`settings`: those that the user has chosen."""
+    """List what is disabled in a copy or after a backtrack. `settings` are those that the user has chosen."""
     found = [_REPLICAS] if refuses_replicas else []
     if is_copy:
         found += [_FEDERATED] if without_federated(settings) else []

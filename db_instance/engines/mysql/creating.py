@@ -1,4 +1,4 @@
-"""Makes a new database on an empty volume."""
+"""Creates a new database on an empty volume."""
 
 import secrets
 import shlex
@@ -21,7 +21,7 @@ _SETTINGS: Final = {
     "tmpdir": f"{LOCAL}/tmp",
     "init_file": f"{LOCAL}/new.sql",
     "partial_revokes": "ON",
-    # An interrupted attempt begins again, so nothing needs a sync.
+    # An interrupted attempt is repeated from the start, so nothing needs a sync.
     "innodb_flush_method": "nosync",
     "innodb_doublewrite": "OFF",
     "innodb_use_native_aio": "OFF",
@@ -29,11 +29,11 @@ _SETTINGS: Final = {
 }
 
 _FOR_EVER: Final = ("character_set_server", "collation_server", "lower_case_table_names")
-"""The user's settings that shape a new database."""
+"""The user's settings that must be known when a database is created."""
 
 
 async def create_database(place: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
-    """After an interruption, call this again."""
+    """Run `mysqld --initialize-insecure`, and move the result to the volume. After an interruption, call this again."""
     replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
     statements = "".join(f"{each};\n" for each in first_statements(place.password, replica_password))
     script = sandbox.folder.write("new.sql", (statements + await _time_zones(sandbox.binaries)).encode())
@@ -44,7 +44,7 @@ async def create_database(place: EngineEnvironment, sandbox: MysqlSandbox, chose
         "--initialize-insecure",
     ]
     try:
-        # After a clean end the redo log is not needed: the first start makes an empty one.
+        # After a clean shutdown the redo log is not needed: the first start creates an empty one.
         await sandbox.run(f"rm -rf {_MADE} && {shlex.join(server)} && rm -f '{_MADE}/#innodb_redo/'*")
     finally:
         script.unlink()
@@ -53,9 +53,10 @@ async def create_database(place: EngineEnvironment, sandbox: MysqlSandbox, chose
 
 
 async def _time_zones(binaries: MysqlBinaries) -> str:
-    """SQL that fills MySQL's tables of time zones.
+    """Return SQL that fills MySQL's time zone tables.
 
-    MySQL needs files that list every change of summer time. Those of pytz do; a system's files may be missing, or have rules instead.
+    MySQL needs files that list every daylight saving transition. Those of pytz do; a system's files may be missing,
+    or have rules instead.
     """
     program = binaries.folder / "mysql_tzinfo_to_sql"
     sql = await output_of(program, str(files("pytz") / "zoneinfo")) if program.exists() else None

@@ -9,26 +9,30 @@ from db_instance.engines.mysql.accounts import PASSWORD_NOTE
 
 _MAGIC_BYTES: Final = 4
 _EVENT: Final = struct.Struct("<IB4xI6x")
-"""The head of an event in a binary log: the second in which its statement began, its type, and its size."""
+"""The header of an event in a binary log: the second in which its statement began, its type, and its size."""
 _COMMIT: Final = 16
 _LAST_LOG_NUMBER: Final = 2**31 - 1
 
 
 class MysqlData(EngineDataDirectory):
+    """Reads and changes the files in MySQL's data directory: the replica password, the UUID and the binary logs."""
+
     async def replica_password(self) -> str:
-        """Empty if there is no database yet."""
+        """Return the password of the replication account; empty if there is no database yet."""
         return (await self.read(PASSWORD_NOTE)).decode()
 
     async def take_new_uuid(self) -> None:
-        """The server's next transactions get GTIDs that no other server and no other history has used."""
+        """Give the server a new UUID, so that its next GTIDs are unique among all servers and histories."""
         await self.write_note("data/auto.cnf", f"[auto]\nserver-uuid={uuid.uuid4()}")
 
     async def exhaust_binary_log_numbers(self) -> None:
-        """The next server's first binary log gets the last possible number. Only for a reader's view of the volume."""
+        """Make the next server's first binary log get the last possible number. Use this only in a reader's local
+        overlay."""
         await self.run(f": > binlog.{_LAST_LOG_NUMBER - 1}")
 
     async def last_commit_s(self) -> int:
-        """A time not after the last commit in the binary logs, by the clock of the server that made it; 0 if there is none."""
+        """Return a lower bound for the time of the last commit in the binary logs, by its server's clock; 0 if
+        there is none."""
         for path in reversed((await self.read("binlog.index")).decode(errors="replace").split()):
             if time_s := last_commit_in(await self.read(path.rpartition("/")[2])):
                 return time_s
@@ -36,7 +40,7 @@ class MysqlData(EngineDataDirectory):
 
 
 def last_commit_in(binary_log: bytes) -> int:
-    """After a crash the log may end with a part of an event."""
+    """Return the timestamp of the last commit in a binary log, which may end with a partial event after a crash."""
     found, at = 0, _MAGIC_BYTES
     while at + _EVENT.size <= len(binary_log):
         time_s, kind, size = _EVENT.unpack_from(binary_log, at)

@@ -1,4 +1,4 @@
-"""What the names of MySQL's files mean. Pure."""
+"""Classifies MySQL's files by their names. Pure."""
 
 import re
 from typing import Final
@@ -19,7 +19,8 @@ def _purpose(parent: Purpose, name: bytes) -> Purpose:
 
 
 def _is_compressed(offset: int, data: bytes) -> bool:
-    """Is this a write of whole pages of a compressed table? They are smaller. Bytes 4 to 7 of a page hold its number."""
+    """Return True for a write of whole pages of a compressed table, which are smaller. Bytes 4 to 7 of a page hold
+    its number."""
     number = int.from_bytes(data[4:8], "big")
     return any(number * size == offset > 0 and len(data) % size == 0 for size in (1024, 2048, 4096, 8192))
 

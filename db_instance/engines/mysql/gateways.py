@@ -1,4 +1,5 @@
-"""What a gateway cannot learn with a client's own rights: what a session holds, and whether a token is good."""
+"""Lookups that a gateway cannot make with a client's own privileges: a session's state, and the validity of an IAM
+token."""
 
 import asyncio
 import hmac
@@ -22,7 +23,7 @@ _NOT_COPIED: Final = frozenset(
     "pseudo_thread_id statement_id timestamp last_insert_id identity warning_count error_count rand_seed1 rand_seed2"  # noqa: SIM905
     " character_set_database collation_database original_commit_timestamp proxy_user external_user".split()
 )
-"""They belong to one connection or statement, or the gateway reads them in the session."""
+"""Variables that belong to one connection or statement, or that the gateway reads in the session itself."""
 
 # Each column but the last three is a reason why the session cannot move. An administrator may switch parts of performance_schema off.
 _OBSTACLES: Final = f"""
@@ -55,7 +56,7 @@ SELECT isolation_level AS level, access_mode AS mode FROM performance_schema.eve
 
 
 class MysqlGatewaySupport:
-    """Methods raise EngineError."""
+    """Implements `engine.GatewaySupport` with a root session. All methods may raise EngineError."""
 
     def __init__(self, session: SqlSession, data: MysqlData, tokens: TokenCheck) -> None:
         self._session = session
@@ -94,14 +95,14 @@ class MysqlGatewaySupport:
         return SessionDetails(variables=json.dumps(copied), user_variable=names, statement=statements)
 
     async def token_verifier(self) -> str:
-        """An account takes tokens exactly if it has this verifier. No person knows its password."""
+        """Return the verifier that an account has if and only if it uses IAM tokens. No user knows its password."""
         if not self._verifier:
             password, salt = await self._token_password(), b"tokens".ljust(SALT_BYTES, b"!")
             self._verifier = await asyncio.to_thread(verifier_of, EngineName.MYSQL, password, salt)
         return self._verifier
 
     async def admit_token(self, user: str, token: str) -> str:
-        """The password of the accounts that take tokens; empty if the token is refused."""
+        """Return the password of the accounts that use IAM tokens; empty if the token is refused."""
         marked = "SELECT 1 FROM mysql.user WHERE user = %s AND authentication_string = %s"
         reason = await self._tokens.refusal(user, token) if self._takes_tokens else "tokens are off"
         if not reason and not await self._session.ask(marked, user, await self.token_verifier()):
@@ -111,7 +112,7 @@ class MysqlGatewaySupport:
         return "" if reason else await self._token_password()
 
     async def _token_password(self) -> str:
-        """It follows from a secret on the volume, so all instances and copies agree."""
+        """Derive the password from a secret on the volume, so that all instances and copies agree on it."""
         if not (secret := await self._data.replica_password()):
             raise NotYet("the volume has no MySQL database")
         return hmac.digest(secret.encode(), b"accounts that take tokens", "sha256").hex()

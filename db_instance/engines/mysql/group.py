@@ -1,6 +1,6 @@
-"""MySQL as a member of a writer group: group replication with several primaries.
+"""MySQL as a member of a multi-writer cluster: group replication in multi-primary mode.
 
-The plugin is loaded by the command line, so a copy of a member's volume is an ordinary database.
+The plugin is loaded on the command line, so a copy of a member's volume is an ordinary database.
 """
 
 import uuid
@@ -27,7 +27,7 @@ _OF_PLUGIN: Final = {
     "enforce_update_everywhere_checks": "ON",
     "ip_allowlist": "127.0.0.0/8",
     "recovery_use_ssl": "ON",
-    # Only the instance lets a server enter the group. A server that falls out stays read-only until it is killed.
+    # Only the instance makes a server join the group. A server that drops out stays read-only until it is killed.
     "start_on_boot": "OFF",
     "autorejoin_tries": "0",
     "exit_state_action": "READ_ONLY",
@@ -41,16 +41,16 @@ _OF_PLUGIN: Final = {
 
 _OF_SERVER: Final = {
     "super_read_only": "ON",
-    # After a long pause, a start would delete the log with commits that only this member has.
+    # After a long downtime, a start would purge the log with commits that only this member has.
     "binlog_expire_logs_auto_purge": "OFF",
     "auto_increment_increment": str(MEMBERS_MAX),
 }
 
 _BEHIND_MAX: Final = 100
-"""Writers slow down while a member has more transactions to apply."""
+"""Flow control slows the writers down while a member has more than this many transactions to apply."""
 
 _BEHIND_MAX_WHILE_JOINING: Final = 5
-"""A member gets online only when it is less than a second behind. Under full load it would never get that near."""
+"""A member goes online only when it is less than a second behind. Under full load it would never get that close."""
 
 _POLL_S: Final = 0.02
 _APPLIER: Final = "group_replication_applier"
@@ -79,7 +79,7 @@ def member_settings(assignment: GroupAssignment, id: str) -> dict[str, str]:
 
 
 class MysqlMember(Mysql):
-    """`engine.MemberEngine` describes the methods."""
+    """One run of a MySQL server in a replication group. `engine.MemberEngine` describes the methods."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class MysqlMember(Mysql):
         self._id = id
         self._fixed = member_settings(assignment, id)
         self._session = root_session(self._sandbox.folder)
-        """Its statements may take long, so `activity` has another one."""
+        """The session for group operations. They may take long, so `activity` uses another one."""
         self._entered_at: object = None
         self._behind_max = 0
         self._applier = ApplierWatch(self._server.session, clock, _APPLIER)
@@ -115,7 +115,7 @@ class MysqlMember(Mysql):
             if not gtids.is_within(positions.get(peer.id, gtids.NONE), (await self.position())[0]):
                 await self._fetch(peer.id, peer.sql, positions[peer.id])
         await self._session.ask("SET GLOBAL group_replication_bootstrap_group = ON")
-        # The plugin lets a group of one accept writes. The lock holds them up until they are refused again.
+        # The plugin makes a group of one writable. The lock blocks writes until the server is read-only again.
         with closing(root_session(self._sandbox.folder)) as locking:
             await locking.ask("FLUSH TABLES WITH READ LOCK")
             await self.join()
@@ -127,7 +127,8 @@ class MysqlMember(Mysql):
             )
 
     async def _fetch(self, id: str, address: str, position: str) -> None:
-        """The group has certified all these transactions, so they do not conflict with those that are here."""
+        """Replicate from a peer up to `position`. The group has certified those transactions, so they cannot
+        conflict with ours."""
         replication = Replication(self._session, self._clock, address, await self._data.replica_password())
         for statement in replication.first_statements:
             await self._session.ask(statement)
@@ -179,7 +180,7 @@ class MysqlMember(Mysql):
         return text.strip("'").partition(". ")[0]
 
     async def allow_writes(self, allowed: bool) -> None:
-        """The plugin also changes `read_only`."""
+        """Read `read_only` before setting it, because the plugin also changes it."""
         (now,) = await self._session.ask(
             "SELECT @@read_only AS refuses, @@binlog_expire_logs_auto_purge AS purges"
         )
@@ -193,8 +194,9 @@ class MysqlMember(Mysql):
         await super().stop(within_s=within_s)
 
     async def catch_up(self) -> None:
-        """With BEFORE, a transaction begins only when the group's earlier ones are committed here."""
+        """Run a query with the consistency BEFORE, which waits until the group's earlier transactions are committed
+        here."""
         with closing(root_session(self._sandbox.folder)) as session:
             await session.ask("SET group_replication_consistency = 'BEFORE'")
             await session.ask("SELECT 1 FROM mysql.user LIMIT 1")
-            await self.view()  # outside the group nothing waits
+            await self.view()  # outside the group, the query would not have waited

@@ -24,7 +24,7 @@ ORDER BY 1, 2, 3 LIMIT {INCOMPATIBLE_TABLES_MAX}
 
 
 async def incompatible_tables(folder: LocalDirectory) -> list[str]:
-    """A sentence for each problem, as in "main.visits has no primary key". Raises SqlError."""
+    """Return a sentence for each problem, as in "main.visits has no primary key". Raises SqlError."""
     with closing(root_session(folder)) as session:
         await session.ask("SET show_gipk_in_create_table_and_information_schema = ON")
         return [f"{row['db']}.{row['name']} {row['reason']}" for row in await session.ask(_INCOMPATIBLE)]

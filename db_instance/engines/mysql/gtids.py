@@ -1,4 +1,4 @@
-"""Sets of GTIDs, in MySQL's text: `UUID:1-5:7,UUID:tag:1`. Pure."""
+"""GTID sets in MySQL's text format: `UUID:1-5:7,UUID:tag:1`. Pure."""
 
 import re
 from typing import Final
@@ -14,12 +14,12 @@ _OF_SERVER: Final = re.compile(
 
 
 def text_of(executed: str) -> str:
-    """From what the server prints, which has line breaks."""
+    """Normalise a set as the server prints it, with line breaks."""
     return "".join(executed.split()) or NONE
 
 
 def without(gtids: str, uuid: str) -> str:
-    """Leave out the transactions of one server."""
+    """Return the set without the transactions of one server."""
     return text_of(",".join(each for each in gtids.split(",") if not each.startswith(uuid)))
 
 
@@ -28,7 +28,10 @@ def count(gtids: str) -> int:
 
 
 def is_within(gtids: str, others: str) -> bool:
-    """Raises EngineError if a text is no set of GTIDs. MySQL joins neighbouring ranges, so one range must hold each."""
+    """Return True if `gtids` is a subset of `others`. Raises EngineError if a text is not a GTID set.
+
+    MySQL merges adjacent ranges, so each range must lie within a single one.
+    """
     wider = _ranges(others)
     return all(
         any(source == other and low <= first and last <= high for other, low, high in wider)

@@ -1,4 +1,4 @@
-"""How a reader, or the writer of a following region, repeats another server's binary log."""
+"""Replication of another server's binary log, by a reader or by the writer of a secondary region."""
 
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -33,20 +33,22 @@ SELECT receiver.service_state AS receiver, applier.service_state AS applier,
 
 
 class ReplicaState(NamedTuple):
+    """The state of a replica's replication channel."""
+
     is_connected: bool
     has_stopped: bool
-    """Replication will not go on by itself."""
+    """True if replication will not resume by itself."""
     error: str
     silent_s: float
     lag_s: float
     applied_s: float
-    """When the source has committed the newest transaction that is repeated here; 0 if there was none."""
+    """When the source committed the newest transaction that was applied here; 0 if there was none."""
 
 
 def following(address: str, password: str, authority: str = "", threads: str = "") -> list[str]:
-    """Statements that make a server follow another one. The password is stored in no table.
+    """Return statements that make a server replicate from another one. The password is stored in no table.
 
-    `authority`: a file with the certificate that must have signed the other server's one.
+    `authority` is the file with the CA certificate that must have signed the source's certificate.
     """
     host, port = host_and_port(address)
     return [
@@ -59,6 +61,8 @@ def following(address: str, password: str, authority: str = "", threads: str = "
 
 
 class Replication:
+    """Configures and monitors a replica's replication channel."""
+
     def __init__(
         self, session: SqlSession, clock: Clock, address: str, password: str, authority: str = ""
     ) -> None:
@@ -75,9 +79,9 @@ class Replication:
         return [FORGET_SOURCE, *following(self.address, self.password, self._authority)]
 
     async def follow(self, address: str) -> None:
-        """The GTIDs are on the volume, so they go on at the next writer. Raises SqlError."""
+        """Switch to a new source. The GTIDs are on the volume, so they continue at the next writer. Raises SqlError."""
         if address != self.address:
-            # As one text, so that `state` never sees the stopped thread.
+            # One multi-statement query, so that `state` never sees the stopped thread.
             statements = [
                 "STOP REPLICA IO_THREAD",
                 *following(address, self.password, self._authority, "IO_THREAD"),
@@ -86,7 +90,7 @@ class Replication:
             self.address = address
 
     async def keep_running(self) -> None:
-        """Until cancelled: start the threads again if an error has stopped them. Its cause may pass."""
+        """Restart the replication threads if an error has stopped them, until cancelled. The cause may be transient."""
         while True:
             await self._clock.sleep(_RETRY_S)
             with suppress(SqlError):
@@ -96,7 +100,7 @@ class Replication:
                     )
 
     async def until_repeated(self) -> None:
-        """Return once all that has been received so far is committed here. Raises SqlError."""
+        """Return once everything that has been received so far is committed here. Raises SqlError."""
         await self._session.ask(
             "SELECT wait_for_executed_gtid_set(received_transaction_set)"
             " FROM performance_schema.replication_connection_status WHERE channel_name = ''"

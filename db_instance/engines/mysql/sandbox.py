@@ -10,8 +10,10 @@ from db_instance.engines.sandbox import Sandbox
 
 
 class MysqlSandbox(Sandbox):
+    """Runs MySQL's programs, and recognises their errors in the log."""
+
     name = "MySQL"
-    # The last lines of a failed start only tell its effects.
+    # The last lines of a failed start report only effects, not the cause.
     errors = re.compile(
         r"\[ERROR\] \[MY-\d+\] \[\w+\] (?!Aborting|Failed to initialize|Data Dictionary init|Plugin init|Do you already)(.*)"
     )

@@ -1,4 +1,4 @@
-"""MySQL, unmodified, as the engine of an instance: it keeps its files on a mounted volume."""
+"""Unmodified MySQL as the engine of an instance, with its data directory on a mounted volume."""
 
 import asyncio
 from collections.abc import Mapping
@@ -41,13 +41,13 @@ from runtime.clock import Clock
 from volume.limits import MIB, READER_SILENCE_S
 
 _IDENTITY: Final = "identity"
-"""A file on the volume: the numbers of the cluster and of its history under which the server's UUID was chosen."""
+"""A marker file with the numbers of the cluster and of its history for which the server's UUID was chosen."""
 
 _POLL_S: Final = 0.02
 _CHECKPOINT_S: Final = 3.0
 _SMALL_REDO_BYTES: Final = 4 * MIB
 READER_DELAY_S_MAX: Final = 60.0
-"""A reader that needs longer to apply a received transaction restarts on a new view, which contains that transaction."""
+"""A reader that takes longer to apply a received transaction restarts on a new read snapshot, which contains it."""
 
 _REDO: Final = """(SELECT variable_value FROM performance_schema.global_status
   WHERE variable_name = 'Innodb_redo_log_logical_size')"""
@@ -72,7 +72,7 @@ SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
 
 
 class Mysql:
-    """One run of the server. `engine.Engine` describes the methods."""
+    """One run of a MySQL server. `engine.Engine` describes the methods."""
 
     def __init__(
         self, place: EngineEnvironment, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
@@ -141,7 +141,7 @@ class Mysql:
             await create_database(self._place, self._sandbox, self._settings)
 
     async def take_over(self, owner: int, histories_used: int, alone: Alone) -> None:
-        """No GTID may name two transactions. So a clone, and a cluster after a backtrack, takes a new UUID."""
+        """Give a clone, or a cluster after a backtrack, a new UUID, because no GTID may identify two transactions."""
         if owner:
             self._of_copy = OF_COPY
         self._has_new_history = histories_used > 0
@@ -159,7 +159,8 @@ class Mysql:
         await self.shipping.forget_final_position()
         await self._server.start(self._settings, self.shipping.leading)
         await alone()
-        # While commits wait for a follower, these statements would keep the server from admitting that follower.
+        # While commits wait for a secondary region, these statements would keep the server from admitting that
+        # region.
         renews = self._place.keeps_password and self.shipping.leading["rpl_semi_sync_source_enabled"] == "OFF"
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
@@ -201,7 +202,7 @@ class Mysql:
         return self._replication
 
     async def _executed_at_rest(self) -> str:
-        """Only a server can recover the volume's GTIDs. This one has no port."""
+        """Return the volume's executed GTIDs. Only a server can recover them, so this starts one without a port."""
         server = Mysqld(self._place, self._sandbox, self._clock)
         try:
             await server.start(self._settings, FOLLOWER, listens=False)
@@ -214,16 +215,16 @@ class Mysql:
         finally:
             server.kill()
         if (await server.ended).status != 0:
-            raise EngineKilled("MySQL did not shut down cleanly")  # the next start mounts the files anew
+            raise EngineKilled("MySQL did not shut down cleanly")  # the next start remounts the files
         return executed
 
     async def follow(self, writer: Upstream, name: str) -> None:
         assert self._replication is not None
-        with suppress(SqlError):  # the writer's next news come within a second
+        with suppress(SqlError):  # the next call comes within a second
             await self._replication.follow(writer.address)
 
     async def announce(self) -> None:
-        """No driver asks MySQL for the writer."""
+        """Do nothing: no driver asks MySQL for the writer."""
 
     async def ready(self) -> None:
         if self._is_reader:
@@ -270,7 +271,8 @@ class Mysql:
             lag_s=max(state.lag_s, delay_s), silent_s=state.silent_s, silence_reason=state.error
         )
         if not self._is_reader:
-            # A following region has no other view to begin on. It keeps answering reads, and `progress` tells the error.
+            # A secondary region cannot restart on a newer snapshot. It keeps serving reads, and `progress` reports
+            # the error.
             return found
         if state.has_stopped:
             return found._replace(trouble=f"its replication has stopped: {state.error or 'without an error'}")
@@ -279,14 +281,14 @@ class Mysql:
         return found
 
     async def checkpoint(self) -> None:
-        async with self._checkpointing:  # a second call would take the first one's settings for the user's
+        async with self._checkpointing:  # a concurrent call would restore the first one's temporary values
             await self._write_changed_pages()
 
     async def _write_changed_pages(self) -> None:
-        """InnoDB has no statement for a checkpoint. It writes all changed pages while none are allowed."""
+        """Flush all dirty pages by allowing none for a while, because InnoDB has no statement for a checkpoint."""
         session, deadline_s = root_session(self._sandbox.folder), self._clock.monotonic() + _CHECKPOINT_S
         allow = "SET GLOBAL innodb_max_dirty_pages_pct = %s, GLOBAL innodb_max_dirty_pages_pct_lwm = %s"
-        with suppress(SqlError):  # the server has ended
+        with suppress(SqlError):  # the server has exited
             if int(await session.value(_REDO)) > _SMALL_REDO_BYTES:
                 (before,) = await session.ask(
                     "SELECT @@innodb_max_dirty_pages_pct, @@innodb_max_dirty_pages_pct_lwm"
@@ -310,22 +312,23 @@ class Mysql:
         if self._server.is_open:
             with suppress(EngineError, TimeoutError):
                 async with asyncio.timeout(within_s / 2):
-                    await self._end_sessions(_CLIENTS)  # their locks would hold up the next step
+                    await self._end_sessions(_CLIENTS)  # their locks would block the next step
                     await self.shipping.hand_out_all()
                     await self._end_sessions(_ALL_OTHERS)  # the server would wait 8 s for a replica
         await self._server.stop(deadline_s - self._clock.monotonic())
 
     async def _end_sessions(self, which: str) -> None:
         for row in await self._server.session.ask(f"SELECT id AS id {which}"):
-            with suppress(SqlError):  # the session has ended by itself
+            with suppress(SqlError):  # the session has closed by itself
                 await self._server.session.ask("KILL %s", row["id"])
 
     async def dismiss(self, *, within_s: float) -> None:
-        """MySQL has no message for a session that it ends. A follower first repeats what it has received."""
+        """Kill the server; MySQL has no message for a session that it closes. A replica first applies what it has
+        received."""
         if self._replication is not None and self._server.is_open:
             with suppress(SqlError, TimeoutError):
                 async with asyncio.timeout(within_s):
-                    await self._end_sessions(_CLIENTS)  # their locks would hold up the next step
+                    await self._end_sessions(_CLIENTS)  # their locks would block the next step
                     await self._replication.until_repeated()
         self.kill()
 

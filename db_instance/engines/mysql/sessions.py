@@ -1,4 +1,4 @@
-"""A connection of the instance to a MySQL server. It is opened when needed, and serves one caller at a time."""
+"""The instance's own connections to MySQL servers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,16 +18,16 @@ TOO_MANY_CONNECTIONS: Final = 1040
 OWN_SESSION: Final = (
     "SET time_zone = '+00:00', sql_mode = '', max_execution_time = 0, wait_timeout = 31536000"
 )
-"""It overrides what --set has chosen."""
+"""The settings of the instance's sessions. They override those of --set."""
 
 IS_CLIENT: Final = (
     f"user NOT IN ('{REPLICA}', 'system user', 'event_scheduler') AND (user, host) <> ('{ROOT}', 'localhost')"
 )
-"""A condition on performance_schema.processlist."""
+"""A condition on performance_schema.processlist that selects clients' sessions."""
 
 
 class SqlError(EngineError):
-    """`number`: MySQL's; 0 if the server did not answer."""
+    """A statement or a connection has failed. `number` is MySQL's error number, or 0 if the server did not answer."""
 
     def __init__(self, number: int, message: str) -> None:
         super().__init__(message)
@@ -35,13 +35,15 @@ class SqlError(EngineError):
 
 
 class SqlSession:
+    """A connection that is opened on demand, and serves one caller at a time."""
+
     def __init__(self, connect: Callable[[], Awaitable[Any]]) -> None:
         self._connect = connect
         self._connection: Any = None
         self._turn = asyncio.Lock()
 
     async def ask(self, statement: str, *values: object) -> list[Row]:
-        """The rows of the first result; the text may have several statements. Raises SqlError."""
+        """Run one or more statements, and return the rows of the first result. Raises SqlError."""
         async with self._turn:
             try:
                 self._connection = self._connection or await self._connect()
@@ -66,7 +68,7 @@ class SqlSession:
 
 
 def root_session(folder: LocalDirectory) -> SqlSession:
-    """With the instance's own server."""
+    """Return a root session with the instance's own server."""
 
     async def connect() -> Any:
         with folder.sockets() as sockets:

@@ -1,7 +1,8 @@
 """MySQL's settings on a Sixfold volume. Pure.
 
-All of them stand on the server's command line. From weak to strong: DEFAULTS, the cluster's options, --set, and FIXED with those of the role.
-The server reads no option file, so nothing on the volume can change them.
+All of them are on the server's command line. From the lowest precedence to the highest, they come from DEFAULTS,
+the cluster's parameters, --set, and FIXED with those of the role. The server reads no option file, so nothing on
+the volume can change them.
 """
 
 from collections.abc import Mapping
@@ -11,7 +12,7 @@ from db_instance.engines.paths import DATA, LOCAL
 
 SOCKET: Final = "mysql.sock"
 GATE: Final = "run/gate"
-"""In LOCAL: a FIFO. The server reads statements from it after its recovery, and admits clients only when it is closed."""
+"""A FIFO in LOCAL. The server reads statements from it after its recovery, and admits clients only when it is closed."""
 
 DEFAULTS: Final[Mapping[str, str]] = {
     "character_set_server": "utf8mb4",
@@ -21,14 +22,15 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "disabled_storage_engines": "MyISAM,MRG_MYISAM,MEMORY,ARCHIVE,CSV",
     # Otherwise only SUPER may create triggers and functions. The binary log has rows, so they replicate correctly.
     "log_bin_trust_function_creators": "ON",
-    # Another region, or a replica of the user, may be away for so long.
+    # Another region, or a user's replica, may be disconnected for this long.
     "binlog_expire_logs_seconds": "86400",
-    # A start after a crash reads the last binary log, and repeats the redo log since the last checkpoint.
+    # Crash recovery reads the last binary log, and replays the redo log since the last checkpoint.
     "max_binlog_size": "16M",
     "innodb_redo_log_capacity": "256M",
     # A transaction writes its redo itself, instead of waking three threads.
     "innodb_log_writer_threads": "OFF",
-    # Each written byte travels to six disks. So redo is padded to one page of the volume, and tables are written lazily.
+    # Each written byte is sent to six disks. So redo is padded to one page of the volume, and tables are written
+    # lazily.
     "innodb_log_write_ahead_size": "4096",
     "innodb_io_capacity": "1000",
     "innodb_io_capacity_max": "20000",
@@ -37,7 +39,7 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "innodb_flush_method": "fsync",
     "innodb_buffer_pool_dump_at_shutdown": "OFF",
     "innodb_buffer_pool_load_at_startup": "OFF",
-    # Every start fills these tables of statistics with zeros: 140 MB with MySQL's own sizes.
+    # Every start fills these statistics tables with zeros: 140 MB with MySQL's default sizes.
     "performance_schema_digests_size": "2000",
     "performance_schema_error_size": "0",
     "performance_schema_events_statements_history_long_size": "1000",
@@ -59,11 +61,11 @@ PLACES: Final[Mapping[str, str]] = {
 }
 
 FOLLOWER: Final[Mapping[str, str]] = {"super_read_only": "ON", "event_scheduler": "OFF"}
-"""The fixed settings of the writer in a following region."""
+"""The fixed settings of the writer in a secondary region."""
 
 READER: Final[Mapping[str, str]] = {
     **FOLLOWER,
-    # A reader's own changes are deleted when it ends, so they need not reach a disk.
+    # A reader's local overlay is discarded when it exits, so its changes need not reach a disk.
     "sync_binlog": "0",
     "innodb_flush_log_at_trx_commit": "0",
     "log_replica_updates": "OFF",
@@ -74,17 +76,21 @@ READER: Final[Mapping[str, str]] = {
 CLOSE_BINARY_LOG: Final = "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS"
 """The last statement before a reader admits clients.
 
-A reader needs the writer's binary log for its crash recovery, but must not offer a log afterwards: its positions would mean
-something else on the writer. MySQL has no switch for that at run time. It does close the log for good when a rotation fails,
-and this one fails because of `MysqlData.exhaust_binary_log_numbers`.
+A reader needs the writer's binary log for its crash recovery, but must not offer a log afterwards, because its
+positions would mean something else on the writer. MySQL has no switch for that at run time. It does close the log
+permanently when a rotation fails, and this one fails because of `MysqlData.exhaust_binary_log_numbers`.
 """
 
 OF_COPY: Final[Mapping[str, str]] = {"event_scheduler": "OFF"}
-"""More defaults of a clone or a restored cluster."""
+"""Additional defaults of a clone or a restored cluster."""
 
 
 def with_defaults(chosen: Mapping[str, str]) -> dict[str, str]:
-    """A chosen character set brings its own collation. Builds of MySQL differ in theirs for utf8mb4, so that one is named."""
+    """Add DEFAULTS to the chosen settings.
+
+    A character set implies its default collation. Builds of MySQL differ in that for utf8mb4, so it is set
+    explicitly.
+    """
     settings = {**DEFAULTS, **chosen}
     if settings["character_set_server"].lower() == "utf8mb4":
         settings.setdefault("collation_server", "utf8mb4_0900_ai_ci")
@@ -92,5 +98,5 @@ def with_defaults(chosen: Mapping[str, str]) -> dict[str, str]:
 
 
 def options(settings: Mapping[str, str]) -> list[str]:
-    """Words for the server's command line."""
+    """Format settings as arguments for the server's command line."""
     return ["--no-defaults", *(f"--{name}={value}" for name, value in settings.items())]

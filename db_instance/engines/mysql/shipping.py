@@ -1,8 +1,8 @@
-"""MySQL's binary log between regions. `engine.LogShipping` describes the methods.
+"""Replication of MySQL's binary log between regions.
 
-Positions and partings are sets of GTIDs. A region that becomes the primary takes a new UUID, so its parting is all that it
-has from other UUIDs. Binary logs are kept by their age alone. Commits wait through semi-synchronous replication, in which
-only other regions take part.
+Positions and divergence points are GTID sets. A region that becomes the primary takes a new UUID, so its divergence
+point is all that it has from other UUIDs. Binary logs are retained by their age alone. Commits wait through
+semi-synchronous replication, in which only other regions take part.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from runtime.clock import Clock, until_tick
 
 _MARK: Final = "region"
 _FINAL: Final = "final"
-"""A file on the volume: the GTIDs at the end of the last server, if it has handed them all to its followers."""
+"""A marker file with the last server's GTIDs at its shutdown, if it has sent them all to the secondary regions."""
 
 _ASK_S: Final = 0.5
 _ANSWER_S: Final = 3.0
@@ -40,7 +40,7 @@ _SENDING: Final = f"""(SELECT count(*) FROM performance_schema.processlist
 
 
 class BinlogShipping:
-    """`executed_at_rest`: the volume's GTIDs while no server runs."""
+    """Implements `engine.LogShipping` with GTIDs. `executed_at_rest` returns the volume's GTIDs while no server runs."""
 
     def __init__(
         self, data: MysqlData, server: Mysqld, executed_at_rest: Callable[[], Awaitable[str]], clock: Clock
@@ -54,12 +54,12 @@ class BinlogShipping:
         self._holds = False
         self._others: Mapping[str, str] = {}
         self._samples: deque[tuple[float, str]] = deque(maxlen=_SAMPLES_MAX)
-        """Of a follower: times of the primary's clock, with the primary's GTIDs then."""
+        """Secondary region only: times on the primary's clock, each with the primary's GTIDs at that time."""
         self._complete_s = 0.0
 
     @property
     def leading(self) -> dict[str, str]:
-        """The settings of a server that accepts writes. Any such server may get a follower."""
+        """The settings of a server that accepts writes. Any such server may get a secondary region."""
         return {
             "plugin_load": "semisync_source.so",
             "rpl_semi_sync_source_enabled": "ON" if self._holds else "OFF",
@@ -84,12 +84,12 @@ class BinlogShipping:
         return await self._data.note(_FINAL)
 
     async def forget_final_position(self) -> None:
-        """Call this before a server starts."""
+        """Clear the stored final position. Call this before a server starts."""
         if await self.final_position():
             await self._data.write_note(_FINAL, "")
 
     async def hand_out_all(self) -> None:
-        """Of a primary that ends: refuse further writes, and send the rest of the log. Raises SqlError."""
+        """On a primary that shuts down, refuse further writes, and send the rest of the log. Raises SqlError."""
         if self._others and self._replication is None:
             await self._server.session.ask("SET GLOBAL super_read_only = ON")  # it waits for running commits
             await self._data.write_note(_FINAL, await executed_by(self._server))
@@ -124,11 +124,15 @@ class BinlogShipping:
         )
 
     async def recall_last_commit(self) -> None:
-        """Of a follower, before its server starts: the primary may be away. A time of 0 would forbid a promotion."""
+        """Read the time of the last commit before a secondary region's server starts.
+
+        The primary may be unreachable, and a time of 0 would forbid a promotion.
+        """
         self._complete_s = max(1, await self._data.last_commit_s())
 
     async def watch_primary(self, replication: Replication) -> None:
-        """Of a follower, until cancelled. The log has times only in transactions, so an idle primary is asked for its time."""
+        """Sample the primary's time and GTIDs, until cancelled. The log has times only in transactions, and the
+        primary may be idle."""
         self._replication, primary = replication, _session_with(replication)
         try:
             while True:
@@ -155,7 +159,7 @@ def _session_with(source: Replication) -> SqlSession:
     host, port = host_and_port(source.address)
     tls = ssl.SSLContext(
         ssl.PROTOCOL_TLS_CLIENT
-    )  # as replication: encrypted, but the certificate is self-signed
+    )  # like replication: encrypted, but the certificate is self-signed
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
 
     async def connect() -> Any:

@@ -1,7 +1,7 @@
-"""Keeps `lower_case_table_names` with the volume.
+"""Stores `lower_case_table_names` with the volume.
 
-MySQL fixes this setting when it creates a database, and refuses to start with another value. A file on the volume has the
-value, so every copy starts, whatever its own settings say.
+MySQL fixes this setting when it creates a database, and refuses to start with another value. A marker file on the
+volume has the value, so every copy starts, regardless of its own settings.
 """
 
 import re
@@ -30,7 +30,7 @@ class TableNameCase:
 
     @property
     def settings(self) -> dict[str, str]:
-        """Empty for a new volume, and for one that an earlier release has written."""
+        """The stored setting; empty for a new volume, and for one that an earlier release has written."""
         return {SETTING: self._value} if self._value else {}
 
     async def learn_from_start(self, server: Mysqld) -> None:

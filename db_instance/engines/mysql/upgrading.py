@@ -12,17 +12,18 @@ from db_instance.engines.mysql.binaries import OLDEST, MysqlBinaries, MysqlVersi
 from db_instance.engines.mysql.data import MysqlData
 
 _NOTE: Final = "upgrade"
-"""A file on the volume. While an upgrade is unfinished, it has the target version and the snapshot's name."""
+"""A marker file. While an upgrade is unfinished, it has the target version and the snapshot's name."""
 
 
 def version_in(history: bytes) -> MysqlVersion:
-    """The last version in `mysql_upgrade_history`. If a crash has emptied the file, the data may be of the oldest one."""
+    """Return the last version in `mysql_upgrade_history`. If a crash has emptied the file, assume the oldest
+    supported one."""
     found = re.findall(rb'"version"\s*:\s*"(\d+)\.(\d+)\.(\d+)', history)
     return MysqlVersion(*map(int, found[-1])) if found else OLDEST
 
 
 async def data_version(data: MysqlData, binaries: MysqlBinaries) -> MysqlVersion:
-    """Raises EngineError if the binaries are too old for the data."""
+    """Return the version of the data. Raises EngineError if the binaries are too old for it."""
     version = version_in(await data.read("mysql_upgrade_history"))
     if version.series > binaries.version.series:
         raise EngineError(
@@ -33,7 +34,8 @@ async def data_version(data: MysqlData, binaries: MysqlBinaries) -> MysqlVersion
 
 
 async def pending_upgrade(data: MysqlData, binaries: MysqlBinaries, *, is_copy: bool) -> EngineUpgrade | None:
-    """The upgrade that the next start begins or continues. A new copy needs no snapshot: its source has the old data."""
+    """Return the upgrade that the next start begins or resumes. A new copy needs no snapshot: its source has the
+    old data."""
     if not await data.replica_password() or (old := await data_version(data, binaries)) >= binaries.version:
         return None
     target, _, snapshot = (await data.note(_NOTE)).partition(" ")
@@ -44,12 +46,12 @@ async def pending_upgrade(data: MysqlData, binaries: MysqlBinaries, *, is_copy: 
 
 
 async def note_upgrade(data: MysqlData, upgrade: EngineUpgrade) -> None:
-    """After an interruption, the next start must not take a snapshot of half-upgraded data."""
+    """Record that the upgrade begins, so that the start after an interruption takes no snapshot of half-upgraded data."""
     await data.write_note(_NOTE, f"{upgrade.to_version} {upgrade.snapshot}")
 
 
 async def forget_upgrade(data: MysqlData) -> None:
-    """Call this once a server has started."""
+    """Record that the upgrade is complete. Call this once a server has started."""
     if await data.note(_NOTE):
         await data.run("sync mysql_upgrade_history")
         await data.write_note(_NOTE, "")
