@@ -1,4 +1,7 @@
-"""What a cluster may use, and when it pauses. Pure. docs/guides/serverless.md and docs/guides/auto-pause.md say what the values mean to users."""
+"""A cluster's capacity range, auto-pause and autoscaling. Pure.
+
+docs/guides/serverless.md and docs/guides/auto-pause.md say what the values mean to users.
+"""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -17,20 +20,23 @@ QUIET_CLIENTS_MAX: Final = 32
 NAME_BYTES_MAX: Final = 63
 
 LEAVE_S_MAX: Final = 300
-"""Then a reader that scaling lets leave ends with the sessions that it still has. Aurora waits for 3 minutes."""
+"""How long a reader that autoscaling removes may drain. Then it stops with its remaining sessions. Aurora waits 3
+minutes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
+    """A cluster's range of ACUs, and its settings for auto-pause and the gateway."""
+
     gateway: bool = False
-    """An operator wants the gateway at the cluster endpoint. `has_gateway` says whether it is there."""
+    """True if an operator has requested the gateway at the cluster endpoint. `has_gateway` says whether it is there."""
     min_acu: float = ACU_STEP
-    """0: the cluster pauses."""
+    """0 enables auto-pause."""
     max_acu: float = 0.0
-    """0: nothing is limited."""
+    """0 disables all limits."""
     pause_after_s: int = PAUSE_AFTER_S
     quiet_clients: tuple[str, ...] = ()
-    """Names of applications that do not wake the cluster."""
+    """The names of applications that do not resume an auto-paused cluster."""
 
     @property
     def pauses(self) -> bool:
@@ -49,7 +55,7 @@ NO_CAPACITY: Final = Capacity()
 
 
 def check_capacity(capacity: Capacity) -> None:
-    """Raises InvalidRequest."""
+    """Raise InvalidRequest if a value is out of range."""
     for acus in (capacity.min_acu, capacity.max_acu):
         if not 0 <= acus <= ACUS_MAX or acus % ACU_STEP:
             raise InvalidRequest(f"{acus:g} ACUs: choose from 0 to {ACUS_MAX:g}, in steps of {ACU_STEP}")
@@ -69,7 +75,7 @@ def check_capacity(capacity: Capacity) -> None:
 
 
 class Load(StrEnum):
-    """What the number of readers follows."""
+    """The metric that autoscaling tracks."""
 
     CPU = "cpu"
     CONNECTIONS = "connections"
@@ -77,13 +83,13 @@ class Load(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Scaling:
-    """Readers by load."""
+    """The autoscaling policy for a cluster's readers."""
 
     min_readers: int = 0
     max_readers: int = 0
     load: Load = Load.CPU
     target: float = 70.0
-    """The mean of the readers: in percent, or in connections."""
+    """The target for the readers' mean: in percent of CPU, or in connections."""
     out_cooldown_s: int = 60
     in_cooldown_s: int = 300
 

@@ -1,4 +1,4 @@
-"""An endpoint and the instances that it may lead to. The control plane tells them to the endpoints' process."""
+"""Endpoints, and the instances that they route to. The control plane sends both to the endpoints process."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -10,33 +10,34 @@ from volume.ids import MAIN_VOLUME
 
 READER_ENDPOINT: Final = "reader"
 SAME_PORT_READER_ENDPOINT: Final = "~reader"
-"""The reader endpoint once more, on another host and the cluster endpoint's port: Aurora's clients know only one port."""
+"""A second reader endpoint, on another host and the cluster endpoint's port, because Aurora's clients know only one
+port."""
 
 WRITER_ENDPOINT: Final = "~writer"
-"""The name of the cluster endpoint. The writer listens there itself. Only a writer group needs a relay there."""
+"""The name of the cluster endpoint. The writer listens there itself; a multi-writer cluster needs a relay there."""
 
 GATEWAY_ENDPOINT: Final = "~gateway"
 """The gateway's own port, which every cluster with one writer has. It is not in the metadata."""
 
 GATEWAY_PORT: Final = 39
 GATEWAY_METRICS_PORT: Final = 38
-"""Counted from the base port."""
+"""Both ports are offsets from the base port."""
 
 BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_ENDPOINT)
 CUSTOM_ENDPOINTS_MAX: Final = 8
 
 PRIMARY_REGION: Final = "~primary"
-"""In a following region the cluster endpoint is a relay. It leads to a cluster of this name."""
+"""In a secondary region the cluster endpoint is a relay, which routes to a cluster of this name."""
 
 
 class BalancingPolicy(StrEnum):
-    """Which of its instances get an endpoint's connections."""
+    """Which of an endpoint's instances get its connections."""
 
     READERS_FIRST = ""
     READERS = "readers"
     ALL = "all"
     WRITER = "writer"
-    """The cluster endpoint on several machines."""
+    """The policy of the cluster endpoint on several machines."""
 
 
 def spread_called(name: str) -> BalancingPolicy:
@@ -48,19 +49,19 @@ def spread_called(name: str) -> BalancingPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """An address that leads to instances."""
+    """An address that routes connections to instances."""
 
     name: str
     address: str
     only: tuple[str, ...] = ()
-    """If not empty, the endpoint leads to these instances only."""
+    """If not empty, the endpoint routes to these instances only."""
     besides: tuple[str, ...] = ()
-    """The endpoint never leads to these instances."""
+    """The endpoint never routes to these instances."""
     cluster: str = MAIN_VOLUME
-    """The endpoint leads to this cluster's instances only."""
+    """The endpoint routes to this cluster's instances only."""
     spread: BalancingPolicy = BalancingPolicy.READERS_FIRST
     gateway: bool = False
-    """A gateway listens there, not a relay. This and `engine` are set only in the address book."""
+    """True if a gateway listens there instead of a relay. This and `engine` are set only in the address book."""
     engine: EngineName = EngineName.POSTGRES
 
 
@@ -75,11 +76,11 @@ class Target:
     serves: bool
     cluster: str = MAIN_VOLUME
     term: int = 0
-    """Of the newest appointment. A connection to the writer of an older term is worthless."""
+    """The latest writer term. A connection to the writer of an older term is useless."""
     address: str = ""
-    """Where the instance answers requests (proto/instance.proto)."""
+    """The instance's RPC address (proto/instance.proto)."""
     leaving: bool = False
-    """It gets no new connections, and ends when its sessions have left."""
+    """True while the instance drains: it gets no new connections, and stops when its sessions have left."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,14 +89,16 @@ class ClusterRoute:
 
     name: str
     paused: bool = False
-    """Its instances do not run. A client wakes it (proto/capacity.proto)."""
+    """True while the cluster is auto-paused. Its instances do not run until a client resumes it (proto/capacity.proto)."""
     quiet_clients: tuple[str, ...] = ()
     hold: int = 0
-    """Not 0 while the writer is about to end on purpose, and until the next one serves. Each hold has another number."""
+    """The number of the current client hold, or 0. A hold lasts from just before a planned stop of the writer until
+    the next one serves. Each hold has a different number."""
     pausing: bool = False
-    """The hold is for a pause. No session is ended for it, and one that is in use or cannot move calls it off."""
+    """True if the hold is for an auto-pause. No session is closed for it, and one that is in use or cannot move
+    cancels it."""
     may_pause: bool = False
     stopped: bool = False
-    """No writer will come, so no client should wait for one."""
+    """True if no writer will start, so that no client should wait for one."""
     volume: int = 0
     """The id of the cluster's volume; 0 if it is not known. A backtrack, a failback and a new cluster of this name change it."""

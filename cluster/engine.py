@@ -10,19 +10,19 @@ from volume.ids import VolumeId
 
 
 class EngineName(StrEnum):
-    """The engine whose database a volume holds. It never changes, and copies inherit it."""
+    """The engine whose database a volume holds. A volume's engine never changes, and copies inherit it."""
 
     POSTGRES = "postgres"
     MYSQL = "mysql"
 
     @property
     def label(self) -> str:
-        """As its makers write it."""
+        """The product's name, for messages."""
         return "MySQL" if self is EngineName.MYSQL else "PostgreSQL"
 
 
 def engine_called(name: str) -> EngineName:
-    """The engine in a message. Older releases name none, and mean PostgreSQL. Raises InvalidRequest."""
+    """Parse the engine in a message. Older releases name none, and mean PostgreSQL. Raises InvalidRequest."""
     if name and name not in list(EngineName):
         raise InvalidRequest(f"unknown engine {name!r}; the engines are {' and '.join(EngineName)}")
     return EngineName(name or EngineName.POSTGRES)
@@ -30,38 +30,40 @@ def engine_called(name: str) -> EngineName:
 
 @dataclass(frozen=True, slots=True)
 class Database:
+    """A cluster's current volume, and what its engine must know about the database's origin and region."""
+
     volume: VolumeId
     owner: int = 0
-    """The cluster's number if it began as a copy of another cluster, whose slots and archive it must not use; else 0."""
+    """The cluster's number if it began as a copy of another, whose slots and WAL archive it must not use; otherwise 0."""
     histories_used: int = 0
-    """On other volumes the cluster's engine has used history numbers up to this one. Here it needs a higher one."""
+    """The highest history number that the cluster's engine has used on other volumes. On this one it needs a higher one."""
     before: tuple[str, ...] = ()
-    """Volumes that the cluster used before. Their writers may still answer clients, until one of this volume does."""
+    """The cluster's previous volumes. Their writers may still answer clients, until a writer of this volume does."""
     standing: RegionState = NO_REGION_STATE
 
 
 NO_DATABASE: Final = Database(VolumeId(0))
-"""What an instance has before its first orders."""
+"""The database of an instance before its first assignment."""
 
 
 class Login(NamedTuple):
-    """A superuser, and a database that admits the superuser. Users may rename or drop the first ones."""
+    """A superuser, and a database that admits the superuser. Users may rename or drop the initial ones."""
 
     user: str = "sixfold"
     database: str = "main"
 
 
 class LoginRules(NamedTuple):
-    """What a gateway must know to log clients in at an engine."""
+    """What a gateway must know to authenticate clients for an engine."""
 
     is_users_own: bool
-    """The user has chosen the rules for logins or the certificate. Only the engine itself can apply them."""
+    """True if the user has supplied the authentication rules or the certificate. Only the engine itself can apply them."""
     has_tls: bool
     max_connections: int
     verifier: str = ""
-    """Of the role that was asked for. It checks a client's proof, and is no key to log in."""
+    """The verifier of the requested role. It can check a client's proof, but is not enough to log in."""
     tls_versions: str = ""
-    """Separated by commas, as in "TLSv1.2,TLSv1.3". A gateway accepts those, and the versions between them."""
+    """Comma-separated, as in "TLSv1.2,TLSv1.3". A gateway accepts those versions, and the ones between them."""
     tls_ciphers: str = ""
     """A cipher list of OpenSSL, for TLS 1.2 and older."""
     tls_curve: str = ""
@@ -69,7 +71,7 @@ class LoginRules(NamedTuple):
 
 
 class StaleIndex(NamedTuple):
-    """An index that another version of the sorting rules has built. No query uses the index until it is rebuilt."""
+    """An index that was built with another collation version. No query uses it until it is rebuilt."""
 
     database: str
     schema: str
@@ -87,15 +89,15 @@ class EngineUpgrade(NamedTuple):
 
 
 class SessionDetails(NamedTuple):
-    """What only an administrator of MySQL can see of a client's idle session."""
+    """The state of a client's idle session that only an administrator of the engine can see."""
 
     obstacle: str = ""
-    """What keeps it from moving to another connection. Then the other fields are empty."""
+    """What keeps the session from moving to another connection. If this is set, the other fields are empty."""
     variables: str = ""
-    """Its system variables, as a JSON object."""
+    """The session's system variables, as a JSON object."""
     user_variable: tuple[str, ...] = ()
-    """Their names."""
+    """The names of its user variables."""
     statement: tuple[str, ...] = ()
-    """The names of the statements of its PREPAREs."""
+    """The names of the statements that it has prepared with PREPARE."""
     transaction: str = ""
-    """The open transaction's characteristics, in the words of SET TRANSACTION."""
+    """The open transaction's characteristics, in the syntax of SET TRANSACTION."""

@@ -5,19 +5,20 @@ from collections.abc import Mapping
 from typing import Final
 
 FIXED: Final[Mapping[str, str]] = {
-    # A page reaches the volume whole or not at all.
+    # A page reaches the volume atomically.
     "innodb_page_size": "16384",
     "innodb_doublewrite": "OFF",
     "innodb_use_native_aio": "OFF",
-    # New parts of files are holes: zeros need not travel to six disks.
+    # New parts of files are holes, so that zeros are not sent to six disks.
     "innodb_extend_and_initialize": "OFF",
-    # When room is short, only files of single tables may be refused.
+    # When space is short, only the files of single tables may be refused growth.
     "innodb_file_per_table": "ON",
     "log_bin": "binlog",
     "gtid_mode": "ON",
     "enforce_gtid_consistency": "ON",
-    # The sync of the binary log also commits the redo (engines/mysql/file_names.py), so a transaction waits once. Readers get a
-    # transaction only after that sync. No user has the right to change these two, or to write without the binary log.
+    # The sync of the binary log also commits the redo (engines/mysql/file_names.py), so a transaction waits once.
+    # Readers get a transaction only after that sync. No user has the privilege to change these two, or to write
+    # without the binary log.
     "sync_binlog": "1",
     "innodb_flush_log_at_trx_commit": "2",
     "partial_revokes": "ON",
@@ -33,7 +34,7 @@ FIXED: Final[Mapping[str, str]] = {
 }
 
 FILES: Final = frozenset(("ssl_ca", "ssl_cert", "ssl_crl", "ssl_key"))
-"""Settings that name a file of the user."""
+"""Settings that name a file that the user supplies."""
 
 _OF_INSTANCE: Final = re.compile(
     r"basedir|plugin_dir|lc_messages_dir|character_sets_dir|bind_address|port|report_\w+|server_id|user|chroot|daemonize"
@@ -48,17 +49,17 @@ _UNSAFE: Final = re.compile(
     r"|rpl_semi_sync_\w+|group_replication_\w+|plugin_load"
 )
 _PREFIX: Final = re.compile(r"(loose|maximum|skip|disable|enable)_")
-"""MySQL also takes `skip_log_bin` or `loose_sync_binlog` for the setting of the shorter name."""
+"""MySQL also accepts `skip_log_bin` or `loose_sync_binlog` for the setting without the prefix."""
 
 
 def normal(name: str) -> str:
-    """The name on the server's command line."""
+    """Return a setting's canonical name, as used on the server's command line."""
     found = name.strip().lstrip("-").lower().replace("-", "_")
     return "default_time_zone" if found == "time_zone" else found
 
 
 def refused(name: str, value: str) -> str | None:
-    """Why a user may not choose this with --set; None if it is allowed. `name` is `normal`."""
+    """Return why a user may not choose this setting; None if it is allowed. `name` must come from `normal`."""
     if name in FIXED:
         return f"the volume relies on {name}={FIXED[name]}"
     if _OF_INSTANCE.fullmatch(name):

@@ -1,4 +1,5 @@
-"""What operators choose for the engine of a cluster. The control plane keeps it, and every instance applies it."""
+"""A cluster's parameters: what operators choose for its engine. The control plane stores them, and every instance
+applies them."""
 
 import hashlib
 import re
@@ -29,17 +30,18 @@ class Admin:
 
     user: str
     database: str
-    """Empty for none."""
+    """The database to create for the account; empty for none."""
     verifier: str = field(repr=False)
-    """From passwords.py. The writer sets the password when this changes. So a password that SQL has set stays until then."""
+    """The password's verifier (passwords.py). The writer sets the password only when this changes, so one that was
+    set with SQL stays until then."""
 
     @property
     def mark(self) -> str:
-        """The engine keeps this with its accounts, to tell which options they were made from."""
+        """A fingerprint that the engine stores with its accounts, to record which parameters they were created from."""
         return f"{_digest(f'{self.user} {self.database}')} {_digest(self.verifier)}"
 
     def was_made(self, mark: str) -> bool:
-        """Does an engine with this mark have the account and the database, perhaps with another password?"""
+        """Return True if an engine with this mark has the account and the database, perhaps with another password."""
         return mark.split()[:1] == self.mark.split()[:1]
 
 
@@ -49,13 +51,15 @@ def _digest(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ClusterParameters:
+    """One version of a cluster's engine settings, admin account and IAM authentication."""
+
     version: int = 0
-    """Grows with each change."""
+    """Increases with each change."""
     settings: tuple[tuple[str, str], ...] = ()
-    """From `checked_settings`."""
+    """The result of `checked_settings`."""
     admin: Admin | None = None
     tokens: bool = False
-    """Members of the role rds_iam log in with IAM tokens."""
+    """True if members of the role rds_iam log in with IAM tokens."""
 
 
 NO_OPTIONS: Final = ClusterParameters()
@@ -70,7 +74,8 @@ class Sibling(NamedTuple):
 
 
 def checked_settings(engine: EngineName, settings: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Sorted, with names as the engine writes them. Raises InvalidRequest. Only the engine can judge the values."""
+    """Validate settings, and return them sorted, with canonical names. Only the engine can check the values. Raises
+    InvalidRequest."""
     if len(settings) > SETTINGS_MAX:
         raise InvalidRequest(f"a cluster has at most {SETTINGS_MAX} settings")
     normal = mysql_settings.normal if engine is EngineName.MYSQL else str.lower
@@ -98,7 +103,7 @@ def _refusal(engine: EngineName, name: str, value: str) -> str | None:
 
 
 def new_admin(engine: EngineName, user: str, database: str, password: str, salt: bytes) -> Admin:
-    """`salt`: verifiers.SALT_BYTES random bytes. Raises InvalidRequest."""
+    """Validate and build an admin account. `salt` is passwords.SALT_BYTES random bytes. Raises InvalidRequest."""
     is_mysql = engine is EngineName.MYSQL
     _check_name("user", user, 32 if is_mysql else 63)
     if _RESERVED_USERS.fullmatch(user.lower()):

@@ -1,4 +1,4 @@
-"""What each engine stores to check a password. So the control plane and the instances never keep the password itself."""
+"""Password verifiers in each engine's format, so that the control plane and the instances never store a password itself."""
 
 import hashlib
 import hmac
@@ -13,7 +13,7 @@ from cluster.engine import EngineName
 from volume.errors import InvalidRequest
 
 SALT_BYTES: Final = 15
-"""In Base64 these are the 20 characters that MySQL demands."""
+"""In Base64 these are the 20 characters that MySQL requires."""
 
 _SCRAM_ROUNDS: Final = 4096
 _CRYPT_ROUNDS: Final = 5000
@@ -27,12 +27,13 @@ _PROHIBITED: Final = (
 
 
 def is_one_line(password: str) -> bool:
-    """Is it valid Unicode without control characters? Unlike `str.isprintable`, this accepts every kind of space."""
+    """Return True for valid Unicode without control characters. Unlike `str.isprintable`, this accepts every kind
+    of space."""
     return not any(unicodedata.category(each) in ("Cc", "Cs", "Zl", "Zp") for each in password)
 
 
 def sasl_prepared(password: str) -> str:
-    """What PostgreSQL hashes: the password after SASLprep (RFC 4013), or the password itself if SASLprep refuses it."""
+    """Return what PostgreSQL hashes: the password after SASLprep (RFC 4013), or unchanged if SASLprep refuses it."""
     spaced = (" " if stringprep.in_table_c12(each) else each for each in password)
     mapped = "".join(each for each in spaced if not stringprep.in_table_b1(each))
     if not mapped or any(in_table(each) for each in mapped for in_table in _PROHIBITED):
@@ -43,7 +44,7 @@ def sasl_prepared(password: str) -> str:
 
 
 def verifier_of(engine: EngineName, password: str, salt: bytes) -> str:
-    """`salt`: SALT_BYTES random bytes. Takes a few milliseconds. Raises InvalidRequest."""
+    """Compute a password's verifier, in a few milliseconds. `salt` is SALT_BYTES random bytes. Raises InvalidRequest."""
     assert len(salt) == SALT_BYTES
     if engine is EngineName.MYSQL:
         if len(password.encode()) > _MYSQL_BYTES_MAX:
@@ -81,7 +82,7 @@ def _sha256_crypt(password: bytes, salt: bytes) -> bytes:
 
 
 def _crypt_text(digest: bytes) -> str:
-    """SHA-crypt's own Base64, which shuffles the bytes."""
+    """Encode a digest in SHA-crypt's own Base64, which shuffles the bytes."""
     groups = [[digest[(21 * group + step) % 30] for step in (0, 10, 20)] for group in range(10)]
     numbers = [int.from_bytes(bytes(each), "big") for each in (*groups, [digest[31], digest[30]])]
     return "".join(_CRYPT_DIGITS[number >> shift & 63] for number in numbers for shift in (0, 6, 12, 18))[:43]

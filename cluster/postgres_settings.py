@@ -5,14 +5,14 @@ from typing import Final
 
 FIXED: Final[Mapping[str, str]] = {
     "fsync": "on",
-    # The instance starts PostgreSQL again, after it has made all files durable.
+    # The instance restarts PostgreSQL itself, after it has made all files durable.
     "restart_after_crash": "off",
     # The instance does that before every start, so recovery need not sync each file.
     "recovery_init_sync_method": "syncfs",
     # The log goes to the instance's local disk, not to the volume.
     "logging_collector": "off",
-    # After a crash, the server starts as a standby, repeats all of its WAL, and is promoted (engines/postgres/start.py).
-    # Until then, no client may read, and nothing may end the recovery.
+    # After a crash, the server starts as a standby, replays all of its WAL, and is promoted
+    # (engines/postgres/start.py). Until then, no client may read, and nothing may stop the recovery early.
     "hot_standby": "off",
     "primary_conninfo": "",
     "restore_command": "",
@@ -47,11 +47,12 @@ FILES: Final = frozenset(
         "ssl_key_file",
     )
 )
-"""Settings that name a file of the user. PostgreSQL gets a copy, because its own user may not enter the file's folder."""
+"""Settings that name a file that the user supplies. PostgreSQL gets a copy, because its user may lack access to the
+original."""
 
 
 def refused(name: str) -> str | None:
-    """Why a user may not change this setting with --set; None if it is allowed."""
+    """Return why a user may not change this setting with --set; None if it is allowed."""
     known = name.lower()
     if known in FIXED:
         return f"the volume relies on {name}={FIXED[known] or 'nothing'}"

@@ -11,7 +11,7 @@ _CLUSTER_ARN: Final = re.compile(r"arn:aws:rds:[^:]*:[^:]*:cluster:([^:]+)")
 
 
 def cluster_in_key(key: str) -> str:
-    """The name of the cluster whose API record has this key; empty for every other record."""
+    """Return the name of the cluster whose API record has this key; empty for every other record."""
     return found[1] if (found := _CLUSTER_ARN.fullmatch(key)) else ""
 
 
@@ -25,12 +25,12 @@ def cluster_record(text: str) -> dict[str, Any]:
 
 
 def is_protected(record: Mapping[str, Any]) -> bool:
-    """`record`: a cluster's fields, by AWS's names."""
+    """Return True if deletion protection is on. `record` has a cluster's fields, by AWS's names."""
     return bool(record.get("DeletionProtection"))
 
 
 def check_unprotected(name: str, record: Mapping[str, Any]) -> None:
-    """Raises Protected. Terraform looks for the words "disable deletion protection"."""
+    """Raise Protected if deletion protection is on. Terraform looks for the words "disable deletion protection"."""
     if is_protected(record):
         raise Protected(
             f"{name} is protected; disable deletion protection first:"

@@ -1,6 +1,6 @@
-"""What the regions of a global database tell each other, and their instances.
+"""The state that the regions of a global database exchange with each other and with their instances.
 
-A *position* is a place in the engine's log, as text. Only an engine can read or compare positions.
+A *position* is a point in the engine's log, as text. Only an engine can parse or compare positions.
 """
 
 from dataclasses import dataclass
@@ -18,39 +18,44 @@ class Region:
 
 @dataclass(frozen=True, slots=True)
 class PrimaryTerm:
-    """The time in which one region is the primary."""
+    """A period during which one region is the primary."""
 
     term: int
     id: str
-    """Random: two regions that cannot reach each other may be promoted in the same term."""
+    """A random id, because two regions that cannot reach each other may be promoted with the same term number."""
     primary: str
     since_s: float
     cut_s: float = 0.0
-    """Of a promotion: the new primary had all commits up to this time of the old primary's clock. 0: it had all."""
+    """After a promotion: the time on the old primary's clock up to which the new one had all commits. 0 if none
+    were lost."""
     begun: bool = False
-    """The primary has answered clients."""
+    """True once the primary has served clients."""
     parting: str = ""
-    """The position from which the primary writes its own history. It is known once the reign has begun."""
+    """The divergence point: the position from which the primary writes its own history. It is known once the term
+    has begun."""
 
     @property
     def is_undecided(self) -> bool:
-        """Commits may be lost, and the new primary has not said yet which."""
+        """True if commits may have been lost, and the new primary has not reported its divergence point yet."""
         return bool(self.cut_s) and not self.begun
 
 
 @dataclass(frozen=True, slots=True)
 class GlobalTopology:
-    """What all regions agree on. Only the primary changes it, or a region that is promoted."""
+    """The regions of a global database and the history of its primaries, on which all regions agree.
+
+    Only the primary, or a region that is promoted, changes it.
+    """
 
     id: str
     regions: tuple[Region, ...]
     reigns: tuple[PrimaryTerm, ...]
-    """The oldest first."""
+    """The primary terms, the oldest first."""
     user: str
-    """The role with which followers log in to the primary."""
+    """The database role with which secondary regions log in to the primary."""
     revision: int = 0
     max_lag_s: float = 0.0
-    """Commits wait while every follower is further behind. 0: they never wait."""
+    """Commits wait while every secondary region lags by more than this. With 0, they never wait."""
 
     @property
     def primary_term(self) -> PrimaryTerm:
@@ -65,11 +70,12 @@ class GlobalTopology:
 
     @property
     def mark(self) -> str:
-        """A volume gets this mark when its log is known to be a part of the present primary's history."""
+        """The mark that a volume gets when its log is known to be a part of the current primary's history."""
         return f"{self.id}/{self.primary_term.id}"
 
     def divergences_since(self, mark: str) -> list[str] | None:
-        """The positions that the log of a volume with this mark must not exceed. None: its whole reign was abandoned."""
+        """Return the positions that the log of a volume with this mark must not exceed; None if its whole term was
+        abandoned."""
         database, _, primary_term = mark.partition("/")
         for at, each in enumerate(self.reigns):
             if each.id == primary_term if database == self.id else each.term == 1:
@@ -79,14 +85,14 @@ class GlobalTopology:
 
 @dataclass(frozen=True, slots=True)
 class RegionState:
-    """One region's place in a global database."""
+    """One region's name and state in a global database, with its copy of the topology."""
 
     own: str = ""
     charter: GlobalTopology | None = None
     serial: int = 0
-    """Grows with each change."""
+    """Increases with each change."""
     pause: int = 0
-    """While the primary stops writing for a switchover: the serial at which that began."""
+    """While the primary has stopped writes for a switchover: the serial at which that began. Otherwise 0."""
     back_to_s: float = 0.0
     """If this region has commits that the primary lacks, they are later than this time."""
 
@@ -100,7 +106,7 @@ class RegionState:
 
     @property
     def course(self) -> tuple[object, ...]:
-        """When this changes, the engine of the region's writer must start again."""
+        """The parts of the state whose change requires a restart of the region's writer engine."""
         topology = self.charter
         if topology and self.follows:
             return topology.mark, topology.primary.sql, topology.user, topology.primary_term.is_undecided
@@ -108,32 +114,32 @@ class RegionState:
 
     @property
     def last_cut(self) -> str:
-        """The last promotion of another region. A reader that has started before it may show lost commits."""
+        """The id of the last promotion of another region. A reader that was started before it may show lost commits."""
         primary_terms = reversed(self.charter.reigns) if self.charter else ()
         return next((each.id for each in primary_terms if each.cut_s and each.primary != self.own), "")
 
 
 NO_REGION_STATE: Final = RegionState()
-"""Of a cluster that has never had another region."""
+"""The state of a cluster that has never had another region."""
 
 
 class Progress(NamedTuple):
-    """How far the writer of a region is."""
+    """The replication progress of a region's writer."""
 
     serves: bool = False
     position: str = ""
     problem: str = ""
-    """Why it does not serve, or receives nothing from the primary."""
+    """Why the writer does not serve, or receives nothing from the primary."""
     complete_s: float = 0.0
-    """Of a follower: it has all commits up to this time of the primary's clock."""
+    """Secondary region only: it has all commits up to this time on the primary's clock."""
     lag_s: float = 0.0
     lag_bytes: int = 0
     diverged: bool = False
-    """Of a follower: its volume has log that the primary lacks."""
+    """Secondary region only: True if its volume has log that the primary lacks."""
     parting: str = ""
-    """Of a new primary: see Reign."""
+    """New primary only: its divergence point, as in PrimaryTerm."""
     holds_commits: bool = False
     paused: bool = False
-    """Of a primary: its engine has ended for a switchover. `position` is empty unless the end was clean."""
+    """Primary only: True if its engine has stopped for a switchover. `position` is empty unless the shutdown was clean."""
     reached: bool = False
-    """It has the log up to the position that the request has named."""
+    """True if the writer has the log up to the position that the request has named."""

@@ -1,4 +1,4 @@
-"""Who may do what. `may` decides for the command line, the API and the console. Pure."""
+"""Roles, and the actions that each one allows. `may` authorizes for the command line, the API and the console. Pure."""
 
 import hashlib
 import re
@@ -11,7 +11,7 @@ from volume.errors import InvalidRequest
 
 
 class AccessRole(StrEnum):
-    """Each one includes those before it."""
+    """The role of an access token. Each role includes those before it."""
 
     LOOK = "look"
     OPERATE = "operate"
@@ -19,15 +19,15 @@ class AccessRole(StrEnum):
 
 
 class Action(Enum):
-    """The kinds of action."""
+    """A class of requests that need the same authorization."""
 
     GREET = auto()
-    """Ask for what is public, or claim an address for another deployment."""
+    """Request public information, or claim an address for another deployment."""
     JOIN = auto()
-    """Become a part of the cluster. The handler checks the secret that the request contains."""
+    """Join the deployment. The handler checks the secret that the request contains."""
     LOOK = auto()
     USE = auto()
-    """Reach data: secrets, the engine's logs, the Data API, a login with an IAM token."""
+    """Access data: secrets, the engine's logs, the Data API, a login with an IAM token."""
     OPERATE = auto()
     INSPECT = auto()
     """Read the list of tokens and the audit log."""
@@ -35,7 +35,7 @@ class Action(Enum):
     MEET = auto()
     """The routine call between regions."""
     SERVE = auto()
-    """The routine calls between the cluster's processes."""
+    """The routine calls between the deployment's processes."""
 
 
 CHANGES: Final = {Action.JOIN, Action.OPERATE, Action.ADMINISTER}
@@ -52,14 +52,16 @@ _NEEDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Principal:
+    """The caller of a request, and its role."""
+
     name: str
     right: AccessRole | None = None
     is_own: bool = False
-    """Is it one of the cluster's processes, or a user who could start one?"""
+    """True for one of the deployment's processes, or for a user who could start one."""
     key_id: str = ""
-    """Of a person's token."""
+    """The id of the user's access token."""
     problem: str = ""
-    """Why there is no right, and what to do."""
+    """Why the caller has no role, and what to do about it."""
 
 
 KEY_HOLDER: Final = Principal("the cluster's key pair", AccessRole.ADMINISTER)
@@ -138,16 +140,17 @@ METHODS: Final = {
 """The action of each method of the control port, as in "Control/Status"."""
 
 REPEATED: Final = {"Machines/Join", "Machines/Leave"}
-"""Changes that a caller repeats until they are complete, or that a stranger can ask for. They are logged at their end."""
+"""Changes that a caller repeats until they are complete, or that an unauthenticated client can request. They are
+logged only when they finish."""
 
 TOKEN: Final = re.compile(r"[0-9a-f]{40}(\.[0-9a-f]*)?")
 
 KEY_PREFIX: Final = "SIXT"
-"""The id of a person's token begins like this. It is also the id of the token's key pair for AWS's tools."""
+"""The prefix of an access token's id. That id is also the token's access key ID for AWS's tools."""
 
 
 def key_id_in(signature: str) -> str:
-    """The id of the person's key pair that an AWS signature or an IAM token names; empty if it names another key."""
+    """Return the user's access key ID that an AWS signature or an IAM token names; empty if it names another key."""
     found = re.search(rf"Credential=({KEY_PREFIX}[A-Z2-7]{{16}})", signature)
     return found[1] if found else ""
 
@@ -165,6 +168,6 @@ def aws_secret_of(token: str) -> str:
 
 
 def _hash(purpose: str, token: str) -> bytes:
-    """Of the token's secret, without the hash of the authority that may follow it."""
+    """Hash the token's secret, without the CA's hash that may follow it."""
     secret = token.strip().partition(".")[0]
     return hashlib.sha256(f"{purpose} {secret}".encode(errors="replace")).digest()

@@ -1,8 +1,8 @@
-"""What the control plane and the members of a writer group tell each other.
+"""The state that the control plane and the members of a multi-writer cluster exchange.
 
-In a *writer group* every instance writes, each on a volume of its own, and a majority must agree on each transaction.
-A *run* is one start of a member's engine. A run enters the group at most once; a member that falls out begins a new run.
-A *generation* lasts as long as the group keeps a majority. One run *founds* it, and the others join.
+In a *writer group* every instance writes, each to its own volume, and a majority must agree on each transaction. A
+*run* is one start of a member's engine. A run joins the group at most once; a member that drops out starts a new
+run. A *generation* lasts as long as the group keeps a majority. One run *bootstraps* it, and the others join.
 """
 
 from dataclasses import dataclass
@@ -13,10 +13,12 @@ MEMBERS_MIN: Final = 3
 MEMBERS_MAX: Final = 9
 
 INCOMPATIBLE_TABLES_MAX: Final = 1000
-"""The check before a cluster becomes a group reports at most this many problems."""
+"""The check before a cluster becomes multi-writer reports at most this many problems."""
 
 
 class MemberState(StrEnum):
+    """The state of a member's current run in the group."""
+
     UNKNOWN = "unknown"
     """The engine is starting, or does not answer."""
     WAITING = "waiting"
@@ -30,6 +32,8 @@ class MemberState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Peer:
+    """A member of the group, and its addresses."""
+
     id: str
     sql: str
     address: str
@@ -38,17 +42,19 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class GroupBootstrap:
-    """One run fetches what the other members have, and then begins a generation."""
+    """The instruction for one run to fetch the other members' transactions, and then bootstrap a generation."""
 
     run: str
     positions: tuple[tuple[str, str], ...]
-    """By member: the transactions that it has. Only the engine knows what the text means."""
+    """Each member's set of transactions. Only the engine can parse the text."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupAssignment:
+    """The part of a member's assignment that describes the group, and says which run may bootstrap or join it."""
+
     identity: str
-    """Another one after each backtrack, so that no name of a transaction is used twice."""
+    """The group's identity. It changes with each backtrack, so that no transaction id is used twice."""
     generation: int
     volume: str
     """The name of the member's own volume."""
@@ -60,7 +66,7 @@ class GroupAssignment:
 
     @property
     def seats(self) -> tuple[str, tuple[Peer, ...]]:
-        """What an engine must know at its start."""
+        """The configuration that an engine needs at its start."""
         return self.identity, self.peers
 
 
