@@ -1,14 +1,14 @@
-"""Commit stamps: the time that each commit carries. runtime/time_search.py finds a commit by its time. Pure.
+"""Commit stamps: the timestamp that each commit carries. runtime/time_search.py finds a commit by its time. Pure.
 
-A stamp is a period number above a time in microseconds since 1970. The writer begins the next period when its clock was
-set back. So stamps never decrease from commit to commit, which storage nodes and backups rely on, and each commit still
-has the time that the clock showed. In period 0, the stamp is the time.
+A stamp has a period number in its high bits, and microseconds since 1970 in its low bits. The writer starts a new
+period when its clock has stepped back. Stamps therefore never decrease from commit to commit, which storage nodes and
+backups rely on, and each commit still records the wall-clock time. In period 0, the stamp equals the time.
 """
 
 from typing import Final, NamedTuple
 
 JUMP_S: Final = 5.0
-"""A clock that is set by more than this has jumped. After a smaller step back, commits keep the last commit's time."""
+"""A clock step larger than this is a jump. After a smaller step back, commits reuse the last commit's time."""
 
 JUMP_US: Final = int(1e6 * JUMP_S)
 _TIME_BITS: Final = 53
@@ -26,12 +26,12 @@ def period_of(stamp: int) -> int:
 
 
 def wall_us(stamp: int) -> int:
-    """The time that the writer's clock showed, in microseconds since 1970."""
+    """Return the writer's wall-clock time in the stamp, in microseconds since 1970."""
     return stamp & _TIME_MAX
 
 
 def next_stamp(last: int, now_us: int) -> int:
-    """The stamp of the commit that follows the one with the stamp `last`."""
+    """Return the stamp of the commit that follows the one with the stamp `last`."""
     period = last >> _TIME_BITS
     if now_us < (last & _TIME_MAX) - JUMP_US and period < _PERIOD_MAX:
         period += 1
@@ -39,7 +39,7 @@ def next_stamp(last: int, now_us: int) -> int:
 
 
 class Neighbors(NamedTuple):
-    """The stamps of two commits that follow each other in the log. 0: there is none, or it is no longer kept."""
+    """The stamps of two consecutive commits. 0 means that the commit does not exist or is no longer retained."""
 
     before: int
     after: int

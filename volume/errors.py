@@ -1,9 +1,8 @@
-"""The errors that a caller may handle. An AssertionError is different: it is a bug of ours, and the process stops.
+"""The errors that a caller may handle. An AssertionError is not one of them: it is a bug, and the process exits.
 
-The message says what was being done, then what was found: "read page 17 at lsn 4096: segment pg3/b
-is complete only to 4090". No "failed to", no "error": the class says that. A refusal that the user reads
-begins with "cannot", and says what to do. Services send each other the name of the class, so a new name for
-a class changes the protocol.
+A message names the operation, then what was found: "read page 17 at lsn 4096: segment pg3/b is complete only to 4090".
+It omits "failed to" and "error", which the class implies. A refusal that the user reads begins with "cannot", and says
+what to do. Errors cross the network by class name, so renaming a class changes the protocol.
 """
 
 
@@ -16,11 +15,11 @@ class StaleEpoch(VolumeError):
 
 
 class StaleTimeline(VolumeError):
-    """The segment does not know the timeline of the sender's epoch yet: install it first."""
+    """The segment does not have the timeline of the sender's epoch yet. The sender must install it first."""
 
 
 class StaleMembership(VolumeError):
-    """The sender knows an older membership of the group than the segment does: look it up again."""
+    """The sender has an older membership of the group than the segment, and must fetch the current one."""
 
 
 class NotYetComplete(VolumeError):
@@ -28,7 +27,7 @@ class NotYetComplete(VolumeError):
 
 
 class LsnCollected(VolumeError):
-    """The requested LSN is older than the history that storage keeps: its pages are gone."""
+    """The requested LSN is older than the retained history: its page versions were garbage-collected."""
 
 
 class CorruptRecord(VolumeError):
@@ -36,7 +35,7 @@ class CorruptRecord(VolumeError):
 
 
 class CorruptPage(VolumeError):
-    """A page or layer does not match its checksum. Storage never sends such data."""
+    """A page or layer does not match its checksum. Such data is never returned to the engine."""
 
 
 class UnknownFormat(VolumeError):
@@ -56,11 +55,11 @@ class PeerUnavailable(VolumeError):
 
 
 class NotTrusted(PeerUnavailable):
-    """One end refuses the other one's certificate, or its lack of one. Trying again does not help."""
+    """One peer rejects the other's certificate, or requires one that is missing. A retry does not help."""
 
 
 class MachineRemoved(NotTrusted):
-    """The caller's own machine was removed from the cluster."""
+    """The caller's machine was removed from the deployment."""
 
 
 class WrongDeployment(NotTrusted):
@@ -68,11 +67,11 @@ class WrongDeployment(NotTrusted):
 
 
 class DeadlineExceeded(VolumeError):
-    """The answer did not come in time. The other process may have carried out the request."""
+    """The response did not arrive in time. The peer may have executed the request."""
 
 
 class InvalidRequest(VolumeError):
-    """The message makes no sense: truncated, oversized, or a field out of range."""
+    """The request is invalid: for example truncated, oversized, or with a field out of range."""
 
 
 class Protected(InvalidRequest):
@@ -80,11 +79,11 @@ class Protected(InvalidRequest):
 
 
 class NotAllowed(VolumeError):
-    """The caller is not known, or lacks the right. Nothing was changed."""
+    """The caller is not authenticated, or lacks the required role. Nothing was changed."""
 
 
 class QuorumLost(VolumeError):
-    """Too few segments of a protection group answer."""
+    """Too few segments of a protection group respond."""
 
 
 class VolumeBusy(VolumeError):
@@ -92,7 +91,7 @@ class VolumeBusy(VolumeError):
 
 
 class RecordChanged(VolumeBusy):
-    """A record has another version than the request expects, so nothing was changed: read it again."""
+    """A metadata record has a different version than the request expects. Nothing was changed; read it again."""
 
 
 class StoreUnavailable(VolumeError):
@@ -104,7 +103,7 @@ class ObjectMissing(VolumeError):
 
 
 class ObjectExists(VolumeError):
-    """The object store has an object of that name already, and keeps it."""
+    """The object store already has an object of that name, which was not overwritten."""
 
 
 class ArchiveDamaged(VolumeError):
@@ -112,7 +111,7 @@ class ArchiveDamaged(VolumeError):
 
 
 class NotRestorable(VolumeError):
-    """The backup does not have what was asked for."""
+    """The backup does not contain the requested state."""
 
 
 class Internal(VolumeError):
@@ -120,7 +119,7 @@ class Internal(VolumeError):
 
 
 def error_by_name(name: str) -> type[VolumeError] | None:
-    """The error class of this name; None if this release does not know it."""
+    """Return the error class with this name, or None if this release does not know it."""
     found = globals().get(name)
     if isinstance(found, type) and issubclass(found, VolumeError):
         return found
@@ -128,17 +127,17 @@ def error_by_name(name: str) -> type[VolumeError] | None:
 
 
 def error_as_text(error: VolumeError) -> str:
-    """The error as services send it: "ClassName: message"."""
+    """Serialize the error for the network, as "ClassName: message"."""
     return f"{type(error).__name__}: {error}"
 
 
 def error_from_text(text: str) -> VolumeError:
-    """The error that `error_as_text` has turned into this text; Internal if this release does not know its class."""
+    """Parse the output of `error_as_text`. A class that this release does not know becomes Internal."""
     name, _, message = text.partition(": ")
     kind = error_by_name(name)
     return kind(message) if kind is not None else Internal(text)
 
 
 def no_such_cluster(name: str) -> str:
-    """The message of every command and service for a name that is no cluster."""
+    """Return the message that every command and service uses for an unknown cluster name."""
     return f"no cluster is named {name!r}; `sixfold clusters` lists them"

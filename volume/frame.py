@@ -1,5 +1,6 @@
-"""A frame holds records of one protection group, in the order of their chain. Storage nodes check and append a frame
-without decoding its records. The same bytes cross the network and lie on disk.
+"""A frame is a checksummed batch of consecutive redo records of one protection group.
+
+Storage nodes verify and append a frame without decoding its records. The format is the same on the network and on disk.
 
     offset  size  field         meaning
     ------  ----  ------------  -----------------------------------------------------------
@@ -13,7 +14,7 @@ without decoding its records. The same bytes cross the network and lie on disk.
         32     8  prev_lsn      the group's record before the first one here
         40     8  first_lsn
         48     8  last_lsn
-        56     8  vdl           volume durable LSN known to the writer when it sealed the frame
+        56     8  vdl           volume durable LSN known to the writer when it built the frame
         64     4  body_size
         68     4  crc           crc32c of everything else in the frame
         72     n  body          records (redo_record.py)
@@ -36,7 +37,7 @@ from volume.redo_record import RedoRecord, encode_record, iter_records, lsn_of
 T = TypeVar("T")
 
 FRAME_FORMAT: Final = 2
-"""1: changes were packed as an XOR."""
+"""Format 1 encoded page changes as an XOR."""
 
 MAGIC_BYTES: Final = b"SXFR"
 _HEADER: Final = struct.Struct("<4sHHQIIQQQQQII")
@@ -47,6 +48,8 @@ BODY_BYTES_MAX: Final = FRAME_BYTES_MAX + 2 * PAGE_SIZE_BYTES
 
 
 class FrameHeader(NamedTuple):
+    """The decoded header of a frame. The module's docstring describes the fields."""
+
     volume: VolumeId
     group: GroupId
     record_count: int
@@ -60,12 +63,12 @@ class FrameHeader(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole frame."""
+        """The size of the whole frame in bytes."""
         return HEADER_SIZE + self.body_size
 
 
 def seal_frame(volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence[bytes], vdl: Lsn) -> bytes:
-    """Make a frame of encoded records, which must follow each other in the group's chain."""
+    """Build a frame from encoded records, which must be consecutive in the group's chain."""
     first_lsn, prev_lsn, *_ = RECORD_HEADER.unpack_from(records[0])
     last_lsn = lsn_of(records[-1])
     assert prev_lsn < first_lsn <= last_lsn
@@ -78,7 +81,7 @@ def seal_frame(volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence
 def seal_frames(
     volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence[bytes], vdl: Lsn
 ) -> list[tuple[Lsn, bytes]]:
-    """Put encoded records into as many frames as they need. Returns the last LSN of each frame, and the frame."""
+    """Split encoded records into as many frames as they need. Return each frame with its last LSN."""
     if 0 < sum(map(len, records)) <= FRAME_BYTES_MAX:
         return [(lsn_of(records[-1]), seal_frame(volume, group, epoch, records, vdl))]
     return [
@@ -88,7 +91,7 @@ def seal_frames(
 
 
 def portions(items: Sequence[T], bytes_max: int, size_of: Callable[[T], int]) -> Iterator[Sequence[T]]:
-    """Divide the items, in their order, into portions of at most `bytes_max`. A larger item is a portion of its own."""
+    """Split the items, in order, into batches of at most `bytes_max`. A larger item forms its own batch."""
     start = size = 0
     for index, item in enumerate(items):
         if size and size + size_of(item) > bytes_max:
@@ -100,7 +103,7 @@ def portions(items: Sequence[T], bytes_max: int, size_of: Callable[[T], int]) ->
 
 
 def read_header(buffer: bytes | memoryview, offset: int = 0) -> FrameHeader:
-    """The header at `offset`. Raises CorruptRecord or UnknownFormat. Does not check the checksum."""
+    """Decode the header at `offset` without verifying the checksum. Raises CorruptRecord or UnknownFormat."""
     if len(buffer) - offset < HEADER_SIZE:
         raise CorruptRecord(f"read frame at byte {offset}: {len(buffer) - offset} bytes are no header")
     magic, version, _, *fields = _HEADER.unpack_from(buffer, offset)
@@ -134,7 +137,7 @@ def check_against(header: FrameHeader, frame: bytes) -> None:
 
 
 def split_frames(blob: bytes) -> list[tuple[FrameHeader, bytes]]:
-    """Check the frames that lie one after the other in `blob`, and return them with their headers."""
+    """Verify the concatenated frames in `blob`, and return them with their headers."""
     found = []
     offset = 0
     while offset < len(blob):
@@ -148,18 +151,18 @@ def split_frames(blob: bytes) -> list[tuple[FrameHeader, bytes]]:
 
 
 def frame_records(frame: bytes) -> list[RedoRecord]:
-    """Decode a frame that was checked."""
+    """Decode the records of a verified frame."""
     return list(iter_records(frame[HEADER_SIZE:]))
 
 
 def reseal(header: FrameHeader, records: Sequence[RedoRecord]) -> bytes:
-    """Make a frame of these records. Volume, group, epoch and VDL are those of `header`."""
+    """Build a frame from these records, with the volume, group, epoch and VDL of `header`."""
     encoded = [encode_record(record) for record in records]
     return seal_frame(header.volume, header.group, header.epoch, encoded, header.vdl)
 
 
 def clip_frame(frame: bytes, keep: Callable[[Lsn], bool]) -> bytes | None:
-    """The frame with only the records that `keep` accepts; None if there are none."""
+    """Return the frame with only the records that `keep` accepts, or None if it accepts none."""
     header = read_header(frame)
     records = frame_records(frame)
     kept = [record for record in records if keep(record.lsn)]

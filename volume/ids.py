@@ -1,29 +1,29 @@
-"""The nouns every service shares: where a byte of the volume lives, and when it was written.
+"""The identifiers that all services share: LSNs, pages, volumes, protection groups, segments and epochs.
 
-A volume is cut into protection groups; a protection group is six segments, two in each of three
-zones. Positions in the redo log are LSNs. These are plain integers at run time and distinct types
-to the checker, so that an LSN can never be passed where a page number belongs.
+A volume is divided into protection groups. A protection group has six segments, two in each of three availability
+zones. The numeric identifiers are plain integers at run time and distinct types to the type checker, so an LSN cannot
+be passed as a page number.
 """
 
 from dataclasses import dataclass
 from typing import Final, NewType
 
 Lsn = NewType("Lsn", int)
-"""A position in the volume's one redo log. Grows by one for each record, never reused."""
+"""A position in the volume's redo log. It increases by one for each record, and is never reused."""
 
 PageNumber = NewType("PageNumber", int)
-"""A page of the volume; the first one is 1. Storage knows a page by its group and a 32-bit number: see `page_base`."""
+"""A page of the volume, numbered from 1. Storage identifies a page by its group and a 32-bit number: see `page_base`."""
 
 VolumeId = NewType("VolumeId", int)
 MAIN_VOLUME: Final = "main"
-"""The name of a cluster's first volume. A request that names no volume means this one."""
+"""The name of a deployment's first volume, and the default for a request that names no volume."""
 
 GroupId = NewType("GroupId", int)
 """A protection group: a fixed slice of the page space, numbered from 0."""
 
 
 def group_of(page: PageNumber, pages_per_group: int) -> GroupId:
-    """The protection group that the page is in. A volume grows by whole groups."""
+    """Return the protection group that contains the page. A volume grows by whole groups."""
     return GroupId((page - 1) // pages_per_group)
 
 
@@ -32,7 +32,7 @@ WIDE_FIRST: Final = PageNumber(1 << 31)
 
 
 def page_base(group: GroupId, pages_per_group: int) -> int:
-    """What an instance subtracts from the group's page numbers before it sends them, so that they fit into 32 bits.
+    """Return the offset that an instance subtracts from the group's page numbers, so that they fit into 32 bits.
 
     Groups beyond 8 TiB number their pages from 1. The others keep the volume's numbers, as in older releases.
     """
@@ -41,7 +41,7 @@ def page_base(group: GroupId, pages_per_group: int) -> int:
 
 
 Epoch = NewType("Epoch", int)
-"""Grows each time a writer opens the volume. Storage refuses requests of an older epoch."""
+"""The fencing token: it increases each time a writer opens the volume. Storage rejects requests of an older epoch."""
 
 LSN_ZERO: Final = Lsn(0)
 """The LSN before the first record. An empty segment reports it."""

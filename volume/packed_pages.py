@@ -1,4 +1,4 @@
-"""Several pages as storage finds and sends them: blocks, and the parts of the pages that the blocks lack or have too old."""
+"""The form in which storage returns several pages: blocks, plus the parts of pages that are missing or stale in them."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -11,14 +11,17 @@ from volume.page_parts import PageParts, assemble
 
 
 class PackedPages(NamedTuple):
+    """The result of a read from a storage node, still compressed."""
+
     blocks: Sequence[bytes]
-    """Oldest first. They may also have pages that nobody has asked for, and those may be out of date."""
+    """Oldest first. A block may also contain pages that were not requested, and those may be stale."""
     block_crcs: list[int]
     singles: Mapping[PageNumber, PageParts]
-    """If the parts have no image, their records apply to the page in the blocks."""
+    """The pages that are sent individually. If a page's parts have no image, its records apply to its version in
+    `blocks`."""
 
     def unpack(self, pages: Iterable[PageNumber]) -> list[DatedPage]:
-        """`pages` must have been asked for. Raises CorruptPage."""
+        """Verify and decompress `pages`, which must all have been requested. Raises CorruptPage."""
         if list(map(checksum, self.blocks)) != self.block_crcs:
             raise CorruptPage("read a block: its checksum differs")
         found = unpack_blocks(self.blocks)

@@ -1,7 +1,8 @@
-"""A page's bytes: its checksum, and the short forms in which it is sent and stored.
+"""Checksums and compression of a single page.
 
-A packed page is an lz4 block. A packed change is an lz4 block of the new page with the old one as its dictionary, so
-that equal parts cost a few bytes. On pages of PostgreSQL it takes half the bytes of a packed XOR, and a third of the time.
+A packed page is an lz4 block. A packed change is an lz4 block of the new page with the old page as its dictionary, so
+unchanged parts cost a few bytes. On PostgreSQL's pages, this takes half the bytes of a compressed XOR, and a third of
+the time.
 """
 
 from collections.abc import Callable
@@ -14,25 +15,25 @@ from volume.errors import CorruptPage
 from volume.limits import PAGE_SIZE_BYTES
 
 ZERO_PAGE: Final = bytes(PAGE_SIZE_BYTES)
-"""What a page holds before its first record."""
+"""The content of a page before its first record."""
 
 
 checksum: Final[Callable[[bytes], int]] = google_crc32c.value
-"""crc32c, as records, frames and layers carry it."""
+"""CRC-32C, the checksum of records, frames and layers."""
 
 
 def extend_checksum(before: int, data: bytes) -> int:
-    """The checksum of earlier bytes followed by `data`. `before`: the checksum of the earlier bytes."""
+    """Extend the checksum `before` of the preceding bytes over `data`."""
     return int(google_crc32c.extend(before, data))
 
 
 def pack_page(page: bytes) -> bytes:
-    """The page as an lz4 block."""
+    """Compress the page as an lz4 block."""
     return bytes(lz4.block.compress(page, store_size=False))
 
 
 def pack_change(before: bytes, after: bytes) -> bytes:
-    """The change that turns the page `before` into `after`."""
+    """Encode the change that turns the page `before` into `after`."""
     return bytes(lz4.block.compress(after, store_size=False, dict=before))
 
 
@@ -43,7 +44,7 @@ PACKED_ZEROS: Final = pack_page(ZERO_PAGE)
 def unpack_page(packed: bytes, before: bytes = b"") -> bytes:
     """Undo `pack_page`, or `pack_change` with the same `before`.
 
-    Raises CorruptPage if the result is no page. Only a checksum can tell whether it is the right page.
+    Raises CorruptPage if the result is not a whole page. Only a checksum can show that its content is correct.
     """
     try:
         page = lz4.block.decompress(packed, uncompressed_size=PAGE_SIZE_BYTES, dict=before)

@@ -1,4 +1,4 @@
-"""A block: up to four neighbouring pages, packed together. Image layers store blocks, and nodes send them as they are.
+"""A block is up to four adjacent pages, compressed together. Image layers store blocks, and nodes send them unchanged.
 
     offset  size  meaning
     ------  ----  ----------------------------------------------------------------------------
@@ -27,13 +27,15 @@ _HEAD: Final = struct.Struct(f"<IB{BLOCK_PAGES}Q")
 PLACES: Final = tuple(
     tuple(place for place in range(BLOCK_PAGES) if mask >> place & 1) for mask in range(1 << BLOCK_PAGES)
 )
-"""A mask has a bit for each page of a block. By mask: the distances of its pages from the block's first page."""
+"""Indexed by mask, which has a bit for each page of a block: the offsets of those pages from the block's first page."""
 
 DatedPage = tuple[Lsn, bytes]
 """The LSN of a page's last change, and its content."""
 
 
 class BlockHead(NamedTuple):
+    """The decoded header of a block. The module's docstring describes the fields."""
+
     first: PageNumber
     emptied: int
     lsns: list[Lsn]
@@ -49,12 +51,12 @@ def head_of(block: bytes) -> BlockHead:
 
 
 def block_of(page: PageNumber) -> PageNumber:
-    """The first page of the page's block."""
+    """Return the first page of the block that contains `page`."""
     return PageNumber(page - (page - 1) % BLOCK_PAGES)
 
 
 def masks_of(pages: Iterable[int]) -> dict[int, int]:
-    """The masks of these pages, by the first page of their block."""
+    """Return the masks of these pages, keyed by the first page of each block."""
     masks: dict[int, int] = {}
     for page in pages:
         place = (page - 1) % BLOCK_PAGES
@@ -63,7 +65,7 @@ def masks_of(pages: Iterable[int]) -> dict[int, int]:
 
 
 def pack_block(pages: Mapping[PageNumber, DatedPage]) -> bytes:
-    """`pages` must belong to one block, and each must have been written."""
+    """Encode a block. `pages` must all belong to it, and each must have been written."""
     first = block_of(min(pages))
     lsns, contents = [LSN_ZERO] * BLOCK_PAGES, []
     for page, (lsn, content) in sorted(pages.items()):
@@ -75,9 +77,9 @@ def pack_block(pages: Mapping[PageNumber, DatedPage]) -> bytes:
 
 
 def unpack_blocks(blocks: Iterable[bytes]) -> dict[PageNumber, DatedPage]:
-    """All pages of the blocks. If several blocks have a page, the last one counts.
+    """Decode all pages of the blocks. If several blocks contain a page, the last one wins.
 
-    Raises CorruptPage if the bytes are no blocks. Only a checksum can tell whether they are the right ones.
+    Raises CorruptPage if a block is malformed. Only a checksum can show that its content is correct.
     """
     found = {}
     for block in blocks:

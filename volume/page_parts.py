@@ -1,7 +1,7 @@
-"""A page as storage keeps and sends it: an image, and the records after it.
+"""The form in which storage keeps and sends a page: a page image, and the redo records after it.
 
-Storage nodes do not unpack the pages that they send. The reader unpacks each page and compares it with the writer's
-checksum. So it notices any damage on the whole way from the writer.
+Storage nodes usually do not decompress the pages that they send. The instance reconstructs each page and verifies it
+against the writer's checksum, which detects corruption end to end.
 """
 
 from typing import Final, NamedTuple
@@ -14,10 +14,12 @@ from volume.redo_record import apply_records, only_page
 
 
 class PageParts(NamedTuple):
+    """The image and the records from which one version of a page is reconstructed."""
+
     lsn: Lsn
     """The LSN of the page's last change; 0 if the page was never written."""
     image: bytes = b""
-    """An earlier state of the page, packed (page.py); empty if the records need nothing before them, or a block."""
+    """An earlier version of the page, packed (page.py). Empty if the records need no base, or if a block is their base."""
     image_crc: int = 0
     """The checksum of the packed image."""
     records: bytes = b""
@@ -30,7 +32,7 @@ _RECORDS_BYTES_MAX: Final = 2 * PAGE_SIZE_BYTES
 
 
 def as_image(page: PageNumber, parts: PageParts) -> PageParts:
-    """The page as an image without records. Raises CorruptPage."""
+    """Materialize the page as an image without records. Raises CorruptPage."""
     if not parts.records:
         return parts
     content = assemble(page, parts)
@@ -39,17 +41,17 @@ def as_image(page: PageNumber, parts: PageParts) -> PageParts:
 
 
 def are_long(records: bytes) -> bool:
-    """Should the node apply these records of a page, instead of sending them?"""
+    """Return whether a page's records are so long that the node should apply them instead of sending them."""
     return len(records) > _RECORDS_BYTES_MAX
 
 
 def shortened(page: PageNumber, parts: PageParts) -> PageParts:
-    """The page as an image without records if its records are long. Raises CorruptPage."""
+    """Materialize the page as an image if its records are long. Raises CorruptPage."""
     return as_image(page, parts) if are_long(parts.records) else parts
 
 
 def assemble(page: PageNumber, parts: PageParts, in_block: bytes = ZERO_PAGE) -> bytes:
-    """The page's content. `in_block`: its earlier state, if a block has that. Raises CorruptPage."""
+    """Reconstruct the page's content. `in_block` is its earlier version, if a block has one. Raises CorruptPage."""
     _, image, crc, records = parts
     content = in_block
     if image:

@@ -1,7 +1,7 @@
-"""Quorum arithmetic for one protection group. Numbers in, numbers out: no clock, no network.
+"""Quorum arithmetic for one protection group, without I/O.
 
-The three figures are written out, not computed, because a formula hides a wrong one. What must hold
-between them is asserted below and so is checked each time the module is imported.
+The quorum sizes are literals, because a formula would hide a wrong value. Assertions check the relations between them
+on import.
 """
 
 from collections.abc import Iterable
@@ -14,11 +14,11 @@ COPIES_PER_ZONE: Final = 2
 WRITE_QUORUM: Final = 4
 READ_QUORUM: Final = 3
 
-# Every read quorum meets every write quorum, so recovery sees each acknowledged record.
+# Every read quorum intersects every write quorum, so recovery sees each acknowledged record.
 assert READ_QUORUM + WRITE_QUORUM > COPIES
-# Two write quorums meet, so two writers cannot both succeed at one LSN.
+# Any two write quorums intersect, so two writers cannot both succeed at one LSN.
 assert WRITE_QUORUM + WRITE_QUORUM > COPIES
-# Losing a zone leaves writes alive; losing a zone and one more copy leaves reads alive.
+# A write quorum survives the loss of a zone. A read quorum survives the loss of a zone and one more copy.
 assert COPIES - COPIES_PER_ZONE >= WRITE_QUORUM
 assert COPIES - COPIES_PER_ZONE - 1 >= READ_QUORUM
 
@@ -26,8 +26,8 @@ assert COPIES - COPIES_PER_ZONE - 1 >= READ_QUORUM
 def group_complete_lsn(segment_complete_lsn: Iterable[Lsn]) -> Lsn:
     """Return the PGCL: the highest LSN that a write quorum of segments has reached.
 
-    A segment's complete LSN means "I hold every record of this group up to here", so the fourth
-    highest of the six is the highest that four of them share.
+    A segment holds every record of its group up to its SCL, so the fourth highest of the six SCLs is the highest LSN
+    that four segments share.
     """
     descending = sorted(segment_complete_lsn, reverse=True)
     assert len(descending) == COPIES

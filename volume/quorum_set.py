@@ -1,15 +1,16 @@
-"""The members of a protection group, and what counts as a quorum while segments are being replaced. Pure.
+"""The membership of a protection group, and its quorums during a membership change. Pure.
 
-A group has six slots. Each slot has one member that votes. While its segment is being replaced, the slot has a
-second member, the replacement, which is being filled. Aurora asks for 4/6 of ABCDEF and 4/6 of ABCDEG (Verbitski
-et al. 2018, section 4). One rule covers this for any number of replacements at once:
+A group has six slots. Each slot has one voting member. While its segment is being replaced, the slot has a second
+member, the replacement, which is being filled. Aurora requires 4/6 of ABCDEF and 4/6 of ABCDEG (Verbitski et al. 2018,
+section 4). One rule covers this for any number of replacements at once:
 
     a slot has a record only when all its members have it; a slot without a voting member has none
 
-Quorums count slots: four to write, three to promise. A replacement has no vote until it is complete, so recovery
-asks only voting members what they hold.
+Quorums count slots: four for a write, and three to promise a new epoch. A replacement does not vote until it has caught
+up, so recovery reads only the voting members.
 
-Invariants: every slot has one member or two, never two that vote, never two that fill; no node twice.
+Invariants: every slot has one or two members, of which at most one votes and at most one is filling. No node hosts two
+members.
 """
 
 from collections.abc import Callable, Collection, Container, Mapping
@@ -28,11 +29,11 @@ class Member:
     address: str
     az: str
     filling: bool = False
-    """A replacement that is not complete yet, and has no vote."""
+    """True for a replacement that has not caught up yet, and does not vote."""
 
 
 def problem_with(members: Collection[Member]) -> str:
-    """Why these members do not form a group; empty if they do."""
+    """Return why these members do not form a valid group, or "" if they do."""
     if {member.slot for member in members} != set(range(COPIES)):
         return f"slots {sorted({member.slot for member in members})}: there are {COPIES}"
     if len({member.node for member in members}) != len(members):
@@ -51,14 +52,14 @@ class QuorumSet:
     epoch: int
     members: tuple[Member, ...]
     is_changing: bool = field(init=False, compare=False)
-    """Is a segment being replaced?"""
+    """True while a segment is being replaced."""
 
     def __post_init__(self) -> None:
         assert not problem_with(self.members), problem_with(self.members)
         object.__setattr__(self, "is_changing", any(member.filling for member in self.members))
 
     def of(self, node: str) -> Member | None:
-        """The member on this node; None if the node has none."""
+        """Return the member on this node, or None."""
         return next((member for member in self.members if member.node == node), None)
 
     @property
@@ -66,16 +67,16 @@ class QuorumSet:
         return tuple(member for member in self.members if not member.filling)
 
     def slots_where(self, done: Callable[[Member], bool]) -> set[int]:
-        """The slots that have a voting member, and in which every member is `done`."""
+        """Return the slots that have a voting member, and in which every member is `done`."""
         voting = {member.slot for member in self.voters}
         return voting - {member.slot for member in self.members if not done(member)}
 
     def count(self, nodes: Container[str]) -> int:
-        """The number of slots that have all their members on these nodes."""
+        """Count the slots that have a voting member, and all their members on these nodes."""
         return len(self.slots_where(lambda member: member.node in nodes))
 
     def slot_lsns(self, scl_by_node: Mapping[str, Lsn]) -> list[Lsn]:
-        """For each slot, the LSN up to which it is complete."""
+        """Return the LSN up to which each slot is complete: the lowest SCL of its members."""
         lsns = [LSN_ZERO] * COPIES
         if not self.is_changing:
             for member in self.members:
@@ -88,5 +89,5 @@ class QuorumSet:
         return lsns
 
     def complete_lsn(self, scl_by_node: Mapping[str, Lsn]) -> Lsn:
-        """The PGCL: four slots are complete up to here."""
+        """Return the PGCL: the highest LSN up to which four slots are complete."""
         return group_complete_lsn(self.slot_lsns(scl_by_node))

@@ -1,4 +1,4 @@
-"""A moment of a volume that can be read. Later commits do not change what a reader finds there."""
+"""Read points: consistent states of a volume. Later commits do not change what is read at a read point."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -8,9 +8,11 @@ from volume.ids import Epoch, GroupId, Lsn
 
 @dataclass(frozen=True, slots=True)
 class ReadPoint:
+    """A durable commit to read at, with what a segment must have to serve that read."""
+
     lsn: Lsn
-    """The end of a commit that is durable."""
+    """The last LSN of a durable commit."""
     timeline_epoch: Epoch
-    """A segment with an older timeline must not answer: it may hold log at or below `lsn` that does not count."""
+    """A segment with an older timeline must not serve the read: it may hold annulled records at or below `lsn`."""
     group_ends: Mapping[GroupId, Lsn]
-    """By group: its last record at or below `lsn`. A segment that is complete up to there can answer."""
+    """Each group's last record at or below `lsn`. A segment whose SCL has reached that record can serve the read."""

@@ -1,9 +1,9 @@
-"""Computes the end of a volume from what its segments hold: VCL, VDL and the range of LSNs that no longer counts.
+"""Crash recovery of a volume: computes the VCL, the VDL and the range of LSNs to annul (Aurora's truncation range).
 
-It needs the tails of a read quorum of every protection group. These segments have promised to refuse the old
-writer. A durable record is on four segments of its group, so at least one of any three tails has it. LSNs grow by
-one with each record, so the log is complete up to the first LSN that no tail of any group holds. This follows
-Verbitski et al., "Amazon Aurora: On Avoiding Distributed Consensus for I/Os, Commits, and Membership Changes" (2018).
+Recovery needs the log tails of a read quorum of every protection group. These segments have promised to reject the old
+writer. A durable record is on four segments of its group, so at least one of any three tails has it. LSNs increase by
+one with each record, so the log is complete up to the first LSN that no tail of any group holds. This follows Verbitski
+et al., "Amazon Aurora: On Avoiding Distributed Consensus for I/Os, Commits, and Membership Changes" (2018).
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ from volume.timeline import EMPTY_TIMELINE, Timeline
 
 @dataclass(frozen=True, slots=True)
 class SegmentTail:
-    """What one segment reports after its promise."""
+    """The end of one segment's log, as the segment reports it after promising a new epoch."""
 
     group: GroupId
     slot: int
@@ -31,23 +31,25 @@ class SegmentTail:
     chain_base: Lsn = LSN_ZERO
     """The last LSN of the segment's unbroken chain at or below `known_vdl`."""
     newest_commit_us: int = 0
-    """The segment has heard of no commit with a later time."""
+    """An upper bound on the commit stamps that the segment has seen."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryResult:
+    """The end of the volume's log, and the state from which the new writer continues."""
+
     vcl: Lsn
     vdl: Lsn
     timeline: Timeline
     next_lsn: Lsn
     """The new writer's first LSN. It lies above all annulled ranges."""
     known_vdl: Lsn
-    """The highest VDL that some segment was told. Log between `known_vdl` and `vdl` may be on one segment only. So
-    no segment may be told `vdl` before a write quorum of every group is complete up to it."""
+    """The highest VDL that any of the segments has received. Log between `known_vdl` and `vdl` may exist on only one
+    segment, so `vdl` must not be sent to any segment before a write quorum of every group is complete up to it."""
     group_ends: dict[GroupId, Lsn] = field(default_factory=dict)
     """Each group's last record at or below the VDL. The new writer continues the group's chain there."""
     newest_commit_us: int = 0
-    """No commit up to the VDL has a later time. New commits must not have an earlier one."""
+    """An upper bound on the commit stamps up to the VDL. New commits must not have a lower stamp."""
 
 
 def recover(tails: Sequence[SegmentTail], groups: Sequence[GroupId], epoch: Epoch) -> RecoveryResult:
@@ -68,7 +70,7 @@ def recover(tails: Sequence[SegmentTail], groups: Sequence[GroupId], epoch: Epoc
         vcl=vcl,
         vdl=vdl,
         timeline=timeline,
-        # `skip` also covers what an earlier, unfinished opening has annulled.
+        # `skip` also covers a range that an earlier, interrupted recovery has annulled.
         next_lsn=Lsn(timeline.skip(vdl) + 1),
         known_vdl=base,
         group_ends={group: _group_end(group, tails, vdl, old) for group in groups},
@@ -77,7 +79,7 @@ def recover(tails: Sequence[SegmentTail], groups: Sequence[GroupId], epoch: Epoc
 
 
 def _complete_to(base: Lsn, tails: Sequence[SegmentTail], timeline: Timeline) -> Lsn:
-    """The last LSN before the first gap in the log above `base`, all tails together."""
+    """Return the VCL: the last LSN before the first gap above `base` in the union of all tails."""
     complete = base
     for first, last in sorted(run for tail in tails for whole in tail.runs for run in timeline.kept(*whole)):
         if first > timeline.skip(complete) + 1:
@@ -87,7 +89,7 @@ def _complete_to(base: Lsn, tails: Sequence[SegmentTail], timeline: Timeline) ->
 
 
 def _group_end(group: GroupId, tails: Sequence[SegmentTail], vdl: Lsn, timeline: Timeline) -> Lsn:
-    """The group's last record at or below the VDL. At least one segment of any read quorum has it."""
+    """Return the group's last record at or below the VDL. At least one segment of any read quorum has it."""
     own = [tail for tail in tails if tail.group == group]
     kept = [run for tail in own for whole in tail.runs for run in timeline.kept(*whole)]
     in_runs = [min(last, vdl) for first, last in kept if first <= vdl]

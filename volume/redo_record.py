@@ -1,4 +1,4 @@
-"""One redo record and its bytes: one page's change, the unit of the log.
+"""The redo record and its encoding. A record is the unit of the log, and describes one change to one page.
 
     offset  size  field           meaning
     ------  ----  --------------  ---------------------------------------------------------
@@ -13,9 +13,9 @@
         40     n  payload         the page after the change, packed (page.py). The page before is the dictionary, except
                                   with bit 1, and in the page's first record
 
-A consistency point's payload begins with 12 bytes: commit time (microseconds since 1970, 8 bytes)
-and the volume's size in pages after the commit (4 bytes; at most STAMP_PAGES_MAX). All integers are little-endian. Any change
-to this table raises FRAME_FORMAT in frame.py; the frame around the records carries the checksum.
+A consistency point's payload begins with 12 bytes: the commit stamp (commit_stamps.py, 8 bytes), and the volume's size
+in pages after the commit (4 bytes, at most STAMP_PAGES_MAX). All integers are little-endian. Any change to this table
+must increase FRAME_FORMAT in frame.py. The enclosing frame carries the checksum.
 """
 
 import struct
@@ -35,7 +35,7 @@ _FLAGS_AT: Final = 32
 COMMIT_STAMP: Final = struct.Struct("<QI")
 assert COMMIT_STAMP.size == 12
 STAMP_PAGES_MAX: Final = 2**32 - 1
-"""The stamps of a larger volume have this size. Nothing depends on the field."""
+"""A larger volume reports this size in its consistency points. Nothing depends on the field."""
 
 FLAG_CPL: Final = 1
 FLAG_WHOLE_PAGE: Final = 2
@@ -45,6 +45,8 @@ PAYLOAD_BYTES_MAX: Final = COMMIT_STAMP.size + PAGE_SIZE_BYTES + 64
 
 
 class RedoRecord(NamedTuple):
+    """A decoded redo record. The module's docstring describes the fields."""
+
     lsn: Lsn
     group_prev_lsn: Lsn
     page_prev_lsn: Lsn
@@ -59,14 +61,14 @@ class RedoRecord(NamedTuple):
 
     @property
     def commit_stamp(self) -> tuple[int, int]:
-        """Commit time in microseconds since 1970, and the volume's size in pages. Only a CPL has them."""
+        """The commit stamp (commit_stamps.py), and the volume's size in pages. Only a CPL has them."""
         assert self.is_cpl
         micros, pages = COMMIT_STAMP.unpack_from(self.payload)
         return micros, pages
 
 
 class Commit(NamedTuple):
-    """A commit's last LSN, and its time in microseconds since 1970. A later commit never has an earlier time."""
+    """A commit's last LSN and its commit stamp (commit_stamps.py). A later commit never has a lower stamp."""
 
     lsn: Lsn
     time_us: int
@@ -88,7 +90,7 @@ def key_of(record: RedoRecord) -> RecordKey:
 
 
 def encode_record(record: RedoRecord) -> bytes:
-    """The record's bytes as in the table."""
+    """Encode the record in the format of the module's docstring."""
     payload = record.payload
     assert LSN_ZERO <= record.group_prev_lsn < record.lsn
     assert LSN_ZERO <= record.page_prev_lsn < record.lsn
@@ -96,7 +98,7 @@ def encode_record(record: RedoRecord) -> bytes:
 
 
 def iter_records(body: bytes) -> Iterator[RedoRecord]:
-    """The records in a frame's body. Raises CorruptRecord if the bytes are no records."""
+    """Decode the records in a frame's body. Raises CorruptRecord if they are malformed."""
     offset, end = 0, len(body)
     unpack = HEADER.unpack_from
     while offset < end:
@@ -117,7 +119,7 @@ def iter_records(body: bytes) -> Iterator[RedoRecord]:
 
 
 def split_records(frame: bytes, offset: int) -> Iterator[tuple[PageNumber, bytes]]:
-    """The page and the encoded bytes of each record from the offset on. The frame must have been checked."""
+    """Yield the page number and the encoded bytes of each record from `offset` on. The frame must have been verified."""
     end = len(frame)
     unpack = HEADER.unpack_from
     while offset < end:
@@ -128,29 +130,29 @@ def split_records(frame: bytes, offset: int) -> Iterator[tuple[PageNumber, bytes
 
 
 def commit_of(encoded: bytes) -> Commit | None:
-    """The commit that ends with this encoded record; None if the record does not end a commit."""
+    """Return the commit that ends with this encoded record, or None if the record is not a CPL."""
     if not encoded[_FLAGS_AT] & FLAG_CPL:
         return None
     return Commit(lsn_of(encoded), COMMIT_STAMP.unpack_from(encoded, HEADER.size)[0])
 
 
 def lsn_of(encoded: bytes) -> Lsn:
-    """The LSN of an encoded record, or of the first one of several."""
+    """Return the LSN of the first record in `encoded`."""
     return Lsn(int.from_bytes(encoded[:8], "little"))
 
 
 def encoded_size(encoded: bytes) -> int:
-    """The size of an encoded record, or of the first one of several."""
+    """Return the size of the first record in `encoded`."""
     return HEADER.size + int(HEADER.unpack_from(encoded)[-1])
 
 
 def is_whole(encoded: bytes) -> bool:
-    """Does this encoded record hold the whole page?"""
+    """Return whether this encoded record is a full-page image."""
     return bool(encoded[_FLAGS_AT] & FLAG_WHOLE_PAGE)
 
 
 def only_page(encoded: bytes) -> bytes:
-    """The packed page, if this is a single encoded record that holds the whole page; otherwise empty."""
+    """Return the packed page if `encoded` is exactly one record with a full-page image, and b"" otherwise."""
     size, flags = encoded_size(encoded), encoded[_FLAGS_AT]
     if size != len(encoded) or not flags & FLAG_WHOLE_PAGE:
         return b""
@@ -158,7 +160,7 @@ def only_page(encoded: bytes) -> bytes:
 
 
 def from_last_whole(records: Sequence[RedoRecord]) -> Sequence[RedoRecord]:
-    """Drop the records before the last one that holds the whole page. `records`: of one page, ascending."""
+    """Drop the records before the last full-page image. `records` belong to one page, in LSN order."""
     for index in range(len(records) - 1, 0, -1):
         if records[index].flags & FLAG_WHOLE_PAGE:
             return records[index:]
@@ -166,9 +168,9 @@ def from_last_whole(records: Sequence[RedoRecord]) -> Sequence[RedoRecord]:
 
 
 def apply_records(page: PageNumber, before: bytes, encoded: bytes) -> bytes:
-    """Apply a page's encoded records, ascending, and return the page after them.
+    """Apply a page's encoded records, which are in LSN order, and return the resulting page.
 
-    Only the final page is compared with the writer's checksum. Raises CorruptPage.
+    Only the final page is verified against the writer's checksum. Raises CorruptPage.
     """
     after, offset, end = before, 0, len(encoded)
     number, crc, lsn = PageNumber(0), 0, LSN_ZERO
@@ -177,7 +179,7 @@ def apply_records(page: PageNumber, before: bytes, encoded: bytes) -> bytes:
             lsn, _, _, number, crc, flags, size = HEADER.unpack_from(encoded, offset)
             payload_at = offset + (52 if flags & FLAG_CPL else 40)
             offset += 40 + size
-            # A payload with a whole page does not use the dictionary.
+            # A full-page image does not use the dictionary.
             after = lz4.block.decompress(
                 encoded[payload_at:offset], uncompressed_size=PAGE_SIZE_BYTES, dict=after
             )
@@ -189,6 +191,6 @@ def apply_records(page: PageNumber, before: bytes, encoded: bytes) -> bytes:
 
 
 def whole_page_record(record: RedoRecord, after: bytes) -> RedoRecord:
-    """The record with the whole page `after` instead of the change."""
+    """Return the record with a full-page image of `after` in place of its change."""
     stamp = record.payload[: COMMIT_STAMP.size] if record.flags & FLAG_CPL else b""
     return record._replace(flags=record.flags | FLAG_WHOLE_PAGE, payload=stamp + pack_page(after))

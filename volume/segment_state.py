@@ -4,18 +4,20 @@ from enum import StrEnum
 
 
 class SegmentState(StrEnum):
+    """The health of a segment, as its storage node reports it."""
+
     OK = "ok"
     BEHIND = "behind"
-    """It waits for log that its peers have."""
+    """The segment lacks log that its peers have."""
     FILLING = "filling"
-    """A replacement that is not complete yet, and has no vote."""
+    """The segment is a replacement that has not caught up yet, and does not vote."""
     LACKS_ROOM = "filling: the disk has no room"
-    """A replacement that waits for room on its disk."""
+    """The segment is a replacement that waits for free disk space."""
     REMOVED = "removed"
-    """No longer a member of its group."""
+    """The segment is no longer a member of its group."""
     FAILED = "failed"
     DISK_FAILED = "disk failed"
-    """The segment has failed because of its disk. This disk must not get another segment."""
+    """The segment has failed because of its disk. No other segment may be placed on that disk."""
 
     @property
     def serves(self) -> bool:

@@ -1,9 +1,9 @@
-"""A timeline tells which ranges of LSNs count. Recovery annuls the unfinished end of the log.
+"""A timeline records which ranges of LSNs are valid. Recovery annuls the incomplete tail of the log.
 
     bytes: u16 format, u16 zero, u32 count, u64 epoch, then count x (u64 after, u64 up_to), crc32c
 
-A range (after, up_to] holds the LSNs above `after`, up to and including `up_to`. A timeline replaces every
-timeline of a lower epoch.
+A range (after, up_to] holds the LSNs above `after`, up to and including `up_to`. A timeline supersedes every timeline
+of a lower epoch.
 """
 
 import struct
@@ -23,9 +23,11 @@ _CRC: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
+    """The LSN ranges that recoveries have annulled up to an epoch (Aurora's truncation ranges)."""
+
     epoch: Epoch
     annulled: tuple[tuple[Lsn, Lsn], ...] = ()
-    """Ranges (after, up_to] that do not count, ascending and disjoint."""
+    """The invalid ranges (after, up_to], ascending and disjoint."""
 
     def __post_init__(self) -> None:
         ends = [lsn for pair in self.annulled for lsn in pair]
@@ -33,7 +35,7 @@ class Timeline:
         assert ends == sorted(ends)
 
     def counts(self, lsn: Lsn) -> bool:
-        """False if the LSN lies in an annulled range."""
+        """Return whether the LSN is valid, that is, outside all annulled ranges."""
         annulled = self.annulled
         if not annulled or lsn > annulled[-1][1]:
             return True
@@ -41,13 +43,13 @@ class Timeline:
         return lsn <= annulled[at][0]
 
     def counts_all(self, first: Lsn, last: Lsn) -> bool:
-        """True if no LSN from first to last is annulled."""
+        """Return whether all LSNs from `first` to `last` are valid."""
         if not self.annulled or first > self.annulled[-1][1]:
             return True
         return all(last <= after or first > up_to for after, up_to in reversed(self.annulled))
 
     def kept(self, first: Lsn, last: Lsn) -> list[tuple[Lsn, Lsn]]:
-        """The parts of first..last (both included) that count."""
+        """Return the valid parts of the inclusive range first..last."""
         parts = []
         for after, up_to in self.annulled:
             if up_to < first:
@@ -62,14 +64,14 @@ class Timeline:
         return parts
 
     def skip(self, lsn: Lsn) -> Lsn:
-        """The end of the annulled range that begins right after the LSN, or contains it. Otherwise the LSN itself."""
+        """Return the end of the annulled range that contains the LSN or begins right after it, or else the LSN itself."""
         for after, up_to in self.annulled:
             if after <= lsn < up_to:
                 lsn = up_to
         return lsn
 
     def annul(self, epoch: Epoch, after: Lsn, up_to: Lsn) -> "Timeline":
-        """The timeline of `epoch`: this one, with (after, up_to] annulled as well."""
+        """Return the timeline of `epoch`, which also annuls (after, up_to]."""
         assert epoch > self.epoch
         ranges: list[tuple[Lsn, Lsn]] = []
         for low, high in sorted([*self.annulled, (after, up_to)]):

@@ -1,4 +1,4 @@
-"""Dataclasses as JSON, by the names of their fields. So a new field with a default needs no migration."""
+"""Serializes dataclasses as JSON, keyed by field name. A new field with a default therefore needs no migration."""
 
 import json
 from base64 import b64decode, b64encode
@@ -8,7 +8,7 @@ from types import NoneType
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
 MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError)
-"""What `typed` raises."""
+"""The exceptions that `typed` raises for malformed input."""
 
 _field_types: Final = cache(get_type_hints)
 
