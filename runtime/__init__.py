@@ -1,1 +1,1 @@
-"""What every service needs to run: clock, disk, transport, logs, metrics, start and stop."""
+"""Infrastructure that all services share: clock, disk, transport, logs, metrics, startup and shutdown."""

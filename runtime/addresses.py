@@ -1,4 +1,4 @@
-"""HOST:PORT, as it is written on the command line and in cluster.json."""
+"""Parses and formats HOST:PORT addresses, as they appear on the command line and in cluster.json."""
 
 import argparse
 from ipaddress import ip_address
@@ -20,7 +20,7 @@ def address_at(host: str, port: int) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Of names, only `localhost` counts."""
+    """Return whether the host is a loopback address or `localhost`. Other names are not resolved."""
     try:
         found = ip_address(host)
     except ValueError:
@@ -29,7 +29,7 @@ def is_loopback(host: str) -> bool:
 
 
 def address_argument(text: str) -> str:
-    """For argparse: check the address, and return it unchanged."""
+    """Validate an address for argparse, and return it unchanged."""
     try:
         host_and_port(text)
     except ValueError as error:

@@ -1,6 +1,6 @@
-"""AWS's Signature Version 4: checks signed requests and database tokens against the cluster's key pair.
+"""AWS Signature Version 4: verifies signed requests and IAM tokens against the deployment's access key.
 
-The checks are pure. The key pair lives in a file of AWS's own format, so that AWS's tools can read it.
+The checks are pure. The access key is stored in the format of AWS's credentials file, so that AWS's tools can read it.
 """
 
 import configparser
@@ -22,10 +22,10 @@ from volume.errors import InvalidRequest
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 KEY_FILE: Final = "credentials"
-"""Its name in the folder of the api process."""
+"""The name of the credentials file in the API server's directory."""
 
 REGION: Final = "us-west-2"
-"""Signatures may name any region. We propose this one: in us-east-1, version 1 of `aws` ignores AWS_ENDPOINT_URL."""
+"""The suggested region; signatures may name any. In us-east-1, version 1 of the AWS CLI ignores AWS_ENDPOINT_URL."""
 
 SKEW_S_MAX: Final = 300
 TOKEN_S_MAX: Final = 900
@@ -36,7 +36,7 @@ _AUTHORIZATION: Final = re.compile(
 
 
 class BadSignature(Exception):
-    """`code` is AWS's name for the reason. The message contains no secret."""
+    """A signature was rejected. `code` is AWS's error code, and the message contains no secret."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
@@ -45,19 +45,21 @@ class BadSignature(Exception):
 
 @dataclass(frozen=True, slots=True)
 class AccessKey:
+    """An AWS access key: the key ID and its secret."""
+
     id: str
     secret: str = field(repr=False)
 
 
 class SignatureScope(NamedTuple):
-    """What a valid signature was made for."""
+    """The service and the region in the credential scope of a valid signature."""
 
     service: str
     region: str
 
 
 def read_access_key(path: Path) -> AccessKey:
-    """Raises OSError, or ValueError if the file is damaged."""
+    """Read the default profile of a credentials file. Raises OSError, or ValueError if the file is malformed."""
     parser = configparser.ConfigParser(interpolation=None)
     try:
         parser.read_string(read_text(path))
@@ -72,7 +74,7 @@ def read_access_key(path: Path) -> AccessKey:
 
 
 def ensure_access_key(path: Path) -> None:
-    """Write a new key pair, unless the file exists. Raises OSError."""
+    """Generate an access key unless the file exists. Raises OSError."""
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         id, secret = "SIXF" + b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20)
@@ -90,7 +92,7 @@ def check_request(
     body: bytes,
     now_s: float,
 ) -> SignatureScope:
-    """`path` and `query` are still URL-encoded. Raises BadSignature."""
+    """Verify the signature of a request. `path` and `query` are still URL-encoded. Raises BadSignature."""
     values: dict[str, list[str]] = {}
     for name, value in headers:
         values.setdefault(name.lower(), []).append(" ".join(value.split()))
@@ -109,7 +111,7 @@ def check_request(
 
 
 def check_token(keys: AccessKey, token: str, user: str, now_s: float) -> str:
-    """Check a token of `generate-db-auth-token`. Returns the HOST:PORT that it was made for. Raises BadSignature."""
+    """Verify an IAM token from `generate-db-auth-token`, and return the HOST:PORT that it names. Raises BadSignature."""
     address, _, query = token.partition("/?")
     given = dict(parse_qsl(query, keep_blank_values=True))
     signature, date = given.pop("X-Amz-Signature", ""), given.get("X-Amz-Date", "")

@@ -23,7 +23,7 @@ class CgroupPath(NamedTuple):
 
 
 def find_cgroup(controller: str, proc: Path = OWN_PROCESS) -> CgroupPath | None:
-    """None if no mount shows the process's cgroup. Raises OSError."""
+    """Return the process's cgroup for a controller, or None if no mount exposes it. Raises OSError."""
     lines = (line.split(":", 2) for line in _lines(proc / "cgroup"))
     paths = {name: path for _, names, path in lines for name in names.split(",")}
     version, path = (1, Path(paths[controller])) if controller in paths else (2, Path(paths.get("", "")))
@@ -37,7 +37,7 @@ def find_cgroup(controller: str, proc: Path = OWN_PROCESS) -> CgroupPath | None:
 
 
 def usable_bytes(proc: Path = OWN_PROCESS) -> int:
-    """The machine's memory, or the lowest limit of the process's cgroups."""
+    """Return the machine's memory, or the lowest limit of the process's cgroups if that is less."""
     sizes = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
     for folder in _with_ancestors("memory", proc):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
@@ -49,7 +49,7 @@ def usable_bytes(proc: Path = OWN_PROCESS) -> int:
 
 
 def usable_cpus(proc: Path = OWN_PROCESS) -> int:
-    """The CPUs that the process may run on, or the lowest quota of its cgroups, rounded up."""
+    """Return the number of CPUs in the process's affinity mask, capped by its lowest cgroup quota (rounded up)."""
     counts = [len(os.sched_getaffinity(0))]
     for folder in _with_ancestors("cpu", proc):
         files = ("cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
@@ -67,7 +67,8 @@ def _with_ancestors(controller: str, proc: Path) -> Iterator[Path]:
 
 
 def _numbers(file: Path) -> list[int]:
-    """Omits "max" and -1, which mean no limit. Empty if the file belongs to the other cgroup version."""
+    """Read the limits in a cgroup file, omitting "max" and -1 (no limit). A file of the other cgroup version yields
+    none."""
     try:
         return [int(word) for word in file.read_text().split() if word.isdigit()]
     except OSError:
@@ -79,5 +80,5 @@ def _lines(file: Path) -> list[str]:
 
 
 def _unescaped(field: str) -> Path:
-    """mountinfo writes spaces and backslashes in octal."""
+    """Decode a field of mountinfo, which escapes spaces and backslashes in octal."""
     return Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field))

@@ -1,29 +1,33 @@
-"""The clock of a process. The simulator has another one, and another event loop for asyncio's timeouts."""
+"""The clock interface and its real implementation. The simulation replaces the clock, and the event loop for timeouts."""
 
 import asyncio
 import time
 from typing import Final, Protocol
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Linux's CLOCK_MONOTONIC stops while the machine sleeps. Then a lease would last too long."""
+"""Linux's CLOCK_MONOTONIC stops while the machine is suspended, which would make a lease last too long."""
 
 SKEW_S: Final = 1.0
-"""Wall clocks of two machines that differ by no more than this count as equal."""
+"""The tolerated skew between the wall clocks of two machines."""
 
 
 class Clock(Protocol):
+    """The source of time for a service."""
+
     def now(self) -> float:
-        """Seconds since 1970, by the wall clock, which may jump."""
+        """Return the wall-clock time in seconds since 1970. It may jump."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds since some start. This clock never goes back, and goes on while the machine sleeps."""
+        """Return seconds since an arbitrary start. This clock never decreases, and also advances during a suspend."""
         ...
 
     async def sleep(self, seconds: float) -> None: ...
 
 
 class RealClock:
+    """The operating system's clocks."""
+
     def now(self) -> float:
         return time.time()
 
@@ -35,11 +39,13 @@ class RealClock:
 
 
 RESTING_TICK_S: Final = 4.0
-"""For loops that have nothing to expect while no instance runs."""
+"""The interval of background loops that expect no work while no instance runs."""
 
 
 def until_tick(every_s: float) -> float:
-    """The time until the next multiple of `every_s`. Loops that usually find nothing to do sleep for this long. So all of
-    them wake at the same moment, and an idle machine wakes once instead of many times."""
+    """Return the time until the next multiple of `every_s`.
+
+    Loops that are usually idle sleep for this long. Their timers then coincide, so an idle machine wakes only once.
+    """
     rest_s = every_s - asyncio.get_running_loop().time() % every_s
-    return rest_s if rest_s > every_s / 10 else rest_s + every_s  # a timer may be early by a moment
+    return rest_s if rest_s > every_s / 10 else rest_s + every_s  # a timer may fire slightly early

@@ -1,9 +1,8 @@
-"""The deployment ID, which keeps commands and processes away from another deployment that uses the same ports.
+"""The deployment ID, which stops commands and processes from acting on another deployment that uses the same ports.
 
-On loopback the ID comes from the data directory (launcher/data_directory.py). A client names it on each connection, and a
-server with another ID refuses that client. An end without an ID, such as `--control` or an older release, is not checked.
-
-On several machines the certificate authority identifies the deployment, and TLS checks it.
+On loopback, the ID comes from the data directory (launcher/data_directory.py). A client sends it on each connection,
+and a server with a different ID rejects the client. A peer without an ID, such as `--control` or an older release, is
+not checked. On several machines, the certificate authority identifies the deployment, and TLS verifies it.
 """
 
 import argparse
@@ -12,7 +11,7 @@ from typing import Final
 from volume.errors import WrongDeployment
 
 ID_METHOD: Final = "/sixfold.runtime.Streams/DeploymentId"
-"""Every server answers with its deployment ID, or with nothing if it has none."""
+"""The RPC method that returns a server's deployment ID, or an empty reply if it has none."""
 
 ID_LENGTH: Final = 16
 

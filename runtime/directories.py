@@ -1,11 +1,11 @@
-"""Makes folders, and changes of their entries, durable."""
+"""Creates directories durably, and syncs their entries."""
 
 import os
 from pathlib import Path
 
 
 def make_folder(folder: Path) -> None:
-    """Make the folder and its parents durably. Otherwise a power cut could remove them with their files."""
+    """Create the directory and its parents durably. Otherwise a power failure could lose them with their files."""
     if folder.exists():
         return
     make_folder(folder.parent)

@@ -1,7 +1,7 @@
-"""Tells any process whether a database engine still has processes.
+"""A file lock that shows any process whether a database engine is still running.
 
-All processes of an engine hold a lock on a file in their instance's folder. The kernel releases the lock when the last
-of these processes has ended.
+All processes of an engine hold a lock on a file in their instance's directory. The kernel releases the lock when the
+last of them has exited.
 """
 
 import fcntl
@@ -13,7 +13,7 @@ ENGINE_LOCK: Final = "engine.lock"
 
 
 def hold(folder: Path) -> None:
-    """Lock the file. This process and all processes that it starts later hold the lock until they end."""
+    """Take the lock. This process and all processes that it starts later hold it until they exit."""
     file = os.open(folder / ENGINE_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
     os.set_inheritable(file, True)
     fcntl.flock(file, fcntl.LOCK_SH)

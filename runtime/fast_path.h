@@ -1,6 +1,6 @@
-/* What the two fast paths share (fast_path.py): message encodings, lent sockets, and waiting.
+/* Code that the two fast paths share (fast_path.py): message encodings, lent sockets, and polling.
  *
- * A function that returns false or NULL may have set an exception; the fast path then ends, and raises it.
+ * A function that returns false or NULL may have set an exception. The fast path then stops and raises it.
  */
 #include "frames.h"
 
@@ -25,7 +25,7 @@ static inline long long now_us(void) { return clock_us(CLOCK_MONOTONIC); }
 enum { PACKET_HEAD = 5, PACKET_MESSAGE = 0 };
 enum { KEY_GROUP = 1 << 3 | 2, KEY_SCL = 2 << 3 | 2 };
 
-/* The payload of the next packet, if that is a complete message. */
+/* Consumes the next packet and yields its payload. Returns false unless the packet is a complete message. */
 static inline bool take_message(Input *input, Input *message) {
     const u8 *head = take(input, PACKET_HEAD);
     if (!head || head[4] != PACKET_MESSAGE) return false;
@@ -33,20 +33,20 @@ static inline bool take_message(Input *input, Input *message) {
     return message->at != NULL;
 }
 
-/* Writes the head of the packet that begins at `packet` and ends at `end`. Returns the packet's size. */
+/* Writes the header of the packet that begins at `packet` and ends at `end`. Returns the packet's size. */
 static inline size_t finish_packet(u8 *packet, const u8 *end) {
     *put32(packet, (u32)(end - packet - PACKET_HEAD)) = PACKET_MESSAGE;
     return (size_t)(end - packet);
 }
 
-/* A growing array of bytes */
+/* A growable byte array */
 
 typedef struct {
     u8 *data;
     size_t size, capacity;
 } Buffer;
 
-/* Makes room for `more` bytes, and returns where they begin. The caller increases `size`. */
+/* Reserves space for `more` bytes, and returns where they begin. The caller increases `size`. */
 static inline u8 *reserve(Buffer *buffer, size_t more) {
     if (buffer->size + more > buffer->capacity) {
         size_t capacity = 2 * (buffer->size + more);
@@ -65,7 +65,7 @@ enum { RECEIVE_BYTES = 64 * 1024 };
 typedef struct {
     int fd;
     PyObject *decrypt, *encrypt; /* borrowed; None without TLS */
-    PyObject *unread, *unsent;   /* what the stream gets back; NULL if nothing */
+    PyObject *unread, *unsent;   /* the bytes to hand back to the stream, or NULL */
 } Channel;
 
 static inline int parse_channel(PyObject *tuple, void *into) {
@@ -73,8 +73,8 @@ static inline int parse_channel(PyObject *tuple, void *into) {
     return PyArg_Parse(tuple, "(iOO)", &channel->fd, &channel->decrypt, &channel->encrypt);
 }
 
-/* Reads once, and passes each message to `handle`. False if the connection has ended, or if bytes are left: a message
- * that `handle` refuses, and all behind it. */
+/* Reads once, and passes each message to `handle`. Returns false if the connection is closed, or if bytes remain: an
+ * incomplete message, or one that `handle` declines and everything after it. */
 static inline bool receive(Channel *channel, bool (*handle)(void *, Input), void *context) {
     u8 buffer[RECEIVE_BYTES];
     ssize_t size = recv(channel->fd, buffer, sizeof buffer, MSG_DONTWAIT);
@@ -94,7 +94,7 @@ static inline bool receive(Channel *channel, bool (*handle)(void *, Input), void
     return !rest.left;
 }
 
-/* False unless the socket has taken all of it. */
+/* Sends without blocking. Returns false unless the socket has accepted all bytes. */
 static inline bool send_packets(Channel *channel, const u8 *data, size_t size) {
     Input output = {data, size};
     PyObject *encrypted = NULL;
@@ -112,7 +112,7 @@ static inline bool send_packets(Channel *channel, const u8 *data, size_t size) {
     return !output.left;
 }
 
-/* (unread, unsent) */
+/* Returns the tuple (unread, unsent). */
 static inline PyObject *leftovers_of(Channel *channel) {
     PyObject *empty = PyBytes_FromStringAndSize("", 0);
     PyObject *found = empty ? PyTuple_Pack(2, channel->unread ?: empty, channel->unsent ?: empty) : NULL;
@@ -125,7 +125,7 @@ static inline void clear_channel(Channel *channel) {
     Py_CLEAR(channel->unsent);
 }
 
-/* Waiting in place of the event loop */
+/* Polling in place of the event loop */
 
 enum { DESCRIPTORS_MAX = 16 };
 
@@ -158,8 +158,8 @@ static inline void set_muted(Loop *loop, bool is_muted) {
     loop->is_muted = is_muted;
 }
 
-/* Waits for input, and sets `revents` in `lent`. False if the event loop has work, a timer is due, or `until_us` is over.
- * The event loop's work and timers count only from `yield_from_us` on. */
+/* Waits for input, and sets `revents` in `lent`. Returns false if the event loop has work, a timer is due, or
+ * `until_us` has passed. The event loop's work and timers are ignored before `yield_from_us`. */
 static inline bool wait_for_input(Loop *loop, long long until_us, long long yield_from_us) {
     long long now = now_us();
     bool yields = now >= yield_from_us;

@@ -1,14 +1,14 @@
 """What the native fast paths need from the event loop, from streams and from files.
 
-A fast path is a loop in C that repeats the usual steps of a commit: storage_node/fast_append.py in a storage node, and
+A fast path is a loop in C that handles the common case of a commit: storage_node/fast_append.py in a storage node, and
 db_instance/fast_commit.py in the writer. It has three phases:
 
-    grant   Python checks that the state is the usual one, and describes it in plain values
-    run     C serves requests while they fit the grant, and decides nothing
-    book    Python enters the run's report into its state
+    grant   Python checks that the common case applies, and describes the state in plain values
+    run     C serves requests while they fit the grant, and makes no decisions
+    book    Python applies the run's report to its state
 
-A run begins in a callback of the event loop, and waits in the loop's place. It ends when the loop has other work or a
-timer is due. So no other code sees the state between grant and booking, and nothing needs a lock.
+A run starts in a callback of the event loop, and polls in place of the loop. It returns when the loop has other work or
+a timer is due. No other code therefore sees the state between grant and booking, and no lock is needed.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ class Channel(NamedTuple):
 
     fd: int
     decrypt: Callable[[bytes], bytes | None] | None = None
-    """Returns None if the connection has ended."""
+    """Decrypts received bytes. It returns None if the connection is closed."""
     encrypt: Callable[[bytes], bytes] | None = None
 
 
@@ -37,19 +37,21 @@ class FileEnd(NamedTuple):
     fd: int
     offset: int
     encrypt: Callable[[bytes], bytes] | None = None
-    """Must be called once for all appended bytes, in their order."""
+    """Encrypts appended bytes. It must be called exactly once for each of them, in order."""
     blocks: mmap.mmap | None = None
     """If `fd` is open for direct I/O: aligned memory that begins with the file's last, incomplete block."""
 
 
 class LoopState(NamedTuple):
+    """The event loop's epoll descriptor, and how long a fast path may run in place of the loop."""
+
     epoll_fd: int
     idle_ms: int
     """The time until the next timer; 0 if callbacks are ready."""
 
 
 class LoopMonitor:
-    """Asks libuv, below uvloop, what the event loop waits for."""
+    """Reads the event loop's pending work and timers from libuv, on which uvloop is built."""
 
     def __init__(self, loop: uvloop.Loop) -> None:
         pointer_of = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)
@@ -62,7 +64,7 @@ class LoopMonitor:
 
     @classmethod
     def of_running_loop(cls) -> "LoopMonitor | None":
-        """None if the loop is not uvloop, or if this build of uvloop hides libuv."""
+        """Return a monitor, or None if the loop is not uvloop or this build of uvloop hides libuv's symbols."""
         loop = asyncio.get_running_loop()
         try:
             return cls(loop) if isinstance(loop, uvloop.Loop) else None
@@ -71,7 +73,7 @@ class LoopMonitor:
 
     @property
     def is_idle(self) -> bool:
-        """Would the loop wait now?"""
+        """True if the loop has nothing ready to run."""
         return bool(self._timeout(self._pointer))
 
     def state(self) -> LoopState:
@@ -80,5 +82,5 @@ class LoopMonitor:
         return LoopState(self._epoll_fd, timeout_ms if 0 <= timeout_ms < _IDLE_MS_MAX else _IDLE_MS_MAX)
 
     def update_time(self) -> None:
-        """Call this after a run. The loop caches its time, and new timers would be due too early."""
+        """Refresh the loop's cached time. Call this after a run, or new timers fire too early."""
         self._update_time(self._pointer)

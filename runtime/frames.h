@@ -1,4 +1,4 @@
-/* Frames of log, and the AppendRequest (proto/storage.proto) that carries them. */
+/* Log frames, and the AppendRequest (proto/storage.proto) that carries them. */
 #include "native.h"
 
 /* Frames (volume/frame.py): the offsets of the header's fields */
@@ -15,13 +15,13 @@ static inline u32 frame_checksum(const u8 *frame) {
 
 enum { KEY_VOLUME = 1 << 3, KEY_EPOCH = 2 << 3, KEY_VDL = 3 << 3, KEY_READ_FLOOR = 4 << 3, KEY_FRAMES = 5 << 3 | 2 };
 
-/* A field with a number. An absent field is 0. */
+/* Parses an integer field. An absent field is 0. */
 static inline bool take_number(Input *input, u8 key, u64 *value) {
     *value = 0;
     return !take_key(input, key) || take_varint(input, value);
 }
 
-/* False if the request says more than this. */
+/* Parses an AppendRequest that carries only log. Returns false if it has any other field. */
 static inline bool parse_append(Input message, u64 *vdl, u64 *read_floor, Input *frames) {
     u64 ignored;
     return take_number(&message, KEY_VOLUME, &ignored) && take_number(&message, KEY_EPOCH, &ignored) &&

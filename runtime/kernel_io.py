@@ -1,7 +1,7 @@
-"""Syncs and reads files without a thread: the kernel works in the background, and signals an eventfd at the end (io_submit(2)).
+"""Syncs and reads files with Linux AIO (io_submit(2)): it needs no thread, and signals completion on an eventfd.
 
-With a thread, both threads would take the interpreter's lock several times. Measured on a busy virtual machine: 150
-instead of 450 us of CPU for each sync, and a quarter less time.
+With a worker thread, both threads would acquire the GIL several times. Measured on a busy virtual machine: 150 instead
+of 450 us of CPU for each sync, and a quarter less time.
 
     iocb, 64 bytes     u64 data, u32 key, u32 flags, u16 opcode, i16 priority, u32 fd, u64 buffer, u64 bytes, i64 offset,
                        u64 zero, u32 1 for "signal the eventfd", u32 eventfd
@@ -33,11 +33,12 @@ _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """The numbers of the system calls io_setup, io_destroy, io_getevents and io_submit, which the C library lacks."""
 
 OnSynced = Callable[[BaseException | None], None]
-"""Hears that a sync has ended, and its error if it has failed. It must not raise."""
+"""A callback for a completed sync. It receives the error if the sync has failed, and must not raise."""
 
 
 class KernelIo:
-    """The syncs and reads of one event loop. Raises OSError if the kernel cannot do this, or a container forbids it."""
+    """The AIO context of one event loop. The constructor raises OSError if the kernel lacks AIO, or a container forbids
+    it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         if sys.platform != "linux" or platform.machine() not in _CALLS:
@@ -63,17 +64,17 @@ class KernelIo:
         return found
 
     def fdatasync(self, fd: int, done: OnSynced) -> None:
-        """Begin to sync everything that was written to the file so far.
+        """Start to sync everything that was written to the file so far.
 
-        If the kernel refuses to begin, this function raises OSError. That says nothing about the file.
+        Raises OSError if the kernel refuses the request. That does not indicate a fault of the file.
         """
         self._begin(_FDATASYNC, 0, fd, (0, 0, 0), lambda result: done(_error(result) if result else None))
 
     def read(self, fd: int, address: int, size: int, offset: int, done: Callable[[int], None]) -> None:
-        """Begin to read into memory from a file that was opened with O_DIRECT. Address, size and offset must be aligned.
+        """Start to read into memory from a file that was opened with O_DIRECT. Address, size and offset must be aligned.
 
-        `done` gets the number of bytes, or an errno below zero, and must not raise. The kernel refuses instead of blocking
-        the caller, for example while that part is not written to the disk yet. Then this function may raise OSError, too.
+        `done` receives the number of bytes or a negative errno, and must not raise. The kernel refuses a read that
+        would block the caller, for example while the range has dirty pages. This function may then raise OSError, too.
         """
         self._begin(_PREAD, _NO_WAIT, fd, (address, size, offset), done)
 

@@ -1,4 +1,4 @@
-"""Starts and stops a service: with assertions, on uvloop, until SIGTERM or SIGINT."""
+"""Runs a service on uvloop, with assertions enabled, until SIGTERM or SIGINT."""
 
 import asyncio
 import gc
@@ -19,7 +19,8 @@ _FILES_MAX: Final = 1 << 20
 def run(main: Callable[[asyncio.Event], Awaitable[int]]) -> int:
     """Run a service until it returns its exit status. When its event is set, the service must stop.
 
-    A second signal ends the process at once. Services do not start under `python -O`, which removes assertions.
+    A second signal makes the process exit immediately. Services do not start under `python -O`, which removes
+    assertions.
     """
     if not __debug__:
         print("sixfold: runs only with assertions; start Python without -O", file=sys.stderr)
@@ -31,7 +32,7 @@ def run(main: Callable[[asyncio.Event], Awaitable[int]]) -> int:
 
 
 def _allow_many_files() -> None:
-    """Each layer, client and peer needs an open file. The usual limit of 1,024 is too low."""
+    """Raise the limit on open files. Each layer, client and peer needs one, so the usual 1,024 is too low."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, _FILES_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -49,7 +50,7 @@ async def _main(main: Callable[[asyncio.Event], Awaitable[int]]) -> int:
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, on_signal)
-    # Objects from the imports stay for ever, so the garbage collector need not look at them again.
+    # Objects that imports have created live forever, so the garbage collector need not scan them again.
     gc.collect()
     gc.freeze()
     releasing = asyncio.create_task(release_when_idle())

@@ -1,4 +1,5 @@
-"""Calls of Linux that Python's standard library lacks: namespaces, mounts, the death of a parent, kernel timers."""
+"""Linux calls that Python's standard library lacks: namespaces, mounts, the parent-death signal, pidfds and POSIX
+timers."""
 
 import ctypes
 import os
@@ -45,7 +46,7 @@ def _check(result: int, doing: str) -> None:
 
 def show_command_line(words: list[str]) -> bool:
     """Make `ps` and /proc show these words as the command line of this process. Returns False if they do not fit."""
-    # The fields of a process's memory, from proc(5). The second one is a name in parentheses, which may hold anything.
+    # The fields arg_start and arg_end of proc(5). The second field is a name in parentheses, which may hold anything.
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     start, end = int(fields[45]), int(fields[46])
     text = b"".join(os.fsencode(word) + b"\0" for word in words)
@@ -57,7 +58,7 @@ def show_command_line(words: list[str]) -> bool:
 
 
 def keep_freed_memory(piece_bytes: int, total_bytes: int) -> None:
-    """Let glibc take pieces up to this size from the heap, and keep this much free memory at the heap's end."""
+    """Make glibc serve allocations up to `piece_bytes` from the heap, and keep `total_bytes` free at the heap's end."""
     if hasattr(_libc, "mallopt"):
         _libc.mallopt(_M_MMAP_THRESHOLD, piece_bytes)
         _libc.mallopt(_M_TRIM_THRESHOLD, total_bytes)
@@ -80,7 +81,7 @@ def pidfd_open(pid: int) -> int:
 
 
 def pidfd_getfd(process: int, descriptor: int) -> int:
-    """Duplicate a file descriptor of another process. Needs Linux 5.6, and the right to trace that process."""
+    """Duplicate a file descriptor of another process. Needs Linux 5.6, and permission to trace that process."""
     duplicate: int = _libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_GETFD, process, descriptor, 0)))
     _check(duplicate, "pidfd_getfd")
     return duplicate
@@ -105,12 +106,12 @@ def map_own_user() -> None:
 
 
 def exit_with_parent() -> None:
-    """The kernel kills this process when its parent ends."""
+    """Make the kernel kill this process when its parent exits."""
     _check(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL), "prctl")
 
 
 def follow_mounts_of_host() -> None:
-    """Hide mounts of this namespace from the host. When the host unmounts something, it disappears here, too."""
+    """Hide this namespace's mounts from the host. Unmounts on the host still propagate into the namespace."""
     mount("", "/", flags=_SLAVE | _RECURSIVE, source="none")
 
 
@@ -125,15 +126,15 @@ def mount(kind: str, target: str, options: str = "", flags: int = 0, source: str
 
 
 def unmount(target: str) -> None:
-    """The files disappear at once. Programs can still use the files that they have open."""
+    """Unmount lazily. The mount disappears immediately, but open files remain usable."""
     _check(_libc.umount2(os.fsencode(target), _DETACH), f"unmount {target}")
 
 
 _SIGNAL_EVENT: Final = struct.Struct("Pii48x")
-"""The sigevent of C: a value, the signal, and 0 for "notify by this signal"."""
+"""C's struct sigevent: a value, the signal, and 0 for SIGEV_SIGNAL."""
 
 _TIMER_TIME: Final = struct.Struct("llll")
-"""The itimerspec of C: the interval, then the first time, each in seconds and nanoseconds."""
+"""C's struct itimerspec: the interval, then the first expiration, each in seconds and nanoseconds."""
 
 assert _SIGNAL_EVENT.size == 64
 

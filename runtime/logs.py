@@ -1,4 +1,4 @@
-"""One event is one line: a name "noun.verb" and fields. JSON in the service's log file."""
+"""Structured logging. Each event is one line of JSON in the service's log file, with a name "noun.verb" and fields."""
 
 import logging
 from logging.handlers import RotatingFileHandler
@@ -32,12 +32,12 @@ def configure(path: Path) -> None:
 
 
 def get_logger(name: str) -> Any:
-    """The logger of one module."""
+    """Return the logger of one module."""
     return _Logger(name)
 
 
 class _Logger:
-    """Imports structlog at the first event. The command line writes no events, and must start quickly."""
+    """A logger that imports structlog on first use. The command line logs no events, and must start quickly."""
 
     def __init__(self, name: str) -> None:
         self._name = name

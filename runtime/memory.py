@@ -1,4 +1,4 @@
-"""Lets an idle process return the memory that it does not use."""
+"""Returns the free heap memory of an idle process to the kernel."""
 
 import asyncio
 import time
@@ -10,15 +10,15 @@ from volume.limits import MIB
 
 _LOOK_S: Final = 4.0
 _IDLE_CPU_S: Final = 0.1
-"""A process is idle if it has used less processor time than this between two looks."""
+"""A process is idle if it has used less CPU time than this between two polls."""
 
 _PIECE_BYTES: Final = 8 * MIB
 _KEPT_BYTES: Final = 32 * MIB
-"""A busy process keeps this much free memory. Otherwise each large message gets fresh memory, with a fault for each page."""
+"""A busy process keeps this much free memory. Otherwise each large message gets new memory, with a fault for each page."""
 
 
 async def release_when_idle() -> None:
-    """After each spell of work, return free memory to the kernel. A busy process would need it again at once."""
+    """Return free memory to the kernel after each period of activity. A busy process would need it again immediately."""
     linux.keep_freed_memory(_PIECE_BYTES, _KEPT_BYTES)
     released_at_cpu_s = -_IDLE_CPU_S
     while True:

@@ -1,4 +1,4 @@
-"""Answers GET /metrics for Prometheus and GET /healthz on a separate port. Refuses everything else."""
+"""Serves GET /metrics for Prometheus and GET /healthz on a separate port, and rejects all other requests."""
 
 import asyncio
 import os
@@ -22,7 +22,7 @@ _SECONDS: Final = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0
 
 
 class DurationHistogram:
-    """A histogram of times. It is cheap enough for every commit."""
+    """A latency histogram that is cheap enough to update on every commit."""
 
     def __init__(self) -> None:
         self._counts = [0] * (len(_SECONDS) + 1)
@@ -41,7 +41,7 @@ class DurationHistogram:
 
 
 def memory_metrics() -> Iterator[Metric]:
-    """The memory that this process uses, and its tasks. A leak shows in one of them."""
+    """Yield gauges for this process's memory and its number of asyncio tasks, which reveal leaks."""
     resident = int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     yield GaugeMetricFamily("sixfold_memory_bytes", "Memory used", value=resident)
     most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
@@ -50,7 +50,7 @@ def memory_metrics() -> Iterator[Metric]:
 
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:
-    """Answer until closed. Raises OSError if the port is in use."""
+    """Start the metrics server. Raises OSError if the port is in use."""
     pending_connections = PendingConnections(stay_s=_REQUEST_S)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,7 +62,7 @@ async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> as
                 writer.write(_response(head, registry))
                 await writer.drain()
         except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError):
-            pass  # a client that does not finish its request gets no answer
+            pass  # an incomplete request gets no response
         finally:
             writer.close()
 

@@ -1,4 +1,4 @@
-/* What the C modules of the storage path share: integers, CRC-32C, and input whose bounds are checked. */
+/* Code that the C modules of the storage path share: integer codecs, CRC-32C, and bounds-checked input. */
 #pragma once
 #define PY_SSIZE_T_CLEAN
 #define Py_LIMITED_API 0x030B0000
@@ -29,7 +29,8 @@ static inline bool append_new(PyObject *list, PyObject *item) {
     return added;
 }
 
-/* A function of an extension module that is loaded already, or of a library that it uses; NULL if there is none. */
+/* Looks up a function in an extension module that is already loaded, or in a library that it uses. Returns NULL if
+ * there is none. */
 static inline void *function_of(const char *path, const char *name) {
     void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
     return library ? dlsym(library, name) : NULL;
@@ -54,9 +55,10 @@ static inline void *function_of(const char *path, const char *name) {
 #error "the C modules need x86-64 or arm64"
 #endif
 
-/* One instruction takes three cycles, but three can be under way at once. So long input is split into three lanes. */
+/* The CRC instruction has a latency of three cycles, but three can be in flight. Long input is therefore split into
+ * three lanes. */
 enum { LANE_BYTES = 224 };
-static u32 lane_shift[4][256]; /* by byte of a checksum: what LANE_BYTES zeros make of it */
+static u32 lane_shift[4][256]; /* for each byte of a CRC: its value after LANE_BYTES zero bytes */
 
 static inline u32 after_lane(u32 crc) {
     return lane_shift[0][crc & 255] ^ lane_shift[1][crc >> 8 & 255] ^ lane_shift[2][crc >> 16 & 255] ^ lane_shift[3][crc >> 24];
@@ -101,7 +103,7 @@ typedef struct {
     size_t left;
 } Input;
 
-/* The next `size` bytes; NULL if fewer are left. */
+/* Consumes the next `size` bytes. Returns NULL if fewer are left. */
 static inline const u8 *take(Input *input, u64 size) {
     if (size > input->left) return NULL;
     input->at += size;
@@ -111,7 +113,7 @@ static inline const u8 *take(Input *input, u64 size) {
 
 static inline bool take_key(Input *input, u8 key) { return input->left && *input->at == key && take(input, 1); }
 
-/* Refuses a number that is padded with zeros, or has more than 64 bits. */
+/* Parses a varint. Rejects one that is padded with zeros, or has more than 64 bits. */
 static inline bool take_varint(Input *input, u64 *value) {
     *value = 0;
     for (int shift = 0;; shift += 7) {

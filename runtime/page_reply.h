@@ -1,4 +1,4 @@
-/* What both ends of a read share: the fields of ReadPagesReply (proto/storage.proto), and the formats that it carries. */
+/* Definitions that both sides of a read share: the fields of ReadPagesReply (proto/storage.proto), and the formats in it. */
 #include "records.h"
 
 enum { READ_PAGES_MAX = 256 }; /* volume/limits.py */
@@ -18,7 +18,7 @@ typedef struct {
     int count;
 } Pages;
 
-/* False, without an exception, unless the list has up to READ_PAGES_MAX ascending page numbers. */
+/* Parses a list of 1 to READ_PAGES_MAX ascending page numbers. Otherwise returns false, without an exception. */
 static inline bool parse_pages(PyObject *list, Pages *pages) {
     Py_ssize_t count = PyList_Size(list);
     if (count < 1 || count > READ_PAGES_MAX) return false;
@@ -30,7 +30,7 @@ static inline bool parse_pages(PyObject *list, Pages *pages) {
     return true;
 }
 
-/* The index of the first page that is not below `number`; `count` if there is none. */
+/* Returns the index of the first page that is not below `number`, or `count` if there is none. */
 static inline int first_from(const Pages *pages, u64 number) {
     int low = 0, high = pages->count;
     while (low < high) {
@@ -41,7 +41,7 @@ static inline int first_from(const Pages *pages, u64 number) {
     return low;
 }
 
-/* The index of the page; -1 if the request does not name it. */
+/* Returns the index of the page, or -1 if it was not requested. */
 static inline int index_of(const Pages *pages, u64 number) {
     int index = first_from(pages, number);
     return index < pages->count && pages->numbers[index] == number ? index : -1;

@@ -1,7 +1,8 @@
 """The file with the password of the engines' user `sixfold`.
 
-The password is the first line, without the white space around it. If the second line is `keep-spaces`, those spaces belong to
-the password. Older releases always removed them, and refuse a second line, so no file means two different passwords.
+The password is the first line, without the white space around it. If the second line is `keep-spaces`, those spaces
+belong to the password. Older releases always removed them, and reject a second line, so two releases never read
+different passwords from one file.
 """
 
 import os
@@ -17,7 +18,7 @@ _KEEP_SPACES: Final = "\nkeep-spaces"
 
 
 def read_password(path: Path) -> str:
-    """Empty if the file is. Raises OSError and InvalidRequest."""
+    """Read the password, which is empty if the file is. Raises OSError and InvalidRequest."""
     text = read_text(path).rstrip()
     return _checked(
         text.removesuffix(_KEEP_SPACES) if text.endswith(_KEEP_SPACES) else text.strip(), str(path)
@@ -29,7 +30,8 @@ def write_password(path: Path, password: str) -> None:
 
 
 def password_in_environment() -> str:
-    """SIXFOLD_PASSWORD, without what `$(cat FILE)` adds to it; empty if it is not set, or blank. Raises InvalidRequest."""
+    """Return SIXFOLD_PASSWORD without what `$(cat FILE)` adds to it, or "" if it is unset or blank. Raises
+    InvalidRequest."""
     given = os.environ.get("SIXFOLD_PASSWORD", "").removeprefix("\ufeff").strip("\r\n\t")
     return _checked(given.removesuffix(_KEEP_SPACES), "SIXFOLD_PASSWORD") if given.strip() else ""
 

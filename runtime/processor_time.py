@@ -1,4 +1,4 @@
-"""The processor time of this process and its descendants."""
+"""Measures the CPU time of this process and its descendants."""
 
 import os
 import time
@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 _GENERATIONS: Final = 4
-"""Below an instance: the watchdog, init, the engine and its backends. A backend's children count once they have ended."""
+"""The depth of an instance's process tree: watchdog, init, engine and backends. A backend's children count once they
+exit."""
 
 _CPUCLOCK_SCHED: Final = 2
 
@@ -16,7 +17,7 @@ def family_cpu_s() -> float:
 
 
 def process_cpu_ns(pid: int) -> int | None:
-    """The exact CPU time of one process, from the clock of clock_getcpuclockid(3). None if it has exited."""
+    """Return the exact CPU time of one process, from clock_getcpuclockid(3), or None if it has exited."""
     try:
         return time.clock_gettime_ns(~pid << 3 | _CPUCLOCK_SCHED)
     except OSError:
@@ -24,12 +25,12 @@ def process_cpu_ns(pid: int) -> int | None:
 
 
 def engine_cpu_s() -> float:
-    """Of an instance's engine alone."""
+    """Return the CPU time of an instance's engine alone."""
     return sum(_ticks(pid, 1) for pid in _engines()) / os.sysconf("SC_CLK_TCK")
 
 
 def engine_processes() -> Iterator[int]:
-    """All processes of an instance's engine. A process's children are looked up after the caller has dealt with it."""
+    """Yield all processes of an instance's engine. A process's children are listed after the caller has handled it."""
     waiting = _engines()
     while waiting:
         pid = waiting.pop()
@@ -47,7 +48,8 @@ def children_of(pid: str) -> list[str]:
 
 
 def _ticks(pid: str, generations: int) -> int:
-    """The list of children is read last. So a child that ends meanwhile is missed once, and never counted twice."""
+    """Sum the CPU ticks of a process tree. Children are listed last, so one that exits meanwhile is missed once, but
+    never counted twice."""
     own = sum(map(int, _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[11:15]))
     children = children_of(pid) if generations else []
     return own + sum(_ticks(child, generations - 1) for child in children)
@@ -58,4 +60,4 @@ def _read(path: str) -> bytes:
         with open(path, "rb", buffering=0) as file:
             return file.read()
     except OSError:
-        return b""  # the process has ended
+        return b""  # the process has exited

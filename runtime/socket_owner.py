@@ -1,7 +1,7 @@
 """Finds the user who owns one end of a TCP connection on this machine.
 
-sock_diag(7) looks the socket up by its addresses. Without it, /proc must list all sockets. That blocks the event loop for
-so long that many clients which connect at once time out, and try again.
+sock_diag(7) looks the socket up by its addresses. Without it, /proc must list all sockets. That blocks the event loop
+for so long that a burst of connecting clients times out and retries.
 """
 
 import ipaddress
@@ -28,11 +28,11 @@ _REPLY: Final = struct.Struct("=4xH10x xB2x48x12xII")
 
 _ESTABLISHED: Final = 1
 _TRIES: Final = 3
-"""The list in /proc may skip a line while other sockets come and go."""
+"""The listing in /proc may skip a line while other sockets open and close."""
 
 
 class _Socket(NamedTuple):
-    """What the kernel reports about a socket. A closed one has no inode, and seems to be root's."""
+    """What the kernel reports about a socket. A closed one has no inode, and appears to belong to root."""
 
     state: int
     user_id: int
@@ -40,21 +40,21 @@ class _Socket(NamedTuple):
 
 
 def owner_of(own: str, peer: str) -> int | None:
-    """The owner of the socket with these two addresses (HOST:PORT). None unless it is open and connected."""
+    """Return the user ID of the socket with these two addresses (HOST:PORT), or None unless it is open and connected."""
     found = _look_up(own, peer) if _has_sock_diag() else _search_proc(own, peer)
     return found.user_id if found and found.state == _ESTABLISHED and found.inode else None
 
 
 @cache
 def _has_sock_diag() -> bool:
-    """A kernel without it gives the same error as for an unknown socket, so this looks for a known one."""
+    """Probe for sock_diag with a known socket. A kernel without it returns the same error as for an unknown socket."""
     with suppress(OSError), socket.create_server(("127.0.0.1", 0)) as known:
         return _look_up(address_at(*known.getsockname()), "127.0.0.1:1") is not None
     return False
 
 
 def _look_up(own: str, peer: str) -> _Socket | None:
-    """Without such a connection, the kernel reports the socket that listens at `own`, if there is one."""
+    """Query sock_diag. If there is no such connection, the kernel reports the socket that listens at `own`, if any."""
     (own_host, own_port), (peer_host, peer_port) = host_and_port(own), host_and_port(peer)
     source, target = ipaddress.ip_address(own_host), ipaddress.ip_address(peer_host)
     request = _REQUEST.pack(

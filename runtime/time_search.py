@@ -1,7 +1,7 @@
-"""Finds the commit that a point in time names, in a volume or a backup, even if the clock was set back.
+"""Finds the commit for a point in time, in a volume or a backup, even if the clock has stepped back.
 
-The log cannot tell whether the clock was wrong before or after it was set back. But a clock that was wrong for a while has
-also jumped forward, and has left a gap between two commits that is at least as long as the step back. The search does not
+The log does not show whether the clock was wrong before or after the step. But a clock that was temporarily wrong has
+also jumped forward, leaving a gap between two commits that is at least as long as the step back. The search does not
 trust such a gap.
 """
 
@@ -17,23 +17,23 @@ NeighborsOf = Callable[[int], Awaitable[Neighbors]]
 
 
 class _StepBack(NamedTuple):
-    """The clock was set back between two commits with these times. `period` begins with the second one."""
+    """A backward step of the clock between two commits with these times. `period` begins with the second commit."""
 
     period: int
     from_us: int
     to_us: int
 
     def suspects_leader(self, period: int, begin_us: int, end_us: int) -> bool:
-        """May this gap between two commits of a period be the forward jump that belongs to this step?"""
+        """Return whether this gap between two commits of a period may be the forward jump that matches this step."""
         overlaps = end_us > self.to_us if period < self.period else begin_us < self.from_us
         return overlaps and end_us - begin_us >= self.from_us - self.to_us > JUMP_US
 
 
 async def stamp_at(neighbors_of: NeighborsOf, newest: int, time_us: int, until_us: int) -> int:
-    """A stamp such that the last commit up to it is the state at that time; 0 if the log does not reach back so far.
+    """Return a stamp such that the last commit up to it is the state at `time_us`, or 0 if the log starts later.
 
-    `newest`: the stamp of the log's last commit. `until_us`: the present, or when the log stopped being written.
-    Raises InvalidRequest if a wrong clock has made the answer uncertain.
+    `newest` is the stamp of the log's last commit. `until_us` is the current time, or the time at which the log ended.
+    Raises InvalidRequest if a wrong clock has made the result ambiguous.
     """
     ends_in_future = time_us <= until_us < wall_us(newest) - JUMP_US
     if not period_of(newest) and not ends_in_future:
@@ -62,7 +62,7 @@ async def stamp_at(neighbors_of: NeighborsOf, newest: int, time_us: int, until_u
 
 
 async def _periods(neighbors_of: NeighborsOf, newest: int) -> tuple[list[int], list[_StepBack]]:
-    """The periods that the log still has, newest first, and the steps between them."""
+    """Return the periods that the log still retains, newest first, and the clock steps between them."""
     periods, steps = [period_of(newest)], []
     while period := periods[-1]:
         before, after = await neighbors_of(make_stamp(period, 0) - 1)

@@ -1,4 +1,4 @@
-"""Work that is finished even if its caller is cancelled."""
+"""Shields work from cancellation."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -11,9 +11,9 @@ T = TypeVar("T")
 
 
 async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
-    """Finish the work even if the caller is cancelled, as the handler of a request is when its client goes away.
+    """Finish the work even if the caller is cancelled, as a request handler is when its client disconnects.
 
-    Half a change would be worse than none: for example a promise that is in memory, but not on the disk.
+    A partial change would be worse than none: for example, a promised epoch that is in memory but not on disk.
     """
     task = asyncio.ensure_future(work)
     task.add_done_callback(_retrieve_error)
@@ -32,7 +32,7 @@ def runs_to_its_end(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P
 
 @asynccontextmanager
 async def ending_in_order() -> AsyncIterator[AsyncExitStack]:
-    """An AsyncExitStack that finishes all its callbacks, even if the task is cancelled meanwhile.
+    """Yield an AsyncExitStack that runs all its callbacks, even if the task is cancelled meanwhile.
 
     The cancellation is raised after the last callback.
     """
@@ -52,6 +52,6 @@ async def ending_in_order() -> AsyncIterator[AsyncExitStack]:
 
 
 def _retrieve_error(task: "asyncio.Future[Any]") -> None:
-    """Keep asyncio from logging an error that no caller waits for. The work has noted the error in its own state."""
+    """Stop asyncio from logging an error that no caller awaits. The work has recorded the error in its own state."""
     if not task.cancelled():
         task.exception()

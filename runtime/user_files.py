@@ -1,7 +1,7 @@
-"""Decodes files as people save them: compressed, with a byte order mark (BOM), or in UTF-16 or UTF-32.
+"""Decodes files that users supply: compressed, with a byte order mark (BOM), or in UTF-16 or UTF-32.
 
-The content decides, never the file's name. Text in any other encoding passes unchanged, as does the binary data in a dump.
-Errors are InvalidRequest, and never quote the content, which may be a secret.
+The format is detected from the content, never from the file's name. Text in any other encoding passes unchanged, as
+does the binary data in a dump. Errors are InvalidRequest, and never quote the content, which may be a secret.
 """
 
 import codecs
@@ -36,17 +36,17 @@ _ENCODINGS: Final = {
     "UTF-16LE": rb"\xff\xfe|(?=[^\0]\0[^\0]\0)",
     "UTF-16BE": rb"\xfe\xff|(?=\0[^\0]\0[^\0])",
 }
-"""Each pattern matches the BOM. UTF-16 without one shows in the zero bytes of its first two characters."""
+"""Each pattern matches the BOM. UTF-16 without a BOM is detected by the zero bytes in its first two characters."""
 
 
 class UserFile:
     """The content of a file, in chunks of bounded size: decompressed, without a BOM, and Unicode as UTF-8. Iterate once."""
 
     def __init__(self, chunks: Iterable[bytes], name: str) -> None:
-        """`name` stands for the file in errors."""
+        """`name` identifies the file in error messages."""
         self.name: Final = name
         self.converted_from = ""
-        """From the first chunk on: the file's encoding if it was converted to UTF-8."""
+        """The file's encoding, if it is converted to UTF-8. It is set before the first chunk is yielded."""
         self._chunks = chunks
 
     def __iter__(self) -> Iterator[bytes]:
@@ -64,7 +64,7 @@ class UserFile:
         yield from self._converted(content) if self.converted_from else content
 
     def _decompressed(self, chunks: Iterable[bytes], form: str) -> Iterator[bytes]:
-        """A file may hold several streams in a row, with zero bytes as padding."""
+        """Decompress a file, which may hold several concatenated streams with zero bytes as padding."""
         stream, damaged = _decompressor(form)
         try:
             for data in chunks:
@@ -91,7 +91,8 @@ class UserFile:
 
 
 def _split_head(chunks: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
-    """Enough bytes to tell the format, and the rest. A short line is enough: its writer may be waiting for an answer."""
+    """Split off enough bytes to detect the format. A short line suffices, because its writer may be waiting for a
+    response."""
     head, rest = b"", iter(chunks)
     for chunk in rest:
         if len(head := head + chunk) >= _HEAD_BYTES or (head.endswith(b"\n") and b"\0" not in head):
@@ -100,7 +101,7 @@ def _split_head(chunks: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
 
 
 def _decompressor(form: str) -> tuple[Any, type[Exception]]:
-    """Also returns its error for damaged data. Python may have been built without lzma or bz2."""
+    """Return a decompressor, and its exception for corrupt data. Python may have been built without lzma or bz2."""
     try:
         if form == "xz":
             import lzma
@@ -122,7 +123,7 @@ def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
 
 
 def decode_text(chunks: Iterable[bytes], name: str) -> str:
-    """The text of a small file, with LF for each CRLF. Bytes that are not UTF-8 become surrogates, as in file names."""
+    """Decode a small text file, with LF for each CRLF. Bytes that are not UTF-8 become surrogates, as in file names."""
     content = b""
     for chunk in UserFile(chunks, name):
         if len(content := content + chunk) > TEXT_BYTES_MAX:
@@ -131,6 +132,6 @@ def decode_text(chunks: Iterable[bytes], name: str) -> str:
 
 
 def read_text(path: Path) -> str:
-    """`decode_text` for a path. Raises OSError, too."""
+    """Read a file through `decode_text`. Also raises OSError."""
     with path.open("rb") as file:
         return decode_text(chunks_of(file), str(path))

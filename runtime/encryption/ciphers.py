@@ -1,6 +1,6 @@
-"""The ciphers of encryption at rest, both AES-256, and how one key yields others. docs/operate/encryption.md has the whole picture.
+"""The AES-256 ciphers of encryption at rest, and key derivation. docs/operate/encryption.md describes the design.
 
-Each purpose has a key of its own. `cryptography` is loaded with the first cipher, so plain clusters do not pay for it.
+Each purpose has its own key. `cryptography` is imported lazily, so unencrypted deployments do not pay for it.
 """
 
 import hmac
@@ -12,13 +12,15 @@ from typing import Final
 KEY_BYTES: Final = 32
 _NONCE_BYTES: Final = 12
 SEAL_BYTES: Final = _NONCE_BYTES + 16
-"""What sealing adds to a piece: nonce and tag."""
+"""The overhead of one encrypted chunk: its nonce and its authentication tag."""
 
 _BLOCK_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
 class Key:
+    """A 256-bit secret key."""
+
     secret: bytes = field(repr=False)
 
     @classmethod
@@ -26,20 +28,20 @@ class Key:
         return cls(secrets.token_bytes(KEY_BYTES))
 
     def derive(self, purpose: bytes) -> "Key":
-        """Another key, which tells nothing about this one."""
+        """Derive a key for the purpose with HMAC-SHA256. It reveals nothing about this key."""
         return Key(hmac.digest(self.secret, purpose, "sha256"))
 
     @property
     def id(self) -> str:
-        """Tells keys apart. It is no secret."""
+        """The key's fingerprint, which is not secret."""
         return self.derive(b"id").secret[:8].hex()
 
 
 class AeadCipher:
-    """AES-GCM for data that is written in whole pieces, also at the same place again and again.
+    """AES-GCM for data that is written in whole chunks, and may be overwritten in place.
 
-    Each piece carries its nonce. Nonces count up from a random number of 96 bits, so none comes twice, whatever a crash
-    has lost. A piece opens only at the place for which it was sealed.
+    Each chunk carries its nonce. Nonces count up from a random 96-bit number, so none is reused, whatever state a crash
+    has lost. A chunk's position is its associated data, so it decrypts only at that position.
     """
 
     def __init__(self, key: Key, piece_bytes: int = 4096) -> None:
@@ -56,20 +58,21 @@ class AeadCipher:
         return nonce + self._cipher.encrypt(nonce, data, place)
 
     def open(self, sealed: bytes | memoryview, place: bytes = b"") -> bytes | None:
-        """None if the piece is damaged, or of another key or place."""
+        """Decrypt a chunk. Return None if it is corrupt, or belongs to another key or position."""
         try:
             return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], place)
         except (self._refusal, ValueError):
             return None
 
     def seal_pieces(self, data: bytes, offset: int = 0) -> bytes:
-        """`offset`: where the data begins in a row of pieces. Only the last piece of the row may be shorter."""
+        """Encrypt data as a sequence of chunks, starting at the plaintext `offset`. Only the sequence's last chunk may
+        be short."""
         size = self._plain_bytes
         places = enumerate(range(0, len(data), size), offset // size)
         return b"".join([self.seal(data[at : at + size], number.to_bytes(8)) for number, at in places])
 
     def open_pieces(self, stored: bytes | memoryview, offset: int = 0) -> bytes:
-        """The reverse of `seal_pieces`. A damaged piece reads as zeros, so the caller's checksums find it."""
+        """Reverse `seal_pieces`. A corrupt chunk reads as zeros, which the caller's checksums detect."""
         view, size, found = memoryview(stored), self._stored_bytes, []
         for number, at in enumerate(range(0, len(view), size), offset // self._plain_bytes):
             piece = view[at : at + size]
@@ -77,15 +80,15 @@ class AeadCipher:
         return b"".join(found)
 
     def stored_range(self, offset: int, size: int) -> tuple[int, int]:
-        """Offset and size of the stored pieces that hold these plain bytes."""
+        """Return the offset and the size of the stored chunks that hold this range of plaintext."""
         first, end = offset // self._plain_bytes, -(-(offset + size) // self._plain_bytes)
         return first * self._stored_bytes, (end - first) * self._stored_bytes
 
 
 class KeyStream:
-    """AES-CTR for a file that only grows, by any number of bytes. Sizes and offsets stay as they are.
+    """AES-CTR for an append-only file, with appends of any size. Encryption preserves sizes and offsets.
 
-    The offset is the nonce. So a key must serve only one file, and no offset may be written twice.
+    The offset is the nonce, so a key must serve only one file, and no offset may be written twice.
     """
 
     def __init__(self, key: Key) -> None:

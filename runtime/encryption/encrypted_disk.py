@@ -1,13 +1,15 @@
-"""A Disk that encrypts its files. A file is its head, twice, and then its content under a KeyStream (ciphers.py).
+"""A Disk that encrypts its files. A file has two copies of a header, then its content under a KeyStream (ciphers.py).
 
-    head, 32 bytes: "SXS", u8 format, 8 bytes id of the disk's key, 16 random bytes of salt, u32 crc32 of all that
+    header, 32 bytes: "SXS", u8 format, 8 bytes id of the disk's key, 16 random bytes of salt, u32 crc32 of all that
 
-What always holds:
-- Each file has its own key, from the disk's key and the salt.
-- No offset of a file is encrypted twice. Only the process that has begun a file can append to it, and only behind all that
-  it has ever tried to write there. So a crash, a torn write or a cut cannot bring a nonce back.
-- Zeros ahead are not encrypted, because appends overwrite them.
-- A damaged or torn byte reads as one wrong byte, and a damaged head as a wrong first byte. The content's checksums find both.
+Invariants:
+- Each file has its own key, derived from the disk's key and the salt.
+- No offset of a file is encrypted twice. Only the process that created a file can append to it, and only beyond
+  everything that it has ever tried to write there. A crash, a torn write or a truncation therefore cannot reuse a
+  nonce.
+- Preallocated zeros are not encrypted, because appends overwrite them.
+- A corrupt or torn byte reads as one wrong byte, and a corrupt header as a wrong first byte. The content's checksums
+  detect both.
 """
 
 import errno
@@ -38,17 +40,19 @@ def _with_crc(fields: bytes) -> bytes:
 
 
 def _intact_head(stored: bytes) -> bytes | None:
-    """The first undamaged copy of the head in a file's first bytes."""
+    """Return the first intact copy of the header in a file's first bytes, or None."""
     copies = stored[:_COPY_BYTES], stored[_COPY_BYTES:HEAD_BYTES]
     return next((c for c in copies if c.startswith(_MAGIC) and c == _with_crc(c[: _FIELDS.size])), None)
 
 
 class FileCipher(KeyStream):
+    """The key stream of one file, with the file's header and the highest offset that was encrypted."""
+
     def __init__(self, key: Key, head: bytes) -> None:
         super().__init__(key.derive(head))
         self.head: Final = head
         self.unused_from: int | None = None
-        """No byte from here on was ever encrypted. None: another process has written the file, so nobody knows."""
+        """The key stream is unused from this offset on. None means unknown, because another process wrote the file."""
 
     def encrypt_next(self, data: bytes) -> bytes:
         offset = self.unused_from
@@ -58,11 +62,13 @@ class FileCipher(KeyStream):
 
 
 class EncryptedDisk:
+    """A `Disk` that encrypts the files of an underlying disk."""
+
     def __init__(self, disk: Disk, key: Key) -> None:
         self._disk = disk
         self._key = key
         self.begun: Final = WeakValueDictionary[int, FileCipher]()
-        """By file number: the open files that this process has begun."""
+        """The ciphers of the open files that this process created, by inode number."""
         self.list, self.exists, self.link = disk.list, disk.exists, disk.link
         self.remove, self.sync_folder, self.free_bytes = disk.remove, disk.sync_folder, disk.free_bytes
         self.remove_folder = disk.remove_folder
@@ -85,12 +91,14 @@ class EncryptedDisk:
         return cipher
 
     def cipher_of(self, first_bytes: bytes) -> FileCipher | None:
-        """None if both copies of the head are damaged."""
+        """Return the cipher for a file's header, or None if both copies of the header are corrupt."""
         head = _intact_head(first_bytes)
         return None if head is None else FileCipher(self._key, head)
 
 
 class EncryptedFile:
+    """A `File` of an EncryptedDisk. Its sizes and offsets exclude the header."""
+
     def __init__(self, file: File, disk: EncryptedDisk, *, create: bool) -> None:
         self._file = file
         self._disk = disk
@@ -99,7 +107,8 @@ class EncryptedFile:
         self.sync, self.begin_sync, self.sync_at_once = file.sync, file.begin_sync, file.sync_at_once
         self.write_zeros_ahead, self.close = file.write_zeros_ahead, file.close
         if create and file.size:
-            # The handle that has begun the file may be closed soon. No read is needed, so none can make an append fail.
+            # The handle that created the file may be closed soon. Sharing its cipher needs no read, so a read error
+            # cannot fail an append.
             self._cipher = disk.begun.get(file.number)
 
     def _find_cipher(self) -> FileCipher | None:
@@ -147,7 +156,7 @@ class EncryptedFile:
         return self._file.is_blank_from(HEAD_BYTES + offset)
 
     def forget(self, offset: int, size: int) -> None:
-        self._file.forget(offset, size + _MEMORY_PAGE_BYTES)  # the kernel forgets only whole pages
+        self._file.forget(offset, size + _MEMORY_PAGE_BYTES)  # the kernel evicts only whole pages
 
 
 def is_sealed(path: Path) -> bool:
@@ -157,9 +166,10 @@ def is_sealed(path: Path) -> bool:
 
 
 def check_key(disk: Disk, paths: Iterable[str], key: Key | None) -> None:
-    """Raise InvalidRequest unless these files of the bare disk fit the key. With another key, they would all look damaged.
+    """Raise InvalidRequest unless these files of the underlying disk match the key.
 
-    The first file that is encrypted decides. Files that cannot be read do not count.
+    With the wrong key, they would all appear corrupt. The first encrypted file decides, and unreadable files are
+    ignored.
     """
     has_files = False
     for path in paths:

@@ -1,6 +1,7 @@
-"""Objects that are encrypted in their store. An object is a row of sealed pieces (ciphers.py), under a key of its name.
+"""Client-side encryption for object stores.
 
-A range costs one request, as without encryption. Names and sizes stay readable.
+An object is a sequence of encrypted chunks (ciphers.py), under a key that is derived from its name. A range read costs
+one request, as it does without encryption. Names and sizes are not hidden.
 """
 
 from collections.abc import Sequence
@@ -10,12 +11,15 @@ from runtime.encryption.ciphers import SEAL_BYTES, AeadCipher, Key
 from runtime.objects.store import ObjectStore
 
 KEY_OBJECT: Final = "key"
-"""The only object that is not encrypted this way: the WrappedKey (master_key.py). Listings leave it out."""
+"""The object with the WrappedKey (master_key.py). It is the only one that is not encrypted this way, and listings omit
+it."""
 
 _PIECE_BYTES: Final = 16 * 1024
 
 
 class EncryptedObjectStore:
+    """An `ObjectStore` that encrypts the objects of an underlying store."""
+
     def __init__(self, objects: ObjectStore, key: Key) -> None:
         self.url = objects.url
         self._objects = objects

@@ -1,8 +1,8 @@
-"""The user's master key, and the cluster's key, which is stored only wrapped by it.
+"""Envelope encryption: the user's master key wraps the deployment's data key, which is never stored in plaintext.
 
-All data is encrypted with keys that derive from the cluster's key. So a new master key replaces one small file,
-FOLDER/encryption.json, in one step. That file also says where this machine finds the master key.
-Every error is an InvalidRequest that says what to do, and none contains a key.
+All data is encrypted with keys that derive from the data key. Rotating the master key therefore replaces one small file
+atomically: encryption.json in the data directory. That file also says where this machine finds the master key. Every
+error is an InvalidRequest that says what to do, and none contains a key.
 """
 
 import argparse
@@ -41,17 +41,17 @@ class KeySource:
     runs_in: str = "/"
 
     def __str__(self) -> str:
-        """Without the command, which may contain a secret."""
+        """Describe the source without its command, which may contain a secret."""
         return self.file or "the key command"
 
     def read(self) -> Key:
         return self.candidates()[0]
 
     def candidates(self) -> list[Key]:
-        """First the key that the bytes give as they are, then those of the same text as other editors save it.
+        """Return the key of the bytes as they are, then the keys of the same text in other encodings and line endings.
 
-        A BOM or an encoding is part of a key, and must stay so for existing data. With the candidates, a copy of the key
-        still opens that data after it was saved another way.
+        A BOM or an encoding is part of a key, and must remain so for existing data. With the other candidates, a copy
+        of the key still decrypts that data after an editor has saved it differently.
         """
         found = self._of_file() if self.file else self._of_command()
         forms = dict.fromkeys(
@@ -66,7 +66,7 @@ class KeySource:
         return keys
 
     def closest_to(self, master_id: str) -> Key:
-        """The candidate with this id, or else the first one."""
+        """Return the candidate with this ID, or else the first one."""
         keys = self.candidates()
         return next((each for each in keys if each.id == master_id), keys[0])
 
@@ -81,7 +81,7 @@ class KeySource:
 
     def _of_command(self) -> bytes:
         with subprocess.Popen(
-            ["/bin/sh"],  # it reads the command from its input, which no process list shows
+            ["/bin/sh"],  # it reads the command from stdin, which no process list shows
             cwd=self.runs_in if os.path.isdir(self.runs_in) else "/",
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -98,7 +98,7 @@ class KeySource:
 
 
 def _other_forms(saved: bytes) -> list[bytes]:
-    """Empty unless the key is text. Text that is too short for a key must not become one by its encoding."""
+    """Re-encode a key that is text; a binary key has no other forms. Re-encoding must not make a short text long enough."""
     try:
         text = decode_text([saved], "the master key").strip()
         if len(text.encode()) < KEY_BYTES:
@@ -110,7 +110,7 @@ def _other_forms(saved: bytes) -> list[bytes]:
 
 
 def _printed_by(shell: "subprocess.Popen[bytes]", command: str) -> bytes:
-    """Stops reading once the output is too long for a key."""
+    """Run the command, and return its output. Stop reading once the output is too long for a key."""
     assert shell.stdin is not None and shell.stdout is not None
     deadline_s, printed = time.monotonic() + _COMMAND_S, b""
     with suppress(BrokenPipeError), shell.stdin:
@@ -129,13 +129,13 @@ def _printed_by(shell: "subprocess.Popen[bytes]", command: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class WrappedKey:
-    """A cluster's key under a master key. It is no secret: backups and joining machines get it."""
+    """The data key, encrypted with a master key. It is not secret: backups and joining machines receive it."""
 
     key_id: str
     master_id: str
     wrapped: str
     changed_us: int
-    """When the master key was chosen. A backup keeps the newest."""
+    """When the master key was set. A backup keeps the most recent wrapped key."""
     format: int = KEY_FORMAT
 
     @classmethod
@@ -151,7 +151,7 @@ class WrappedKey:
             raise InvalidRequest(f"{name} is damaged") from None
 
     def unwrap(self, source: KeySource, what: str) -> Key:
-        """`what`: what is encrypted, for the error."""
+        """Decrypt the data key. `what` names the encrypted data in error messages."""
         master = source.closest_to(self.master_id)
         with suppress(ValueError):
             if secret := AeadCipher(master.derive(b"wrap")).open(bytes.fromhex(self.wrapped)):
@@ -164,7 +164,7 @@ class WrappedKey:
         )
 
     def rewrapped(self, old: KeySource, new: KeySource, what: str) -> "WrappedKey":
-        """Unchanged if the new master key wraps it already, so that an interrupted change can be repeated."""
+        """Wrap the data key with the new master key. This is idempotent, so an interrupted rotation can be repeated."""
         if (master := new.closest_to(self.master_id)).id == self.master_id:
             return self
         return self.of(self.unwrap(old, what), master, self.changed_us)
@@ -205,10 +205,12 @@ class Encryption:
 
 @dataclass(frozen=True, slots=True)
 class DataKey(Key):
+    """The deployment's unwrapped data key, with the path of its encryption.json."""
+
     file: Path
 
     def wrapped(self) -> WrappedKey:
-        """As it is stored now: `sixfold change-key` may replace the file at any time."""
+        """Read the current wrapped key from the file, which `sixfold change-key` may replace at any time."""
         found = Encryption.load(self.file).key
         if found.key_id != self.id:
             raise InvalidRequest(f"{self.file} belongs to another cluster: put this cluster's file back")
@@ -216,7 +218,7 @@ class DataKey(Key):
 
 
 def master_id_in(path: Path) -> str:
-    """The id of the master key that this encryption.json needs; empty if the file cannot be read."""
+    """Return the ID of the master key that this encryption.json needs, or "" if the file cannot be read."""
     try:
         return Encryption.load(path).key.master_id
     except VolumeError:
@@ -224,7 +226,7 @@ def master_id_in(path: Path) -> str:
 
 
 def cluster_key(path: Path | None) -> DataKey | None:
-    """The key for a process with `--encryption PATH`; None without that option."""
+    """Load the data key for a process with `--encryption PATH`. Return None without that option."""
     if path is None:
         return None
     found = Encryption.load(path)

@@ -1,6 +1,6 @@
-"""Where an object store is, and the keys that open it.
+"""The location of an object store, and its credentials.
 
-The command line takes the keys from the user's environment. They travel only in requests (ObjectAccess in
+The command line reads the credentials from the user's environment. They are sent only in requests (ObjectAccess in
 proto/archive.proto), and a service stores them only in its keyring.
 """
 
@@ -16,13 +16,14 @@ from runtime.user_files import read_text
 from volume.errors import InvalidRequest
 
 MACHINE_ROLE: Final = "machine_role"
-"""Instead of keys: each machine asks its cloud for those of its role."""
+"""An option that replaces credentials: each machine obtains those of its instance role from its cloud."""
 
 ARCHIVE_KEY: Final = "archive_key"
-"""Among the keys of an encrypted backup: the key of its objects, in hex."""
+"""The option of an encrypted backup that holds the encryption key of its objects, in hex."""
 
 CA_BUNDLE: Final = "ca_bundle"
-"""Among the keys of an S3 store: the certificates of its private CA, as PEM. So other machines need no copy of the file."""
+"""The option of an S3 store that holds the certificates of its private CA, as PEM. Other machines then need no copy of
+the file."""
 
 _VARIABLES: Final = {
     "s3": {
@@ -40,7 +41,7 @@ _VARIABLES: Final = {
         "endpoint": "AZURE_STORAGE_ENDPOINT",
     },
 }
-"""By scheme: obstore's options, and the variables that set them. The first variable that is set counts."""
+"""For each scheme: obstore's options, and the environment variables that set them. The first variable that is set wins."""
 
 _NEEDED: Final = {
     "s3": ({"secret_access_key"}, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
@@ -53,6 +54,8 @@ _BUCKET_URL: Final = re.compile(r"(s3|gs|az)://[A-Za-z0-9][A-Za-z0-9._-]*(/[^/?#
 
 @dataclass(frozen=True, slots=True)
 class ObjectStoreAccess:
+    """The URL of an object store, with the credentials and options that open it."""
+
     url: str
     """An absolute path, or SCHEME://BUCKET/PREFIX."""
     keys: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -62,7 +65,8 @@ class ObjectStoreAccess:
         return self.url.startswith("/") and "\0" not in self.url
 
     def check(self) -> None:
-        """Raises InvalidRequest. A wrong URL is not repeated: it may contain a secret."""
+        """Validate the URL and the options. Raises InvalidRequest, which omits a malformed URL because it may hold a
+        secret."""
         if not re.fullmatch("([0-9a-f]{64})?", self.keys.get(ARCHIVE_KEY, "")):
             raise InvalidRequest("the key of the backup's objects is malformed")
         if self.is_folder:
@@ -93,7 +97,7 @@ class ObjectStoreAccess:
 
 
 def access_from_environment(typed: str, environment: Mapping[str, str] = os.environ) -> ObjectStoreAccess:
-    """The store that a user means. Raises InvalidRequest."""
+    """Resolve a location that a user has typed, with credentials from the environment. Raises InvalidRequest."""
     scheme, is_url, rest = typed.partition("://")
     scheme = scheme.lower()
     if typed and (scheme == "file" if is_url else not re.match(r"(s3|gs|az):", scheme)):
@@ -120,7 +124,7 @@ def access_from_environment(typed: str, environment: Mapping[str, str] = os.envi
 
 
 def _certificates_in(file: str) -> str:
-    """Everything else is left out, because a PEM file may also hold a private key."""
+    """Extract only the certificates from a PEM file, which may also hold a private key."""
     try:
         text = read_text(Path(os.path.expanduser(file)))
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Keeps the keys of object stores across restarts. Everything else that a service stores names only the URL."""
+"""Persists the credentials of object stores across restarts. A service's other stored state contains only the URL."""
 
 import json
 from collections.abc import Callable, Collection
@@ -16,16 +16,19 @@ _FORMAT: Final = 1
 
 
 class Keyring:
+    """A service's stored credentials, and its open object stores, by URL."""
+
     def __init__(
         self,
         folder: Path | None,
         connect: Callable[[ObjectStoreAccess], ObjectStore] = open_objects,
         key: Key | None = None,
     ) -> None:
-        """`folder`: the service's own; None keeps the keys in memory only. `key`: that of an encrypted cluster."""
+        """`folder` is the service's directory, or None to keep credentials in memory only. `key` is the data key, if
+        any."""
         self._cipher = key and AeadCipher(key.derive(b"keyring"))
         self.connect: Final = connect
-        """Opens a store without remembering its keys."""
+        """Opens a store without saving its credentials."""
         self._path = folder / KEYS_FILE if folder else None
         self._keys = self._load()
         self._open: dict[str, ObjectStore] = {}
@@ -48,13 +51,14 @@ class Keyring:
         return ObjectStoreAccess(url, self._keys.get(url, {}))
 
     def open(self, url: str) -> ObjectStore:
-        """Raises InvalidRequest if the keys are missing."""
+        """Open the store with its saved credentials. Raises InvalidRequest if they are missing."""
         if url not in self._open:
             self._open[url] = self.connect(self.access(url))
         return self._open[url]
 
     def _load(self) -> dict[str, dict[str, str]]:
-        """A damaged file must not stop the service. `open` then asks for the keys."""
+        """Read the saved credentials. A corrupt file must not stop the service, so it reads as empty, and `open` asks
+        for them."""
         try:
             data = self._path.read_bytes() if self._path else b""
             stored = json.loads((self._cipher.open(data) or b"") if self._cipher else data)

@@ -1,4 +1,4 @@
-"""Opens an object store (store.py): a folder, or a bucket (bucket.py), encrypted if it has a key."""
+"""Opens an object store (store.py): a directory or a bucket (bucket.py), encrypted if it has a key."""
 
 import asyncio
 import os
@@ -20,11 +20,11 @@ T = TypeVar("T")
 
 _UNFINISHED: Final = ".unfinished-"
 _FOLDER_S: Final = 60.0
-"""A folder may be on a file server that does not answer."""
+"""The timeout of an operation on a directory, which may be on an unresponsive file server."""
 
 
 def open_objects(access: ObjectStoreAccess) -> ObjectStore:
-    """Sends no request. Raises InvalidRequest."""
+    """Open the store without sending a request. Raises InvalidRequest."""
     access.check()
     objects = DirectoryObjectStore(Path(access.url)) if access.is_folder else Bucket(access)
     key = access.keys.get(ARCHIVE_KEY)
@@ -32,7 +32,7 @@ def open_objects(access: ObjectStoreAccess) -> ObjectStore:
 
 
 class DirectoryObjectStore:
-    """Each object is a file that only its owner can read. obstore's folder would not sync it."""
+    """An `ObjectStore` with one file of mode 0600 for each object. obstore's local store would not sync the files."""
 
     def __init__(self, root: Path) -> None:
         self.url = str(root)
@@ -83,9 +83,10 @@ class DirectoryObjectStore:
 
 
 def write_privately(path: Path, data: bytes, *, replace: bool = True, hand_over: bool = False) -> None:
-    """Write a whole file of mode 0600 durably, and its folders. Raises ObjectExists, OSError.
+    """Write a file of mode 0600 atomically and durably, and create its directories. Raises ObjectExists, OSError.
 
-    `hand_over`: root gives the file to its folder's owner. A cluster must still read its index after root has restored from it.
+    With `hand_over`, root gives the file to the owner of its directory. A deployment must still be able to read its
+    backup's index after root has restored from it.
     """
     make_folder(path.parent)
     fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
@@ -96,7 +97,7 @@ def write_privately(path: Path, data: bytes, *, replace: bool = True, hand_over:
                 and os.geteuid() == 0
                 and (owner := path.parent.stat().st_uid) != os.fstat(fd).st_uid
             ):
-                with suppress(PermissionError):  # a file server may not trust root
+                with suppress(PermissionError):  # a file server may squash root
                     os.fchown(fd, owner, -1)
             file.write(data)
             file.flush()

@@ -1,7 +1,7 @@
-"""What every object store offers. opening.py opens one; the simulation has a store of its own.
+"""The object store interface. opening.py opens a real store, and the simulation has its own.
 
-Names are relative to the store's URL, with "/" between their parts. An object appears whole or not at all. Every method
-has a deadline and raises StoreUnavailable. After that error, a write may still have happened.
+Names are relative to the store's URL, with "/" as the separator. Objects are written atomically. Every method has a
+timeout, and may raise StoreUnavailable. A write that raises this error may still have succeeded.
 """
 
 from collections.abc import Sequence
@@ -9,8 +9,10 @@ from typing import Protocol
 
 
 class ObjectStore(Protocol):
+    """A store of named objects, such as an S3 bucket or a directory."""
+
     url: str
-    """Without secrets."""
+    """The store's location, which contains no secrets."""
 
     async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
         """Store an object durably. Without `replace`, raises ObjectExists if the name is taken.
@@ -21,13 +23,13 @@ class ObjectStore(Protocol):
         ...
 
     async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
-        """The object, or a range that begins within it. Fewer bytes at its end. Raises ObjectMissing."""
+        """Read the object, or a range that begins within it and is clipped at its end. Raises ObjectMissing."""
         ...
 
     async def sizes(self, folder: str = "") -> dict[str, int]:
-        """The full names and the sizes of all objects below the folder."""
+        """Return the full names and the sizes of all objects below the directory `folder`."""
         ...
 
     async def delete(self, names: Sequence[str]) -> None:
-        """Delete those of the objects that exist."""
+        """Delete the objects, ignoring those that do not exist."""
         ...

@@ -1,4 +1,4 @@
-"""Which connections a port lets in. What a caller may do then is for the handlers to decide."""
+"""Admission control: decides which connections a port accepts. The handlers authorize individual requests."""
 
 import asyncio
 from typing import Final
@@ -11,28 +11,30 @@ from volume.errors import MachineRemoved, NotTrusted
 
 
 class AdmissionPolicy:
-    """What a door asks of the port's owner. These are the answers for a port that demands certificates."""
+    """The decisions that Admission delegates to the service. The defaults are for a port that requires certificates."""
 
     admits_unauthenticated = False
-    """May a client speak TLS without a certificate? Then the handlers must ask for its token."""
+    """Whether a client may use TLS without a certificate. If so, the handlers must check its token."""
 
     def knows(self, who: Caller) -> bool:
-        """Has this caller, whom the door has admitted, proved who it is? If not, it stays in the lobby."""
+        """Return whether this admitted caller is authenticated. If not, its connection remains pending."""
         return True
 
     def may_relay(self, relay: Caller) -> bool:
-        """Do we believe this machine when it names the address of a caller that it passes on?"""
+        """Return whether this machine is trusted to report the address of a caller that it relays."""
         return False
 
     def reject(self, who: Caller, reason: str) -> None:
-        """The door has refused a connection."""
+        """Record that a connection was rejected."""
 
 
 class Admission:
+    """The admission control of one port: its TLS, its deployment ID, its policy and its pending connections."""
+
     def __init__(
         self, tls: Tls | None = None, keeper: AdmissionPolicy | None = None, deployment: str = ""
     ) -> None:
-        """Without `tls`, everybody is admitted who does not name another deployment ID."""
+        """Without `tls`, every client is admitted unless it sends a different deployment ID."""
         self.deployment: Final = deployment
         self.tls: Final = tls
         self.keeper: Final = keeper or AdmissionPolicy()
@@ -47,7 +49,7 @@ class Admission:
         return layer
 
     def admit(self, connection: asyncio.Transport, who: Caller) -> None:
-        """Raises NotTrusted. A connection that gets in ends when its machine is removed."""
+        """Admit the connection, or raise NotTrusted. An admitted connection is closed when its machine is removed."""
         if self.tls is None:
             return
         self.tls.refresh()
@@ -66,5 +68,5 @@ def caller_at(connection: asyncio.Transport, token: str = "") -> Caller:
 
 
 def _address(end: tuple[str, int] | None) -> str:
-    host, port = end[:2] if end else ("0.0.0.0", 0)  # the peer has hung up already
+    host, port = end[:2] if end else ("0.0.0.0", 0)  # the peer has already disconnected
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,4 +1,4 @@
-"""Who has sent the request that a handler is answering."""
+"""The identity of the client whose request a handler is serving."""
 
 import ipaddress
 from contextvars import ContextVar
@@ -12,15 +12,17 @@ from runtime.socket_owner import owner_of
 
 @dataclass(frozen=True)
 class Caller:
+    """What a server knows about a client: its address and the credentials that it has presented."""
+
     address: str = ""
-    """HOST:PORT of the caller's end. Empty if the call came through no socket."""
+    """The client's HOST:PORT. Empty if the call did not come through a socket."""
     name: str = ""
-    """Of the machine whose certificate the caller has shown. Empty without a certificate."""
+    """The machine name in the client's certificate. Empty without a certificate."""
     token: str = field(default="", repr=False)
-    """As the caller has sent it: nobody has checked it yet."""
+    """The token as the client sent it. It has not been verified yet."""
     is_encrypted: bool = False
     called: str = ""
-    """HOST:PORT of our end."""
+    """The server's HOST:PORT on this connection."""
 
     @property
     def host(self) -> str:
@@ -28,7 +30,7 @@ class Caller:
 
     @property
     def is_local(self) -> bool:
-        """Has it come over loopback?"""
+        """True if the client has connected over loopback."""
         return bool(self.address) and ipaddress.ip_address(self.host).is_loopback
 
     @cached_property
@@ -42,10 +44,10 @@ _current: Final = ContextVar("caller", default=NOBODY)
 
 
 def caller() -> Caller:
-    """Inside a handler, and in the tasks that it starts. Elsewhere NOBODY."""
+    """Return the current client, in a handler and in the tasks that it starts. Elsewhere return NOBODY."""
     return _current.get()
 
 
 def set_caller(who: Caller) -> None:
-    """For the rest of this task."""
+    """Set the current client for the rest of this task."""
     _current.set(who)

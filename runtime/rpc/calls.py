@@ -1,10 +1,10 @@
-"""Requests and answers over one stream that stays open: a call costs a fraction of what gRPC takes in Python.
+"""Unary RPCs, multiplexed over one long-lived stream. A call costs a fraction of a gRPC call in Python.
 
     request   u64 number, u16 size of the method's name, the name, the message
     cancel    u64 number, u16 0; sent when nobody waits for the answer any more
     answer    u64 number, u16 0, the message; or u16 1, "ClassName: message" of the VolumeError that the handler raised
 
-Many calls are under way at once. Answers come in any order.
+Many calls can be in flight, and their responses may arrive in any order.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ _AT_ONCE_MAX: Final = 1000
 
 
 def error_to_send(error: Exception, method: str) -> str:
-    """The text that the caller gets when a handler raises this error."""
+    """Serialize the error of a handler for the client. An unexpected exception is logged, and becomes Internal."""
     if isinstance(error, VolumeError):
         return error_as_text(error)
     if isinstance(error, DecodeError):
@@ -46,7 +46,7 @@ def error_to_send(error: Exception, method: str) -> str:
 
 
 def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
-    """The server's end: a handler for a stream of calls."""
+    """Return the server's handler for a stream of calls."""
 
     async def answer(stream: Stream, number: int, method: str, request: bytes) -> None:
         try:
@@ -55,7 +55,7 @@ def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
             kind, message = _ANSWER, await handlers[method](request)
         except Exception as error:
             kind, message = _ERROR, error_to_send(error, method).encode()
-        with suppress(VolumeError):  # the caller is gone
+        with suppress(VolumeError):  # the client has disconnected
             await stream.send(_HEAD.pack(number, kind) + message)
 
     async def serve(stream: Stream) -> None:
@@ -80,10 +80,11 @@ def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
 
 
 class Calls:
-    """The caller's end of one stream. When the stream breaks or stays unused, another Calls is needed."""
+    """The client side of one stream of calls. It cannot be reused after the stream has failed or closed for idleness."""
 
     def __init__(self, stream: Stream, unused_s: float = 0.0) -> None:
-        """With `unused_s`, the stream ends after a whole period of this length without a call. So its pings end, too."""
+        """With `unused_s`, the stream closes after a full period of that length without a call, which also stops its
+        pings."""
         self._stream = stream
         self._numbers = count()
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
@@ -107,7 +108,8 @@ class Calls:
             asyncio.get_running_loop().call_later(until_tick(every_s), self._close_if_unused, every_s)
 
     async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
-        """Raises the VolumeError that the handler raised, PeerUnavailable, DeadlineExceeded."""
+        """Send a request, and wait for its response. Raises the handler's VolumeError, PeerUnavailable or
+        DeadlineExceeded."""
         number, name = next(self._numbers), method.encode()
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._under_way += 1

@@ -1,9 +1,8 @@
-"""Everything that needs the gRPC library. It costs time, threads and memory, so a process loads it only on demand.
+"""All code that needs the gRPC library. The library costs time, threads and memory, so it is imported on demand.
 
-A request over gRPC may name its version of the contracts in proto/. The server refuses any version but its own.
-
-If a handler raises a VolumeError, the call ends with the status UNKNOWN and the details "ClassName: message", and the
-caller raises the same class. Any other exception becomes Internal, and the server logs it.
+A gRPC request may state its version of the protocol in proto/. The server rejects any version but its own. If a handler
+raises a VolumeError, the call fails with the status UNKNOWN and the details "ClassName: message", and the client raises
+the same class. Any other exception becomes Internal, and the server logs it.
 """
 
 import asyncio
@@ -29,7 +28,7 @@ from volume.limits import CONNECT_TIMEOUT_S, MESSAGE_BYTES_MAX
 events = get_logger("runtime.grpc")
 
 _GRACE_S: Final = 1.0
-"""When a server stops, calls that are under way may go on for this long."""
+"""The grace period for calls in flight when a server stops."""
 
 _MEMBERS_MAX: Final = 1000
 _PROTOCOL_KEY: Final = "sixfold-protocol"
@@ -41,12 +40,12 @@ _CLIENT_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.use_local_subcha
 
 
 async def _library() -> Any:
-    """A thread imports it, so that the process goes on answering."""
+    """Import gRPC in a thread, so that the process continues to serve requests."""
     return await asyncio.to_thread(import_module, "grpc")
 
 
 async def call_once(address: str, method: str, request: bytes, protocol: int) -> bytes:
-    """Raises the peer's VolumeError, or PeerUnavailable if gRPC itself has failed."""
+    """Make one gRPC call on a new channel. Raises the peer's VolumeError, or PeerUnavailable if gRPC itself has failed."""
     grpc, metadata = await _library(), ((_PROTOCOL_KEY, str(protocol)),)
     async with grpc.aio.insecure_channel(address, options=_CLIENT_OPTIONS) as channel:
         try:
@@ -61,7 +60,7 @@ async def call_once(address: str, method: str, request: bytes, protocol: int) ->
 
 
 class GrpcBridge:
-    """Passes connections on to a gRPC server at a private UNIX socket. The first connection starts that server."""
+    """Proxies connections to a gRPC server on a private UNIX socket. The first connection starts that server."""
 
     def __init__(self, handlers: Mapping[str, Unary], protocol: int, admission: Admission) -> None:
         self._handlers = handlers
@@ -73,18 +72,18 @@ class GrpcBridge:
         self._open_files = ExitStack()
         self._clients: dict[PipeEnd, asyncio.Task[None]] = {}
         self._members: set[PipeEnd] = set()
-        """The clients that have left the door's lobby."""
+        """The authenticated clients, whose connections are no longer pending."""
         self._callers: dict[str, tuple[PipeEnd, Caller | NotTrusted]] = {}
-        """By the name of our end of the client's UNIX connection, which gRPC tells the handler."""
+        """Keyed by the name of our end of the client's UNIX connection, which gRPC reports to the handler as the peer."""
 
     def take(self, connection: asyncio.Transport, received: bytes) -> None:
-        """Serve a client. `received`: what was read from its connection so far."""
+        """Serve a client. `received` holds the bytes that were already read from its connection."""
         who = caller_at(connection)
         admitted: Caller | NotTrusted = who
         try:
             self._door.admit(connection, who)
         except NotTrusted as error:
-            admitted = error  # a removed machine is told so; a plain client does not get as far as gRPC
+            admitted = error  # a removed machine gets this error; a plaintext client does not reach gRPC
         if admitted is not who and not who.is_encrypted:
             connection.abort()
             return
@@ -98,7 +97,7 @@ class GrpcBridge:
             self._recognise(client, who)
 
     def _recognise(self, client: PipeEnd, who: Caller) -> None:
-        """Take a client out of the lobby if it has proved who it is. A token comes only with a call."""
+        """Remove a client from the pending connections if it is authenticated. A token arrives only with a call."""
         pending_connections, end = self._door.pending_connections, client.transport.abort
         if end in pending_connections and len(self._members) < _MEMBERS_MAX and self._door.keeper.knows(who):
             pending_connections.leave(end)
@@ -149,7 +148,7 @@ class GrpcBridge:
             service, _, name = method.removeprefix("/").rpartition("/")
             handler = grpc.method_handlers_generic_handler(service, {name: self._unary(grpc, method)})
             server.add_generic_rpc_handlers((handler,))
-        # The socket loses its name at once. So no other user can reach it, and a killed process leaves no file.
+        # The socket is unlinked immediately, so no other user can reach it, and a killed process leaves no file.
         with TemporaryDirectory(prefix="sixfold-") as folder:
             path = f"{self._hold(folder)}/grpc"
             server.add_insecure_port(f"unix:{path}")
@@ -158,7 +157,7 @@ class GrpcBridge:
         return server
 
     def _hold(self, path: str) -> str:
-        """Another path to this file. It fits into a UNIX address, and works after the file was deleted."""
+        """Return a /proc path to this file, which fits into a UNIX address and still works after the file is unlinked."""
         file = os.open(path, os.O_PATH)
         self._open_files.callback(os.close, file)
         return f"/proc/self/fd/{file}"
@@ -181,13 +180,13 @@ class GrpcBridge:
         return grpc.unary_unary_rpc_method_handler(answer)
 
     async def stop(self) -> None:
-        """Call this when no more connections can come."""
-        await asyncio.sleep(0)  # the newest client's task must ask for the lock before we do
+        """Stop the gRPC server, and close all connections. Call this only after the listener has closed."""
+        await asyncio.sleep(0)  # the newest client's task must queue for the lock before we do
         async with self._starting:
             if self._server is not None:
                 await self._server.stop(_GRACE_S)
         if tasks := list(self._clients.values()):
-            await asyncio.wait(tasks, timeout=_GRACE_S)  # the last answers are still in the pipes
+            await asyncio.wait(tasks, timeout=_GRACE_S)  # the last responses are still being relayed
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

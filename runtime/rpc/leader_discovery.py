@@ -1,7 +1,7 @@
 """Finds the leader among several control planes.
 
-Wherever the address of a control plane is taken, it may be a list, `a:5450,b:5450,c:5450`, or the absolute path of a file
-with such a list. A request is sent once, to one address: the caller decides whether to repeat it.
+The address of a control plane may always be a list, `a:5450,b:5450,c:5450`, or the absolute path of a file with such a
+list. A request is sent once, to one address: the caller decides whether to retry.
 """
 
 import argparse
@@ -14,13 +14,13 @@ from runtime.addresses import address_argument, host_and_port
 from volume.errors import DeadlineExceeded, NotTrusted, PeerUnavailable, VolumeError
 
 WHO_ANSWERS: Final = "/sixfold.runtime.Streams/WhoAnswers"
-"""Every server answers with its own address. A control plane that stands by passes connections on to the leader."""
+"""The RPC method that returns a server's address. A standby control plane relays connections, so the leader answers."""
 
 _TIMEOUT_S: Final = 1.0
-"""While a request waits, the leader must show this often that it lives. Otherwise the others are asked."""
+"""While a request is in flight, the leader is probed at this interval. If it does not respond, the others are asked."""
 
 Call = Callable[[str, str, bytes, float], Awaitable[bytes]]
-"""Takes one address, method, request and timeout."""
+"""Sends one request. The arguments are a single address, the method, the request and the timeout."""
 
 
 def names_several(control: str) -> bool:
@@ -28,7 +28,7 @@ def names_several(control: str) -> bool:
 
 
 def addresses_in(control: str) -> list[str]:
-    """Raises PeerUnavailable if the file cannot be read, or has no such list."""
+    """Return the addresses of the control planes. Raises PeerUnavailable if the list is unreadable or malformed."""
     try:
         text = Path(control).read_text() if control.startswith("/") else control
         found = text.replace(",", " ").split()
@@ -40,7 +40,7 @@ def addresses_in(control: str) -> list[str]:
 
 
 def control_argument(text: str) -> str:
-    """For argparse. A file need not exist yet."""
+    """Validate a control plane address for argparse. A file need not exist yet."""
     if text.startswith("/"):
         return text
     if not (found := text.replace(",", " ").split()):
@@ -49,6 +49,8 @@ def control_argument(text: str) -> str:
 
 
 class ControlPlanes:
+    """A client for a set of control planes, which sends each request to the current leader."""
+
     def __init__(self, control: str, call: Call) -> None:
         self._control = control
         self._call = call
@@ -79,7 +81,8 @@ class ControlPlanes:
             watching.cancel()
 
     async def _until_replaced(self, leader: str) -> None:
-        """A stream would notice a host that is cut off only after eight seconds."""
+        """Return once another control plane leads. The stream alone would detect a partitioned host only after eight
+        seconds."""
         while True:
             await asyncio.sleep(_TIMEOUT_S)
             if await self._lives(leader, _TIMEOUT_S):
@@ -104,10 +107,10 @@ class ControlPlanes:
         except (PeerUnavailable, DeadlineExceeded):
             raise
         except VolumeError:
-            return address  # an earlier release, or a refusal that the request itself will get, too
+            return address  # an earlier release, or a rejection that the request itself will get, too
 
     async def _find(self, addresses: list[str], timeout_s: float) -> str:
-        """Ask all at once. Raises PeerUnavailable."""
+        """Ask all addresses concurrently for the leader. Raises PeerUnavailable or NotTrusted."""
 
         async def ask(address: str) -> str | VolumeError:
             try:

@@ -1,4 +1,4 @@
-"""The two messages of every commit: ordinary log, and its acknowledgement. Also the ordinary heartbeat and its reply."""
+"""Codecs for the common-case messages between writer and storage node: log, acknowledgement, heartbeat and its reply."""
 
 from typing import Final
 
@@ -24,13 +24,15 @@ def _varint(value: int) -> bytes:
 
 
 def encode_log(volume: VolumeId, epoch: Epoch, vdl: Lsn, frames: list[bytes]) -> bytes:
-    """An AppendRequest whose read floor is the VDL. We encode the field `frames`, since protobuf would copy it twice."""
+    """Encode an AppendRequest whose read floor is the VDL. `frames` is encoded by hand, since protobuf would copy it
+    twice."""
     head = AppendRequest(volume=volume, epoch=epoch, vdl=vdl, read_floor=vdl).SerializeToString()
     return b"".join([head, _FRAMES_KEY, _varint(sum(map(len, frames))), *frames])
 
 
 def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
-    """The checked frames, the VDL and the read floor of an AppendRequest. None if it says more than this, or is damaged."""
+    """Return the verified frames, the VDL and the read floor of an AppendRequest, or None if it has other content or is
+    corrupt."""
     try:
         request = AppendRequest.FromString(message)
         frames = [] if request.beat or request.membership else split_frames(request.frames)
@@ -40,7 +42,7 @@ def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn]
 
 
 def read_heartbeat(message: bytes) -> AppendRequest | None:
-    """An AppendRequest that is only a heartbeat. None if it also has log or memberships, or is damaged."""
+    """Decode an AppendRequest that is only a heartbeat. Return None if it has log or memberships, or is corrupt."""
     if len(message) > HEADER_SIZE:
         return None
     try:
@@ -51,7 +53,7 @@ def read_heartbeat(message: bytes) -> AppendRequest | None:
 
 
 def read_confirmation(message: bytes) -> int:
-    """The heartbeat that an AppendReply confirms. 0 if it says more than this, or is damaged."""
+    """Return the heartbeat that an AppendReply confirms, or 0 if the reply has other content or is corrupt."""
     if not message.startswith(_HEARTBEAT_KEY):
         return 0
     try:
@@ -62,12 +64,12 @@ def read_confirmation(message: bytes) -> int:
 
 
 def encode_ack(group: GroupId, scl: Lsn) -> bytes:
-    """An AppendReply that tells the SCL of one group."""
+    """Encode an AppendReply with the SCL of one group."""
     return AppendReply(group=[group], scl=[scl]).SerializeToString()
 
 
 def read_ack(message: bytes) -> tuple[GroupId, Lsn] | None:
-    """The group and the SCL of an AppendReply. None if it says more than this, or is damaged."""
+    """Return the group and the SCL of an AppendReply, or None if it has other content or is corrupt."""
     try:
         reply = AppendReply.FromString(message)
     except DecodeError:

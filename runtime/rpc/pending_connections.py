@@ -1,7 +1,7 @@
-"""Room for the connections of a port whose callers have not proved who they are. They take none from those that have.
+"""Limits a port's unauthenticated connections, which have their own quota and cannot displace authenticated ones.
 
-A new connection always gets in. If the lobby is full, the host with the most connections loses its oldest one. So a flood
-pushes out only itself, and a caller from another host has the time for its handshake.
+A new connection is always accepted. At the limit, the host with the most pending connections loses its oldest one. A
+flood therefore evicts only its own connections, and a client on another host has time for its handshake.
 """
 
 import asyncio
@@ -13,23 +13,25 @@ from runtime.rpc.callers import Caller
 
 PENDING_MAX: Final = 500
 STAY_S_MAX: Final = 10.0
-"""Enough for a stranger to ask for the authority's certificate, or to be told why its token is refused."""
+"""Long enough for an unauthenticated client to fetch the CA's certificate, or to learn why its token is rejected."""
 
 End = Callable[[], None]
-"""Ends a connection. It also stands for that connection."""
+"""Closes a connection. The callable also identifies that connection."""
 
 OnRefusal = Callable[[Caller, str], None]
-"""Is told who was refused, and why."""
+"""A callback that receives the rejected client and the reason."""
 
 
 class PendingConnections:
+    """The connections of one port that have not authenticated yet, limited in number and in lifetime."""
+
     def __init__(self, on_refusal: OnRefusal = lambda who, reason: None, stay_s: float | None = None) -> None:
-        """`stay_s` replaces STAY_S_MAX."""
+        """`stay_s` overrides STAY_S_MAX."""
         self._on_refusal = on_refusal
         self._stay_s = stay_s
         self._pending: dict[End, tuple[Caller, asyncio.TimerHandle]] = {}
         self._by_host: dict[str, list[End]] = {}
-        """The oldest first."""
+        """Each host's connections, oldest first."""
 
     def enter(self, end: End, who: Caller) -> None:
         late = "it has shown no certificate or valid token in time"
@@ -42,7 +44,7 @@ class PendingConnections:
 
     @contextmanager
     def holding(self, end: End, who: Caller) -> Iterator[None]:
-        """Keep a connection in the lobby for the length of the block."""
+        """Count a connection as pending for the duration of the block."""
         self.enter(end, who)
         try:
             yield
@@ -53,7 +55,7 @@ class PendingConnections:
         return end in self._pending
 
     def leave(self, end: End) -> None:
-        """The connection has ended, or its caller is known now. Safe to repeat."""
+        """Remove a connection that has closed or authenticated. This is idempotent."""
         if end not in self._pending:
             return
         who, timer = self._pending.pop(end)

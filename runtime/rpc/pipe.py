@@ -1,11 +1,11 @@
-"""Joins two connections: each one sends what the other receives. When one ends, so does the other."""
+"""Relays bytes between two connections in both directions. When one closes, the other is closed too."""
 
 import asyncio
 from typing import cast
 
 
 class PipeEnd(asyncio.Protocol):
-    """`early`: bytes that were read from this connection before."""
+    """One of the two connections of a relay. `early` holds the bytes that were already read from it."""
 
     def __init__(self, early: bytes = b"") -> None:
         self.closed = asyncio.Event()
@@ -24,7 +24,7 @@ class PipeEnd(asyncio.Protocol):
                 target.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's are no subclass
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
 
     def data_received(self, data: bytes) -> None:
         if self._other is None:

@@ -1,6 +1,7 @@
-"""A connection that another machine passes on, inside that machine's own TLS connection to us.
+"""A client's connection that another machine relays to us, tunnelled in that machine's TLS connection.
 
-It looks like a plain socket from the caller's address. So the caller never gets the rights of the machine's certificate.
+It appears as a plaintext socket from the client's address, so the client never gains the privileges of the machine's
+certificate.
 """
 
 import asyncio
@@ -12,6 +13,8 @@ from volume.errors import InvalidRequest
 
 
 class _RelayedSocket:
+    """A transport that reports the relayed client as its peer, and delegates everything else to the tunnel."""
+
     def __init__(self, outer: asyncio.Transport, peer: tuple[str, int]) -> None:
         self._outer = outer
         self._peer = peer
@@ -24,7 +27,7 @@ class _RelayedSocket:
 
 
 def relayed(outer: asyncio.Transport, address: str) -> asyncio.Transport:
-    """`address`: the caller's. Raises InvalidRequest."""
+    """Wrap the tunnel as a connection from the client at `address`. Raises InvalidRequest."""
     try:
         host, port = host_and_port(address)
         ip_address(host)

@@ -1,7 +1,7 @@
 """One end of a long-lived stream over a socket, plain or with TLS. stream_client.py opens it, stream_server.py accepts it.
 
-If one end hears nothing for SILENCE_S, it gives up the stream. Measured against gRPC (a batch to six processes and back,
-2 cores): 0.18 instead of 1.16 ms, and 0.6 instead of 2.7 ms of CPU time over all seven processes.
+An end that receives nothing for SILENCE_S fails the stream. Measured against gRPC (a batch to six processes and back, 2
+cores): 0.18 instead of 1.16 ms, and 0.6 instead of 2.7 ms of CPU time over all seven processes.
 """
 
 import asyncio
@@ -22,23 +22,23 @@ from volume.limits import MESSAGE_BYTES_MAX, MIB
 
 PING_S: Final = 2.0
 SILENCE_S: Final = 8.0
-"""A peer that is silent for this long is lost. It has sent neither data nor four pings."""
+"""A peer that has sent nothing for this long, and so has missed four pings, is considered dead."""
 
 _UNREAD_BYTES_MAX: Final = 4 * MIB
-"""While more bytes than this wait for `receive`, the socket is not read. That slows the sender down."""
+"""While more bytes than this wait for `receive`, the socket is not read. That applies backpressure to the sender."""
 
 _UNSENT_BYTES_MAX: Final = 1 * MIB
 """While the socket has more bytes than this to send, `send` waits."""
 
 _COPY_BYTES_MAX: Final = 64 * 1024
-"""Up to this size, head and payload are written in one piece. Copying costs less than a second write."""
+"""Up to this size, header and payload are concatenated, because the copy costs less than a second write."""
 
 
 _BUFFER_BYTES: Final = 64 * 1024
-"""The size of the read buffer. A larger message is read into memory of its own."""
+"""The size of the read buffer. A larger message is read into a separate buffer."""
 
 _spare: Final[deque[bytearray]] = deque(maxlen=2)
-"""Memory that held large messages. Using it again saves clearing it, and its page faults. `_check_peer` frees it."""
+"""A pool of buffers for large messages. Reuse avoids zeroing and page faults. `_check_peer` empties it."""
 
 _due: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, "WeakSet[SocketStream]"]()
 """The streams that each event loop checks at its next tick. They share a timer, because a node may have hundreds."""
@@ -50,7 +50,7 @@ def _check_peers(loop: asyncio.AbstractEventLoop) -> None:
 
 
 class SocketStream(asyncio.BufferedProtocol):
-    """One end of a stream (runtime.rpc.transport.Stream). It is also the protocol object that asyncio calls."""
+    """One end of a stream (runtime.rpc.transport.Stream), and the asyncio protocol of its socket."""
 
     def __init__(self, doing: str) -> None:
         self._doing = doing
@@ -60,29 +60,29 @@ class SocketStream(asyncio.BufferedProtocol):
         self._socket: asyncio.Transport | None = None
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
         self._filled = 0
-        """The buffer begins with this many bytes of a packet that is not complete yet."""
+        """The buffer begins with this many bytes of an incomplete packet."""
         self._large: memoryview | None = None
-        """Memory for the payload of a message that is larger than the buffer. `_large_filled` bytes of it have come."""
+        """The payload of a message that is larger than the buffer. `_large_filled` bytes of it have arrived."""
         self._large_filled = 0
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
         self._receiver: asyncio.Future[None] | None = None
         self._taker: Taker | None = None
         self._room: asyncio.Future[None] | None = self._loop.create_future()
-        """While this is not None, `send` waits for it: for the connection, or until the socket has sent enough."""
+        """While this is not None, `send` waits for it: until the socket is connected, or its write buffer has drained."""
         self._reading = True
         self._ended = False
         self._broken: VolumeError | None = None
         self._heard = self._loop.time()
         self._has_sent = False
-        """Has anything been sent since the last `_check_peer`?"""
+        """Whether anything was sent since the last `_check_peer`."""
         self.connecting: asyncio.Future[None] | None = None
         """The task that connects. It is only kept so that it is not garbage-collected."""
 
-    # runtime.transport.Stream
+    # runtime.rpc.transport.Stream
 
     async def send(self, message: bytes) -> None:
-        """Raises PeerUnavailable once the stream is broken."""
+        """Send a message, waiting for buffer space. Raises PeerUnavailable once the stream has failed."""
         if len(message) > MESSAGE_BYTES_MAX:
             raise InvalidRequest(f"{self._doing}: {len(message)} bytes in one message")
         while self._room is not None and self._broken is None:
@@ -130,7 +130,7 @@ class SocketStream(asyncio.BufferedProtocol):
         self._arrived_bytes -= len(message)
         if not self._reading and self._arrived_bytes <= _UNREAD_BYTES_MAX and self._socket is not None:
             self._reading = True
-            self._heard = self._loop.time()  # until now we did not read, so we could not hear the peer
+            self._heard = self._loop.time()  # reading was paused, so the silence was not the peer's fault
             self._socket.resume_reading()
         return message
 
@@ -140,8 +140,10 @@ class SocketStream(asyncio.BufferedProtocol):
     # For fast paths
 
     def lend(self) -> Channel | None:
-        """The socket, if a taker waits for the next message, and nothing is half read or half sent. Until `take_back`,
-        nothing else may use the stream."""
+        """Lend the socket to a fast path. Nothing else may use the stream until `take_back`.
+
+        Return None unless a `take` callback waits for the next message, and nothing is partly read or partly sent.
+        """
         below = self._socket
         if self._taker is None or self._receiver is None or self._receiver.done() or not self._reading:
             return None
@@ -162,7 +164,8 @@ class SocketStream(asyncio.BufferedProtocol):
         return Channel(fd) if layer is None else Channel(fd, layer.decrypt, layer.encrypt)
 
     def take_back(self, unread: bytes, unsent: bytes) -> None:
-        """A fast path has received `unread`, and not used it. The socket has refused `unsent`, which is encrypted already."""
+        """Resume after a fast path. It received `unread` but did not process it, and could not send `unsent` (already
+        encrypted)."""
         assert self._socket is not None
         if unsent and not self._socket.is_closing():
             (self._socket.below if isinstance(self._socket, TlsLayer) else self._socket).write(unsent)
@@ -174,12 +177,12 @@ class SocketStream(asyncio.BufferedProtocol):
             buffer[:size], unread = unread[:size], unread[size:]
             self._split(size)
 
-    # The socket's side
+    # asyncio.BufferedProtocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
         self._socket.set_write_buffer_limits(high=_UNSENT_BYTES_MAX)
-        with suppress(OSError):  # the peer has hung up already
+        with suppress(OSError):  # the peer has already disconnected
             if raw := transport.get_extra_info("socket"):
                 raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._broken is not None:
@@ -201,7 +204,7 @@ class SocketStream(asyncio.BufferedProtocol):
         self._deliver()
 
     def _split(self, size: int) -> None:
-        """This many bytes have come into the memory of `get_buffer`. Queue the messages that are complete."""
+        """Queue the messages that are complete after `size` more bytes have arrived in the buffer of `get_buffer`."""
         self._heard = self._loop.time()
         if self._large is not None:
             self._large_filled += size
@@ -235,7 +238,7 @@ class SocketStream(asyncio.BufferedProtocol):
                 self._socket.pause_reading()
 
     def _take(self, end: int, at: int = 0) -> int:
-        """Take the complete packets between `at` and `end` of the buffer. Returns where the rest begins."""
+        """Consume the complete packets between `at` and `end` of the buffer. Return the offset of the remainder."""
         buffer = self._buffer
         while end - at >= HEAD.size:
             length, kind = HEAD.unpack_from(buffer, at)
@@ -283,7 +286,7 @@ class SocketStream(asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         self.fail(PeerUnavailable(f"{self._doing}: {error or 'the connection was closed'}"))
 
-    # Both
+    # Shared by both interfaces
 
     def _write(self, kind: int, payload: bytes) -> None:
         if self._socket is None or self._socket.is_closing():
@@ -296,7 +299,7 @@ class SocketStream(asyncio.BufferedProtocol):
             self._socket.writelines((head, payload))
 
     def _check_peer(self) -> None:
-        """Break the stream if the other end is silent. Send a ping if we have sent nothing, so that the other end hears us."""
+        """Fail the stream if the peer has timed out. Send a keepalive ping if nothing was sent since the last check."""
         _spare.clear()
         if self._broken is not None:
             return
@@ -316,7 +319,7 @@ class SocketStream(asyncio.BufferedProtocol):
         due.add(self)
 
     def fail(self, why: VolumeError) -> None:
-        """Break the stream. `send` and `receive` raise at both ends from now on, and messages under way are lost."""
+        """Abort the stream. `send` and `receive` raise at both ends from now on, and messages in flight are lost."""
         if self._broken is not None:
             return
         self._broken = why
@@ -328,7 +331,8 @@ class SocketStream(asyncio.BufferedProtocol):
         self.resume_writing()
 
     def finish(self, error: VolumeError | None) -> None:
-        """Close the stream after its handler is done. The other end gets the remaining messages, and the error if any."""
+        """Close the stream after its handler has returned. The peer receives the remaining messages, and the error if
+        any."""
         if error is None:
             self._write(END, b"")
         else:

@@ -1,9 +1,10 @@
-"""Transport between our processes. A server has one port, and a client's first bytes tell what it speaks.
+"""The network transport between our processes. A server has one port, and detects the protocol from a client's first bytes.
 
-Our own processes use streams (socket_stream.py), also for calls (calls.py). In Python, a message over gRPC costs about
-four times as much CPU, and gRPC's threads wake up even when there is nothing to do. Other programs use gRPC (grpc_bridge.py).
+Our own processes use streams (socket_stream.py), also for unary calls (calls.py). In Python, a message over gRPC costs
+about four times as much CPU, and gRPC's threads wake up even when idle. Other programs use gRPC (grpc_bridge.py).
 
-Release 0.1.0 has its streams at a second port, which the gRPC request Locate tells. We answer and ask that request.
+Release 0.1.0 serves its streams on a second port, which the gRPC method Locate returns. We both serve and call that
+method.
 """
 
 from functools import partial
@@ -26,10 +27,12 @@ _LOCATE: Final = "/sixfold.runtime.Streams/Locate"
 _CALLS: Final = "/sixfold.runtime.Streams/Calls"
 
 PROTOCOL: Final = 3
-"""The version of the contracts. A release that does not understand the previous one raises it, and STREAM_FORMAT too."""
+"""The protocol version. A release that is incompatible with the previous one increases it, and STREAM_FORMAT too."""
 
 
 class GrpcServer:
+    """The server of one port, which serves the same handlers over our streams and over gRPC."""
+
     def __init__(self, handlers: Handlers, admission: Admission) -> None:
         self.address = ""
         self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, admission)
@@ -70,10 +73,12 @@ async def _locate(address: str) -> tuple[int, str]:
 
 
 class SocketTransport:
+    """The `Transport` over TCP sockets. It keeps one stream of calls open to each address."""
+
     def __init__(
         self, tls: Tls | None = None, token: str = "", *, unused_s: float = 0.0, deployment: str = ""
     ) -> None:
-        """Without `tls`, a token that ends in an authority's hash is enough for TLS. Raises InvalidRequest.
+        """Without `tls`, a token that ends in a CA's hash enables TLS. Raises InvalidRequest.
 
         Calls explains `unused_s`, and runtime/deployment.py the deployment ID.
         """
@@ -90,7 +95,7 @@ class SocketTransport:
         self._control_planes: dict[str, ControlPlanes] = {}
 
     async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
-        """`address` may name several control planes (leader_discovery.py)."""
+        """Send one request. `address` may name several control planes (leader_discovery.py)."""
         if not names_several(address):
             return await self._call_one(address, method, request, timeout_s)
         if address not in self._control_planes:
@@ -111,7 +116,7 @@ class SocketTransport:
     async def serve(
         self, address: str, handlers: Handlers, keeper: AdmissionPolicy | None = None
     ) -> GrpcServer:
-        """Raises OSError if the address is in use."""
+        """Start a server. Raises OSError if the address is in use."""
         server = GrpcServer(handlers, Admission(self.tls, keeper, self._deployment))
         await server.start(address)
         return server

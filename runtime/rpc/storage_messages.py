@@ -1,4 +1,4 @@
-"""Translates those messages of proto/storage.proto that several services read: memberships, tails of segments, pages."""
+"""Converts the messages of proto/storage.proto that several services use: memberships, segment tails and pages."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
@@ -16,7 +16,7 @@ from volume.timeline import Timeline
 
 
 def membership_of(epoch: int, told: Iterable[pb.Member], doing: str) -> QuorumSet:
-    """Raises InvalidRequest unless these are members of one group."""
+    """Decode a membership. Raises InvalidRequest unless the members form a valid group."""
     members = tuple(Member(each.slot, each.node, each.address, each.az, each.filling) for each in told)
     problem = problem_with(members)
     if problem or epoch < 1:
@@ -53,7 +53,7 @@ def pages_message(id: int, found: PackedPages, asked: Sequence[PageNumber]) -> p
 
 
 def pages_of(told: pb.ReadPagesReply, asked: Sequence[PageNumber]) -> PackedPages:
-    """Raises InvalidRequest if the message contradicts itself or the request."""
+    """Decode the reply to a read. Raises InvalidRequest if it is inconsistent, or does not match the request."""
     blocks = told.block[:]
     described = cast("list[PageNumber]", told.page[:]) if blocks else asked
     return PackedPages(blocks, told.block_crc[:], _singles_of(told, described) if described else {})
@@ -77,7 +77,7 @@ def _singles_of(told: pb.ReadPagesReply, pages: Sequence[PageNumber]) -> dict[Pa
 
 
 def tail_of(group: GroupId, slot: int, told: pb.PromiseReply) -> SegmentTail:
-    """Raises InvalidRequest if the message contradicts itself."""
+    """Decode the reply to a promise. Raises InvalidRequest if it is inconsistent."""
     if len(told.run_first) != len(told.run_last):
         raise InvalidRequest(f"read tail of pg{group}/{slot}: runs do not pair up")
     return SegmentTail(

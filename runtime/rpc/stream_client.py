@@ -1,4 +1,4 @@
-"""Opens streams: with TLS if the cluster has it, and at the second port of a process of release 0.1.0."""
+"""Opens streams: with TLS if the deployment uses it, and on the second port of a process of release 0.1.0."""
 
 import asyncio
 import ssl
@@ -17,13 +17,13 @@ _REFUSAL_BYTES_MAX: Final = 1000
 
 
 class _Handshake(asyncio.BufferedProtocol):
-    """Sends a hello, and reads the server's first bytes. After a welcome, the stream takes the connection over."""
+    """The client's handshake: it sends a hello, and after the server's welcome passes the connection to the stream."""
 
     def __init__(self, stream: asyncio.BaseProtocol, hello: bytes, tls: ClientTls | None = None) -> None:
         self.answer = b""
         self.done = asyncio.Event()
         self.refusal: VolumeError | None = None
-        """Why one end does not trust the other."""
+        """Why one peer has rejected the other."""
         self.has_shaken_hands = False
         self._stream = stream
         self._hello = hello
@@ -62,13 +62,13 @@ class _Handshake(asyncio.BufferedProtocol):
             self._socket.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        # A peer with the wrong version speaks no TLS at all.
+        # WRONG_VERSION_NUMBER means that the peer does not speak TLS at all.
         if isinstance(error, ssl.SSLError) and error.reason != "WRONG_VERSION_NUMBER":
             self.refusal = NotTrusted(explained(error))
         self.done.set()
 
     async def ask(self, host: str, port: int, context: ssl.SSLContext | None = None) -> bytes:
-        """The server's first bytes; fewer or none if it closes the connection. Raises NotTrusted."""
+        """Connect, and return the server's first bytes, or fewer if it closes the connection. Raises NotTrusted."""
         protocol = self if context is None else TlsLayer(context, self, self.connection_made)
         connection, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
         try:
@@ -82,7 +82,8 @@ class _Handshake(asyncio.BufferedProtocol):
 
 
 async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.BaseProtocol) -> None:
-    """Connect `end` to a server that treats its bytes as those of the caller at that address. Raises OSError, VolumeError."""
+    """Connect `end` to a server that attributes its bytes to the client at the address `caller`. Raises OSError,
+    VolumeError."""
     opening = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
     if await opening.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
         raise PeerUnavailable(f"relay to {address}: the peer has hung up")
@@ -96,16 +97,16 @@ def connect(
     token: str = "",
     deployment: str = "",
 ) -> SocketStream:
-    """Open a stream. It can be used at once: `send` and `receive` wait for the connection.
+    """Open a stream. It is usable immediately: `send` and `receive` wait for the connection.
 
-    `locate` is called if the address speaks only gRPC. It returns the port of the streams, and the name of their process.
+    `locate` is called if the address speaks only gRPC. It returns the port of the streams, and the ID of their process.
     """
     doing = f"{method} at {address}"
     stream = SocketStream(doing)
     hello = hello_for(f"{method} {token}" if token else method, deployment)
 
     async def reach_with_tls(tls: ClientTls, host: str, port: int) -> bool:
-        """False if the peer has no TLS, and the cluster still accepts that."""
+        """Connect with TLS. Return False if the peer has no TLS, and the deployment still accepts plaintext."""
         opening = _Handshake(stream, hello, tls)
         if await opening.ask(host, port, await tls.client_context(address)) == WELCOME:
             return True
@@ -116,7 +117,7 @@ def connect(
     async def reach(host: str, port: int) -> None:
         if tls is not None and await reach_with_tls(tls, host, port):
             return
-        # A gRPC server may hang up on our hello without a word. To a silent client it speaks first.
+        # A gRPC server may close the connection on our hello without a response. To a silent client it speaks first.
         answer = await _Handshake(stream, hello, tls).ask(host, port) or await _Handshake(stream, b"").ask(
             host, port
         )

@@ -1,4 +1,4 @@
-"""The bytes of a stream.
+"""The wire format of a stream.
 
     hello, client to server   8 bytes "SXSTREAM", u16 STREAM_FORMAT, u16 size of the name, the name: "METHOD", or
                               "PROCESS@METHOD" if the client knows which process it expects; then " TOKEN" if it has one
@@ -9,7 +9,7 @@
     0 message any bytes
     1 end     empty; this end sends no more messages
     2 error   "ClassName: message", the VolumeError that the server's handler has raised
-    3 ping    empty; an end sends it when it has sent no other packet for a while. Directly behind its hello, a client
+    3 ping    empty; an end sends it when it has sent no other packet for a while. Directly after its hello, a client
               may send one with its deployment ID (runtime/deployment.py). Older releases ignore that payload
 
 Integers are little-endian. A hello with the name "RELAY_METHOD HOST:PORT" opens no stream: after the welcome, the
@@ -32,7 +32,7 @@ RELAY_METHOD: Final = "/sixfold.runtime.Streams/Relay"
 GRPC_CLIENT: Final = b"PRI * HT"
 """The first bytes of a gRPC client."""
 GRPC_SERVER: Final = b"\4\0"
-"""The fourth and fifth byte of a gRPC server: type and flags of HTTP/2's frame SETTINGS."""
+"""The fourth and fifth byte from a gRPC server: the type and flags of HTTP/2's SETTINGS frame."""
 
 _MAGIC: Final = b"SXSTREAM"
 _HELLO: Final = struct.Struct("<8sHH")
@@ -45,7 +45,8 @@ def hello_for(name: str, deployment: str = "") -> bytes:
 
 
 def read_hello(data: bytes) -> tuple[str, int] | None:
-    """The name, and the size of the whole hello. None if more bytes are needed. Raises InvalidRequest, UnknownFormat."""
+    """Return the name in a hello and the hello's size, or None if it is incomplete. Raises InvalidRequest,
+    UnknownFormat."""
     if not any(known.startswith(data[: len(known)]) for known in (_MAGIC, GRPC_CLIENT)):
         raise InvalidRequest("open a stream: the peer does not speak our protocol")
     if len(data) < _HELLO.size:

@@ -1,6 +1,7 @@
-"""Accepts the connections of a port. A client's first bytes tell whether it speaks TLS, gRPC or our streams.
+"""Accepts the connections of a port. A client's first bytes show whether it speaks TLS, gRPC or our streams.
 
-Each connection begins in the door's lobby, and counts against _MEMBERS_MAX only once the door knows its caller.
+Each connection starts as pending (pending_connections.py). It counts against _MEMBERS_MAX only once its client is
+authenticated.
 """
 
 import asyncio
@@ -37,9 +38,9 @@ class _Accepted(SocketStream):
         self._door = server.admission
         self._greeted = False
         self._is_foreign = False
-        """The client has named another deployment ID, so none of its messages may reach the handler."""
+        """True if the client has sent a different deployment ID, so none of its messages may reach the handler."""
         self._before_tls: Caller | None = None
-        """Who has begun TLS on this connection."""
+        """The client that started TLS on this connection, as known before the handshake."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -54,7 +55,7 @@ class _Accepted(SocketStream):
         return super()._take(end, at)
 
     def _take_hello(self, end: int) -> int:
-        """Returns how many bytes it has used. Raises VolumeError."""
+        """Handle the client's first bytes, and return how many were consumed. Raises VolumeError."""
         data = bytes(self._buffer[:end])
         assert self._socket is not None
         if data[0] == FIRST_BYTE and self._door.tls is not None and self._before_tls is None:
@@ -94,7 +95,7 @@ class _Accepted(SocketStream):
             super()._on_packet(kind, payload)
 
     def _take_relayed(self, connection: asyncio.Transport, address: str) -> None:
-        """The caller behind the relay begins as every new connection does, with its own TLS."""
+        """Accept a relayed client as a new connection, which negotiates its own TLS."""
         self._door.admit(connection, relay := caller_at(connection))
         if not relay.name:
             self._door.keeper.reject(relay, reason := "only a machine may pass a connection on")
@@ -105,7 +106,7 @@ class _Accepted(SocketStream):
         stream.connection_made(inner)
 
     def _give_up_connection(self) -> asyncio.Transport:
-        """End this stream, and leave its connection open."""
+        """Fail this stream, and return its connection, which stays open."""
         assert self._socket is not None
         connection, self._socket = self._socket, None
         self.connection_lost(None)
@@ -129,7 +130,8 @@ class _Accepted(SocketStream):
 
 
 class StreamServer:
-    """Answers streams until it is stopped. `on_grpc_client` gets the connection and the first bytes of such a client."""
+    """The listener and the open streams of one port. `on_grpc_client` receives a gRPC client's connection and first
+    bytes."""
 
     def __init__(
         self,
@@ -158,7 +160,7 @@ class StreamServer:
         return stream
 
     def add_member(self, stream: _Accepted) -> None:
-        """Raises PeerUnavailable if there is no room."""
+        """Count the stream as authenticated. Raises PeerUnavailable at the connection limit."""
         if len(self._members) >= _MEMBERS_MAX:
             raise PeerUnavailable("open a stream: too many connections")
         self.admission.pending_connections.leave(stream.cancel)
@@ -170,7 +172,7 @@ class StreamServer:
         self._streams.pop(stream, None)
 
     def begin(self, stream: _Accepted, name: str, who: Caller) -> None:
-        """Serve the method that the client has named."""
+        """Start the handler of the method that the client has requested."""
         self._streams[stream] = asyncio.create_task(self._run(stream, name, who))
 
     async def _run(self, stream: _Accepted, name: str, who: Caller) -> None:
@@ -178,7 +180,7 @@ class StreamServer:
         process, _, method = name.rpartition("@")
         try:
             if process not in ("", self.process):
-                # Another process had our port before. Its clients must not take our answers for answers of that process.
+                # Another process had this port before. Its clients must not mistake our responses for that process's.
                 raise PeerUnavailable("open a stream: it was meant for a process that is gone")
             if method not in self._handlers:
                 raise InvalidRequest(f"open a stream: no method is called {method!r}")

@@ -1,6 +1,6 @@
-"""TLS for a client that has only a token, `SECRET.HASH`: the hash tells which authority the server must have.
+"""TLS for a client that has only a token, `SECRET.HASH`. The hash pins the server's certificate authority (CA).
 
-The client asks for the authority's certificate without checking who answers, and sends nothing else on that connection.
+The client fetches the CA's certificate over an unverified connection, and sends nothing else on that connection.
 """
 
 import asyncio
@@ -22,6 +22,8 @@ def check_token(token: str) -> None:
 
 
 class _Unchecked:
+    """A `ClientTls` that does not verify the server. It is used only to fetch the CA's certificate."""
+
     policy = Policy()
 
     async def client_context(self, address: str) -> ssl.SSLContext:
@@ -32,6 +34,8 @@ class _Unchecked:
 
 
 class TlsByToken(_Unchecked):
+    """A `ClientTls` that trusts only the CA whose hash is in the token."""
+
     def __init__(self, token: str) -> None:
         self._hash = token.rpartition(".")[2]
         self._context: ssl.SSLContext | None = None
@@ -48,11 +52,11 @@ class TlsByToken(_Unchecked):
 
 
 async def ca_at(address: str) -> str:
-    """The certificate that this control plane names as its authority. Nothing proves that."""
+    """Fetch the CA certificate that this control plane presents. The result is unverified."""
     stream = connect(address, AUTHORITY_METHOD, tls=_Unchecked())
     try:
         told = (await stream.receive() or b"").decode("ascii")
-        # Encoded anew, so that the text has nothing but the bytes that are hashed.
+        # Re-encoding ensures that the text contains only the bytes that are hashed.
         return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(told))
     except ValueError:
         raise NotTrusted(f"{address} has named no valid authority") from None

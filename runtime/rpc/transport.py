@@ -1,33 +1,34 @@
-"""Requests and streams between processes. socket_transport.py is one implementation, the simulator has another."""
+"""The RPC interface between processes. socket_transport.py implements it, and so does the simulation."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
 Taker = Callable[[bytes, bool], bool]
-"""Handles a message without waiting, and returns True. Or it refuses the message, which may then be offered again.
-The second argument says whether the next message has arrived already."""
+"""A callback that handles a message without blocking and returns True, or declines it. A declined message may be
+offered again. The second argument says whether the next message has already arrived."""
 
 
 class Stream(Protocol):
-    """One end of an ordered, reliable stream of messages, until it breaks."""
+    """One end of a message stream. Delivery is ordered and reliable until the stream fails."""
 
     async def send(self, message: bytes) -> None: ...
 
     @property
     def has_room(self) -> bool:
-        """Would `send` return at once?"""
+        """True if `send` would not wait."""
         ...
 
     def send_at_once(self, message: bytes) -> None:
-        """Send without waiting; only while `has_room`."""
+        """Send without waiting. Call this only while `has_room` is true."""
         ...
 
     async def receive(self, take: Taker | None = None) -> bytes | None:
-        """The next message; None after the peer has ended the stream. Raises VolumeError if the stream broke.
+        """Return the next message, or None after the peer has closed the stream. Raises VolumeError if the stream has
+        failed.
 
-        With `take`, returns the first message that `take` refuses, and raises what `take` raises. The other messages wake no
-        task: `take` runs in the socket's callback.
+        With `take`, return the first message that `take` declines, and raise what `take` raises. The other messages
+        wake no task, because `take` runs in the socket's callback.
         """
         ...
 
@@ -50,20 +51,24 @@ class Handlers:
 
 
 class Server(Protocol):
+    """A running RPC server."""
+
     address: str
 
     async def stop(self) -> None: ...
 
 
 class Transport(Protocol):
+    """The network as a process sees it: unary calls, streams and servers."""
+
     async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
-        """Ask once. Raises the handler's VolumeError, PeerUnavailable or DeadlineExceeded."""
+        """Send one request, without retries. Raises the handler's VolumeError, PeerUnavailable or DeadlineExceeded."""
         ...
 
     def open_stream(self, address: str, method: str) -> Stream: ...
 
     async def serve(self, address: str, handlers: Handlers) -> Server:
-        """Answer at "host:port". Port 0 means any free port; the server's `address` has its number."""
+        """Listen at "host:port". Port 0 selects a free port, which the server's `address` reports."""
         ...
 
     async def close(self) -> None: ...

@@ -1,6 +1,7 @@
-"""Makes authorities, keys and certificates, all as PEM text. Its library is large: import this file only where it is needed.
+"""Creates certificate authorities (CAs), keys and certificates, all as PEM text.
 
-Keys are ECDSA P-256, because gRPC refuses Ed25519. A certificate's common name is the name of its machine.
+The `cryptography` library is large, so import this module only where it is needed. Keys are ECDSA P-256, because gRPC
+rejects Ed25519. A certificate's common name is the name of its machine.
 """
 
 import ipaddress
@@ -31,14 +32,16 @@ from volume.errors import InvalidRequest
 _DAY_S: Final = 86_400
 LIFETIME_S: Final = 365 * _DAY_S
 _YOUNG_S: Final = 30 * _DAY_S
-"""An older certificate is renewed. So a machine may be switched off for eleven months."""
+"""A certificate is renewed once it is older than this, so a machine may be switched off for eleven months."""
 _CA_LIFETIME_S: Final = 30 * LIFETIME_S
 _EARLY_S: Final = LIFETIME_S
-"""A certificate is valid this long before it was made. So one that a clock has dated in the future locks nobody out."""
+"""Certificates are backdated by this much, so that one issued by a clock that runs ahead is still valid."""
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateAuthority:
+    """The certificate and the private key of a CA, as PEM."""
+
     certificate: str
     key: str = field(repr=False)
 
@@ -50,16 +53,18 @@ def make_key() -> str:
 
 
 def make_request(key: str) -> str:
-    """A request for a certificate. It proves that its sender has the key; the signer chooses the names."""
+    """Create a certificate signing request. It proves possession of the key; the CA chooses the names."""
     request = x509.CertificateSigningRequestBuilder().subject_name(_named(SHARED_NAME))
     return request.sign(_key(key), hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
 def make_ca(name: str, now: float) -> CertificateAuthority:
-    """No two authorities have the same subject. So TLS calls a foreign certificate foreign, and not damaged."""
+    """Create a CA with a unique subject, so that TLS reports a foreign certificate as an unknown issuer, not as corrupt."""
     key = make_key()
     subject = _named(f"Sixfold {name[:32]} {x509.random_serial_number() % 16**12:012x}")
-    usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)  # it only signs
+    usage = x509.KeyUsage(
+        False, False, False, False, False, True, True, False, False
+    )  # only keyCertSign and cRLSign
     draft = (
         _draft(subject, subject, _key(key).public_key(), now, _CA_LIFETIME_S)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -78,9 +83,9 @@ def sign(
     lifetime_s: float = LIFETIME_S,
     is_engine: bool = False,
 ) -> str:
-    """A certificate for the request's key. `hosts`: IP addresses and DNS names. Raises InvalidRequest.
+    """Issue a certificate for the request's key. `hosts` are IP addresses and DNS names. Raises InvalidRequest.
 
-    An engine's certificate is good for nothing between our processes, since the engine's users may get at its key.
+    An engine's certificate is not valid between our processes, because the engine's users may be able to read its key.
     """
     names = [each for each in dict.fromkeys(hosts) if each and each.lower().rstrip(".") != SHARED_NAME]
     try:
@@ -94,7 +99,7 @@ def sign(
 
 
 def renew(authority: CertificateAuthority, certificate: str, name: str, now: float) -> str:
-    """The certificate of this machine again, valid from now on; empty while it is young. Raises InvalidRequest."""
+    """Reissue this machine's certificate with a new validity, or return "" if renewal is not due. Raises InvalidRequest."""
     try:
         old = x509.load_pem_x509_certificate(certificate.encode())
         old.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate.encode()))
@@ -106,7 +111,7 @@ def renew(authority: CertificateAuthority, certificate: str, name: str, now: flo
     left_s = old.not_valid_after_utc.timestamp() - now
     if left_s > LIFETIME_S - _YOUNG_S and old.not_valid_before_utc.timestamp() <= now:
         return ""
-    # The successor ends no earlier, because this clock may be the wrong one.
+    # The new certificate must not expire before the old one, because this clock may be the wrong one.
     return _issue(authority, old.public_key(), name, listed, now, max(LIFETIME_S, left_s), False)
 
 
@@ -116,7 +121,7 @@ def name_in(certificate: str) -> str:
 
 
 def hosts_in(certificate: str) -> list[str]:
-    """The IP addresses and DNS names that the certificate is valid for."""
+    """Return the IP addresses and DNS names that the certificate is valid for."""
     extensions = x509.load_pem_x509_certificate(certificate.encode()).extensions
     return [str(each.value) for each in extensions.get_extension_for_class(x509.SubjectAlternativeName).value]
 
@@ -146,7 +151,8 @@ def _issue(
 
 
 def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
-    """Fill the first machine's TLS folder. The control plane moves the authority's key from there into the metadata."""
+    """Bootstrap the first machine's TLS directory. The control plane later moves the CA's key from there into the
+    metadata."""
     now, key = time.time(), make_key()
     authority = make_ca("cluster", now)
     write_whole(folder / AUTHORITY_KEY_FILE, authority.key)

@@ -1,11 +1,11 @@
-"""A machine's TLS folder, which all of its processes read. A running process notices new files within two seconds.
+"""A machine's TLS directory, which all of its processes read. A running process reloads changed files within two seconds.
 
-    authority.crt   the cluster's own authority
-    machine.crt     signed by it. A renewed one has the same key, so the two files always fit each other
+    authority.crt   the deployment's certificate authority (CA)
+    machine.crt     signed by the CA. A renewal keeps the key, so the two files always match
     machine.key
-    policy.json     the Policy; without this file, only plain connections are
+    policy.json     the Policy; without this file, only plaintext connections are rejected
 
-Callers know only addresses. So every certificate has the DNS name `sixfold`, and callers check that one.
+Clients know only addresses, so every machine's certificate has the DNS name `sixfold`, and clients verify that name.
 """
 
 import argparse
@@ -37,15 +37,17 @@ LOOK_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Policy:
+    """The deployment-wide rules for connections, as stored in policy.json."""
+
     accepts_plain: bool = False
-    """True until `sixfold secure`, in a cluster that began without certificates."""
+    """True until `sixfold secure`, in a deployment that was created without certificates."""
     removed: tuple[str, ...] = ()
-    """The names of machines whose certificates do not count any more."""
+    """The names of the machines whose certificates are revoked."""
     hosts: tuple[str, ...] = ()
-    """Where clients reach the cluster's endpoints. Each engine's certificate names them all."""
+    """The hosts at which clients reach the endpoints. Each engine's certificate lists them all."""
 
     def refusal(self, name: str | None) -> str:
-        """Why the peer with this certificate is refused; empty if it is not. None stands for a plain connection."""
+        """Return why the peer with this certificate name is rejected, or "" if it is accepted. None means plaintext."""
         if name is None:
             return (
                 "" if self.accepts_plain else "this cluster accepts only TLS: show a certificate or a token"
@@ -54,7 +56,7 @@ class Policy:
 
 
 class ClientTls(Protocol):
-    """What the opener of a connection needs."""
+    """The TLS configuration of the side that opens a connection."""
 
     @property
     def policy(self) -> Policy: ...
@@ -62,11 +64,13 @@ class ClientTls(Protocol):
     async def client_context(self, address: str) -> ssl.SSLContext: ...
 
     def watch(self, connection: asyncio.Transport, name: str | None) -> None:
-        """End this connection when the policy refuses its peer."""
+        """Close this connection as soon as the policy rejects its peer."""
         ...
 
 
 class Tls:
+    """A machine's TLS contexts and policy. It reloads changed files, and closes connections that the policy rejects."""
+
     def __init__(self, folder: Path) -> None:
         self.folder: Final = folder
         self.authority: Final = (folder / AUTHORITY_FILE).read_text()
@@ -80,7 +84,7 @@ class Tls:
 
     @classmethod
     def load(cls, folder: Path) -> "Tls":
-        """Raises InvalidRequest."""
+        """Load the TLS directory. Raises InvalidRequest."""
         try:
             return cls(folder)
         except (OSError, ValueError) as error:
@@ -96,12 +100,12 @@ class Tls:
         return self._context(True, ssl.CERT_OPTIONAL if admits_unauthenticated else ssl.CERT_REQUIRED)
 
     def web_context(self) -> ssl.SSLContext:
-        """For HTTPS: it asks for no certificate."""
+        """Return the context for HTTPS, which requests no client certificate."""
         self.refresh()
         return self._context(True, ssl.CERT_NONE)
 
     def refresh(self) -> None:
-        """Read the files again if they have changed. While they are damaged, what was read before stays in use."""
+        """Reload the files if they have changed. While they are unreadable, the previous configuration stays in use."""
         try:
             self._read()
             self._problem = ""
@@ -115,13 +119,11 @@ class Tls:
         if seen == self._seen:
             return
         policy = read_policy(self.folder)
-        # A lost file must not admit the removed machines again.
+        # A missing policy file must not readmit the removed machines.
         self.policy = policy if seen[-1] else replace(policy, removed=self.policy.removed)
         uses = [(False, ssl.CERT_REQUIRED), *((True, mode) for mode in ssl.VerifyMode)]
         self._contexts = {each: self._new_context(*each) for each in uses}
-        self._seen = (
-            seen  # last: after a passing error, such as too many open files, the next call reads again
-        )
+        self._seen = seen  # set last, so that the next call retries after a transient error, such as too many open files
 
     def _context(self, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
         return self._contexts[is_server, mode]
@@ -130,7 +132,7 @@ class Tls:
         context = new_context(self.authority, is_server=is_server)
         context.verify_mode = mode
         if is_server and mode != ssl.CERT_NONE:
-            context.set_alpn_protocols(["h2"])  # gRPC clients insist on it
+            context.set_alpn_protocols(["h2"])  # gRPC clients require it
         context.load_cert_chain(self.folder / CERTIFICATE_FILE, self.folder / KEY_FILE)
         return context
 
@@ -140,7 +142,7 @@ class Tls:
             self._look_later()
 
     def plain_callers(self, port: int) -> list[str]:
-        """The hosts that have a connection without TLS to this port of ours."""
+        """Return the hosts that have a plaintext connection to this local port."""
         plain = [each for each, name in self._watched.items() if name is None and not each.is_closing()]
         plain = [each for each in plain if (own := each.get_extra_info("sockname")) and own[1] == port]
         return sorted({peer[0] for each in plain if (peer := each.get_extra_info("peername"))})
@@ -161,13 +163,13 @@ class Tls:
 
 
 def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLContext:
-    """It trusts only this authority. With None, a client checks nothing."""
+    """Create a context that trusts only this CA. With None, a client does not verify the server."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_ecdh_curve("prime256v1")  # a handshake takes 3 ms of CPU, and 10 ms if OpenSSL 3.0 chooses
     context.hostname_checks_common_name = False
     if is_server:
-        context.num_tickets = 0  # so each connection shows its certificate
+        context.num_tickets = 0  # no resumption, so each connection presents its certificate
     if authority is None:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     else:
@@ -176,18 +178,18 @@ def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLCon
 
 
 def ca_hash(certificate: str) -> str:
-    """The second half of every token. Raises ValueError if the text is no certificate."""
+    """Return the CA's hash, which is the second half of every token. Raises ValueError if the text is not a certificate."""
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest()
 
 
 def write_identity(folder: Path, authority: str, certificate: str, key: str) -> None:
-    """machine.crt comes last: a folder that has it is complete."""
+    """Write a machine's TLS files. machine.crt is written last, so a directory that has it is complete."""
     for name, text in ((AUTHORITY_FILE, authority), (KEY_FILE, key), (CERTIFICATE_FILE, certificate)):
         write_whole(folder / name, text)
 
 
 def read_policy(folder: Path) -> Policy:
-    """Raises ValueError if the file is damaged."""
+    """Read the policy, or return the default if there is no file. Raises ValueError if the file is corrupt."""
     try:
         stored = json.loads((folder / POLICY_FILE).read_bytes())
         if stored["format"] != POLICY_FORMAT:
@@ -204,14 +206,14 @@ def read_policy(folder: Path) -> Policy:
 
 
 def write_policy(folder: Path, policy: Policy) -> None:
-    """It writes nothing if the file says so already."""
+    """Write the policy, unless the file already has this content."""
     path, text = folder / POLICY_FILE, json.dumps({"format": POLICY_FORMAT, **asdict(policy)})
     if not path.exists() or path.read_bytes() != text.encode():
         write_whole(path, text)
 
 
 def write_whole(path: Path, text: str) -> None:
-    """Replace a file that only its owner may read. Several processes may do so at once."""
+    """Atomically replace a file that only its owner may read. Several processes may do so concurrently."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=".new-", delete=False) as file:
         file.write(text)
@@ -229,7 +231,7 @@ def _version_of(path: Path) -> tuple[int, int] | None:
 
 
 def add_tls_option(parser: argparse.ArgumentParser) -> None:
-    """The option's value is a Tls, or None."""
+    """Add `--tls`, whose parsed value is a Tls or None."""
     parser.add_argument(
         "--tls", type=_tls_argument, metavar="DIR", help="speak TLS, with the certificates in this folder"
     )

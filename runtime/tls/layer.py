@@ -1,7 +1,8 @@
 """TLS on an open connection: a protocol for the socket below it, and a transport for the protocol above it.
 
-asyncio's own TLS does not fit. It cannot begin after the first bytes were read, which a port for both TLS and plain needs.
-And it hangs up on a bad certificate without TLS's alert, so the client would never learn the reason.
+asyncio's TLS is unsuitable for two reasons. It cannot start after the first bytes were read, which a port for both TLS
+and plaintext needs. It also closes the connection on a bad certificate without a TLS alert, so the client would never
+learn the reason.
 """
 
 import asyncio
@@ -14,11 +15,11 @@ from typing import Any, Final, cast
 from runtime.tls.directory import SHARED_NAME
 
 FIRST_BYTE: Final = 0x16
-"""Of every TLS client."""
+"""The first byte that every TLS client sends."""
 
 _BUFFER_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
-"""TLS always takes so many bytes at once."""
+"""The maximum payload of a TLS record. A write of this size is always accepted whole."""
 _PIECE_BYTES: Final = 6 * _RECORD_BYTES
 
 _THEIRS: Final = {
@@ -27,7 +28,7 @@ _THEIRS: Final = {
     **dict.fromkeys((18, 19, 20, 21), "its certificate is not of this cluster"),
     **dict.fromkeys((26, 62), "its certificate is not that of a machine"),
 }
-"""By OpenSSL's number for a failed check."""
+"""Explanations, keyed by OpenSSL's verification error code."""
 
 _OURS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no certificate",
@@ -38,7 +39,7 @@ _OURS: Final = {
 
 
 def explained(error: ssl.SSLError) -> str:
-    """Why there is no TLS with the peer, who is called "it"."""
+    """Explain why TLS has failed. The text refers to the peer as "it"."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _THEIRS.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
     reason = error.reason or "unknown"
@@ -46,7 +47,7 @@ def explained(error: ssl.SSLError) -> str:
 
 
 class _PerThread(threading.local):
-    """What is read from a socket goes to OpenSSL at once, so all connections of a thread share one buffer."""
+    """The read buffer that all connections of a thread share. Its bytes are passed to OpenSSL immediately."""
 
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(_PIECE_BYTES))
@@ -56,7 +57,7 @@ _shared: Final = _PerThread()
 
 
 class _Buffered(asyncio.BufferedProtocol):
-    """Lets a protocol without a buffer of its own read like the others."""
+    """Adapts an asyncio.Protocol to the BufferedProtocol interface."""
 
     def __init__(self, protocol: asyncio.Protocol) -> None:
         self._protocol = protocol
@@ -70,7 +71,10 @@ class _Buffered(asyncio.BufferedProtocol):
 
 
 class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
-    """`on_ready` is called after the handshake. If TLS fails, the protocol above loses its connection with an SSLError."""
+    """One TLS session between a socket and a protocol.
+
+    `on_ready` is called after the handshake. If TLS fails, the protocol above gets `connection_lost` with an SSLError.
+    """
 
     def __init__(
         self, context: ssl.SSLContext, above: asyncio.BaseProtocol, on_ready: Callable[["TlsLayer"], None]
@@ -87,7 +91,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     @property
     def peer_name(self) -> str:
-        """The name in the peer's certificate; empty if there is none, or if it was not checked."""
+        """The common name in the peer's certificate. Empty if there is no certificate, or if it was not verified."""
         subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
         return next((str(value) for part in subject for key, value in part if key == "commonName"), "")
 
@@ -104,7 +108,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         self.feed(self._buffer[:size])
 
     def feed(self, data: bytes | memoryview) -> None:
-        """Take bytes from the socket."""
+        """Process bytes that were read from the socket."""
         self._incoming.write(data)
         try:
             if self._on_ready is None or self._handshake():
@@ -114,7 +118,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     def _fail(self, error: ssl.SSLError) -> None:
         self._failure = error
-        self._flush()  # the alert
+        self._flush()  # sends the TLS alert
         self._socket.close()
 
     def _handshake(self) -> bool:
@@ -130,7 +134,8 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         return True
 
     def _pass_up(self) -> None:
-        """Fill each buffer as far as possible: a storage node syncs once for all messages that come together."""
+        """Deliver plaintext in buffers that are as full as possible: a storage node syncs once for messages that arrive
+        together."""
         read, incoming, more = self._tls.read, self._incoming, True
         while more and not self._socket.is_closing():
             buffer = cast(memoryview, self._reader.get_buffer(-1))
@@ -145,7 +150,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
             finally:
                 if filled:
                     self._reader.buffer_updated(filled)
-            if size == 0:  # the peer has ended TLS
+            if size == 0:  # the peer has sent close_notify
                 self._socket.close()
 
     def _flush(self) -> None:
@@ -169,11 +174,11 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     @property
     def is_drained(self) -> bool:
-        """Has the protocol above got all bytes that have arrived?"""
+        """True if all received bytes were delivered to the protocol above."""
         return not (self._incoming.pending or self._tls.pending())
 
     def decrypt(self, data: bytes) -> bytes | None:
-        """The content of the records that are complete now. None if the connection has ended."""
+        """Return the plaintext of the TLS records that are now complete, or None if the connection is closed."""
         self._incoming.write(data)
         plain = b""
         try:
@@ -212,7 +217,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
             self._socket.write(self._outgoing.read())
 
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
-        """In pieces: OpenSSL's buffer would be cleared and copied again and again while it grows."""
+        """Encrypt in chunks. Otherwise OpenSSL's buffer would be cleared and copied repeatedly as it grows."""
         sealed = []
         for whole in () if self._socket.is_closing() else parts:
             part = memoryview(whole)
@@ -242,7 +247,7 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     def close(self) -> None:
         if self._on_ready is None and self._failure is None:
-            with suppress(ssl.SSLError):  # the peer's goodbye is not awaited
+            with suppress(ssl.SSLError):  # do not wait for the peer's close_notify
                 self._tls.unwrap()
             self._flush()
         self._socket.close()
