@@ -12,6 +12,7 @@ from clients.service import Service
 from proto import trust_pb2 as pb
 from runtime.clock import until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, run_loop
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import CERTIFICATE_FILE, LOOK_S, Policy, Tls, write_policy, write_whole
 from volume.errors import VolumeError
@@ -86,12 +87,5 @@ def with_tls_renewal(
 
 
 async def _repeat(step: Callable[[], Awaitable[None]], every_s: float, again_s: float) -> None:
-    complaint = ""
-    while True:
-        try:
-            await step()
-            complaint = ""
-        except (VolumeError, OSError) as error:
-            if complaint != (complaint := str(error)):
-                events.warning("tls.not_current", reason=complaint)
-        await asyncio.sleep(until_tick(again_s if complaint else every_s))
+    errors = ErrorLog("tls.not_current", VolumeError, OSError)
+    await run_loop(step, lambda: until_tick(again_s if errors.reason else every_s), errors=errors)

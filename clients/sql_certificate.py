@@ -8,12 +8,10 @@ from typing import Final
 from clients.pki import certify_engine
 from runtime.clock import Clock, until_tick
 from runtime.installation import module_name
-from runtime.logs import get_logger
+from runtime.loops import ErrorLog, Signal
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import LOOK_S, Tls
 from volume.errors import VolumeError
-
-events = get_logger("tls")
 
 _RENEW_S: Final = 30 * 86_400
 _AGAIN_S: Final = 0.2
@@ -32,7 +30,7 @@ class SqlCertificate:
         self._tls = tls
         self._name = name
         self._own_hosts = hosts
-        self._renewed = asyncio.Event()
+        self._renewed = Signal()
 
     async def renew_loop(self, transport: Transport, control: str, clock: Clock) -> None:
         """Obtain and renew the certificate until cancelled.
@@ -41,16 +39,13 @@ class SqlCertificate:
         """
         library = await asyncio.to_thread(import_module, module_name("runtime.tls.certificates"))
         self.key = library.make_key()
-        request, named, due_s, complaint = library.make_request(self.key), [""], 0.0, ""
+        request, named, due_s = library.make_request(self.key), [""], 0.0
+        errors = ErrorLog("engine.not_certified", VolumeError)
         while True:
             if (hosts := self._hosts()) != named or clock.now() >= due_s:
-                try:
+                with errors:
                     self.certificate = await certify_engine(transport, control, self._name, hosts, request)
-                except VolumeError as error:
-                    if complaint != (complaint := str(error)):
-                        events.warning("engine.not_certified", reason=complaint)
-                else:
-                    named, due_s, complaint = hosts, clock.now() + _RENEW_S, ""
+                    named, due_s = hosts, clock.now() + _RENEW_S
                     self.is_ready.set()
                     self._renewed.set()
             await clock.sleep(until_tick(LOOK_S) if self.certificate else _AGAIN_S)

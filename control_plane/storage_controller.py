@@ -18,6 +18,7 @@ from control_plane.volumes.repair_controller import RepairController
 from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog
 from volume.errors import VolumeError
 
 events = get_logger("control.supervisor")
@@ -65,12 +66,11 @@ class StorageController:
             tasks.create_task(self._machines.run())
 
     async def _watch_cluster(self) -> None:
+        errors = ErrorLog("supervisor.round_failed", VolumeError, OSError, LocalClusterError)
         while True:
             await self._observer.look(LOOK_S_MAX)
-            try:
+            with errors:
                 await self.act()
-            except (VolumeError, OSError, LocalClusterError) as error:
-                events.warning("supervisor.round_failed", reason=f"{type(error).__name__}: {error}")
             if await self._volumes.are_settled():
                 await self._clock.sleep(until_tick(QUIET_EVERY_S if self._has_changed() else IDLE_EVERY_S))
             else:

@@ -33,6 +33,7 @@ from db_instance.tasks import until_first_ends
 from db_instance.usage_counters import UsageCounters
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
+from runtime.loops import Signal
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 from volume_client.local.cache import LocalCache
@@ -65,8 +66,8 @@ class DbInstance:
         self._failure_file = config.dir / "failure"
         self.failure = self._failure_file.read_text() if self._failure_file.exists() else ""
         """The start failure that made this instance's previous process exit. Empty once the engine serves."""
-        self._changed = asyncio.Event()
-        self._ordered = asyncio.Event()
+        self._changed = Signal()
+        self._ordered = Signal()
         programs = kind.find_programs(config.bindir)
         kind.check_settings(programs, config.settings)
         self.parameter_applier = ParameterApplier(
@@ -121,13 +122,7 @@ class DbInstance:
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:
         """Return once `version` differs from `known_version`, at the latest after `longest_s`."""
-        try:
-            async with asyncio.timeout(longest_s):
-                while self.version == known_version:
-                    self._changed.clear()
-                    await self._changed.wait()
-        except TimeoutError:
-            return
+        await self._changed.until(lambda: self.version != known_version, longest_s)
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until `stopping` is set. Raises EngineError, CannotMount or OSError if this process cannot continue."""
@@ -173,9 +168,9 @@ class DbInstance:
 
     async def _until_refused(self, role: InstanceRole) -> None:
         """Pass new assignments to the role. Return when one of them requires a new role."""
-        while role.accept(self.assignment) and type(role) is self._role_in(self.assignment):
-            self._ordered.clear()
-            await self._ordered.wait()
+        await self._ordered.until(
+            lambda: not role.accept(self.assignment) or type(role) is not self._role_in(self.assignment)
+        )
 
     def _on_change(self) -> None:
         if self.failure and (self.serves or (isinstance(self.life, Reader) and self.life.stands_by)):

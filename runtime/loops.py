@@ -20,8 +20,10 @@ class Signal:
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
+        self._is_set = False
 
     def set(self) -> None:
+        self._is_set = True
         self._event.set()
 
     async def wait(self, timeout_s: float | None = None) -> bool:
@@ -29,10 +31,15 @@ class Signal:
 
         A signal that was set since the previous call is not lost: this call then returns at once.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._event.wait()
-        was_set = self._event.is_set()
+        # Idle loops time out on every tick, and a plain timer is cheaper than `asyncio.timeout`.
+        loop = asyncio.get_running_loop()
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self._event.set)
+        try:
+            await self._event.wait()
+        finally:
+            if timer is not None:
+                timer.cancel()
+        was_set, self._is_set = self._is_set, False
         self._event.clear()
         return was_set
 

@@ -13,6 +13,7 @@ from typing import Final
 from backup.contents import PART_BYTES
 from runtime.disk import File
 from runtime.logs import get_logger
+from runtime.loops import Signal
 from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.copying import Copier
@@ -45,7 +46,7 @@ class LayerFetcher:
         self._restorer = restorer
         self._copier = copier
         self._rng = rng
-        self._wanted = asyncio.Event()
+        self._wanted = Signal()
         self._incoming: dict[SegmentStore, File] = {}
         self._silent: set[str] = set()
         """Peers that are not asked again in this round."""
@@ -59,9 +60,7 @@ class LayerFetcher:
         return max(1, total - self._incoming[segment].size) if segment in self._incoming else total
 
     async def run(self) -> None:
-        while True:
-            await self._wanted.wait()
-            self._wanted.clear()
+        while await self._wanted.wait():
             pause_s = _OPENING_S
             while self._waiting() or not self._restorer.is_idle:
                 await asyncio.sleep(pause_s * self._rng.uniform(0.8, 1.2))

@@ -17,6 +17,7 @@ from clients.storage import StorageClient
 from proto import storage_pb2 as pb
 from runtime.clock import until_tick
 from runtime.logs import get_logger
+from runtime.loops import Signal
 from runtime.rpc.storage_messages import membership_message, membership_of
 from runtime.rpc.transport import Transport
 from storage_node import segment_reads
@@ -61,7 +62,7 @@ class Gossip:
         self._host = host
         self._transport = transport
         self._rng = rng
-        self._wake = asyncio.Event()
+        self._wake = Signal()
         self._gained = True
         """The last turn has brought something."""
         self._timeout_s = _TIMEOUT_S
@@ -80,14 +81,11 @@ class Gossip:
         self._wake.set()
 
     async def run(self) -> None:
-        loop, every_s = asyncio.get_running_loop(), _EVERY_S
+        every_s = _EVERY_S
         while True:
             longest_s = _RESTING_EVERY_S if self._host.rests and not self._silent else _QUIET_EVERY_S
             every_s = _EVERY_S if self._is_worth_it() else min(2 * every_s, longest_s)
-            handle = loop.call_later(every_s * self._rng.uniform(0.5, 1.5), self._wake.set)
-            await self._wake.wait()
-            handle.cancel()
-            self._wake.clear()
+            await self._wake.wait(every_s * self._rng.uniform(0.5, 1.5))
             peers = sorted({peer for s in self._host.segments.values() for peer in _nodes_of(s)})
             if peers:
                 await self._exchange_with(*self._choose(peers))

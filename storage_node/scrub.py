@@ -9,7 +9,6 @@ Damage is mended from other copies of the data:
 A scrub that a user starts works slowly while clients are served. The daily scrub always works slowly.
 """
 
-import asyncio
 import random
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
@@ -18,6 +17,7 @@ from typing import Final
 
 from runtime.disk import Readable, UncachedFile
 from runtime.logs import get_logger
+from runtime.loops import Signal
 from storage_node.copying import Copier
 from storage_node.flusher import Flusher
 from storage_node.hot_log import LogFile
@@ -82,7 +82,7 @@ class Scrubber:
         self._rng = rng
         self._checked: dict[int, Exception | None] = {}
         """By file number: what is wrong with the file. Forks share files with their source, and each file is read once."""
-        self._asked = asyncio.Event()
+        self._asked = Signal()
         self._slow = False
         self._served_before = 0
         self._slice_bytes = self._slice_steps = 0
@@ -99,13 +99,9 @@ class Scrubber:
         """Scrub once a day, and when asked. Each node begins at another time of the day."""
         wait_s = self._rng.uniform(0.0, EVERY_S)
         while True:
-            try:
-                async with asyncio.timeout(wait_s):
-                    await self._asked.wait()
-            except TimeoutError:
+            if not await self._asked.wait(wait_s):
                 self._slow = True
                 self._begin()
-            self._asked.clear()
             try:
                 await self._scrub()
             finally:

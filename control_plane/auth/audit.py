@@ -18,6 +18,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.state.audit_entries import LINES_MAX, AuditCategory, AuditEntry, printable, with_lines
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, Signal
 from volume.errors import VolumeError
 
 events = get_logger("control")
@@ -47,7 +48,7 @@ class AuditLog:
         self._clock = clock
         self._number = 0
         self._waiting: dict[int, AuditEntry] = {}
-        self._has_waiting = asyncio.Event()
+        self._has_waiting = Signal()
         self._recent: dict[AuditEntry, tuple[int, AuditEntry]] = {}
         """The refusals since `_recent_since_s`, keyed by their entry without its time."""
         self._recent_since_s = 0.0
@@ -120,20 +121,14 @@ class AuditLog:
         def current() -> dict[int, AuditEntry]:
             return {number: line for number, line in lines.items() if self._waiting.get(number) is line}
 
-        try:
+        with ErrorLog("audit.not_stored", VolumeError, OSError):
             await self._metadata.change(lambda it: replace(it, audit=with_lines(it.audit, current())))
-        except (VolumeError, OSError) as error:
-            events.warning("audit.not_stored", reason=str(error))
-            return
-        for number in current():
-            del self._waiting[number]
+            for number in current():
+                del self._waiting[number]
 
     async def run(self) -> None:
-        while True:
-            await self._has_waiting.wait()
+        while await self._has_waiting.until(lambda: self._waiting):
             await self.store()
-            if not self._waiting:
-                self._has_waiting.clear()
             await asyncio.sleep(_PAUSE_S)
 
 

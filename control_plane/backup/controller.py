@@ -22,8 +22,9 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.backups import BackupSchedule, backup_of, check_location, put_backup
 from control_plane.state.model import Backup
 from control_plane.volumes.restore_points import RestorePointFinder
-from runtime.clock import Clock, until_tick
+from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import run_loop
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from runtime.objects.store import ObjectStore
@@ -71,12 +72,13 @@ class BackupController:
     async def run(self) -> None:
         """Run an uploader for each enabled backup, until cancelled."""
         try:
-            while True:
-                async with self._turn:
-                    await self._follow()
-                await self.parts.clock.sleep(until_tick(self.parts.pace.round_s))
+            await run_loop(self._reconcile, self.parts.pace.round_s)
         finally:
             await asyncio.gather(*map(self._end, list(self._tasks)))
+
+    async def _reconcile(self) -> None:
+        async with self._turn:
+            await self._follow()
 
     async def turn_on(
         self, cluster: str, access: ObjectStoreAccess, bytes_per_s: int = 0, keep_s: int = 0
@@ -167,7 +169,7 @@ class BackupController:
     async def _run(self, uploader: Uploader, objects: ObjectStore) -> None:
         async with asyncio.TaskGroup() as tasks:
             if self.encryption:
-                tasks.create_task(self.encryption.keep_current(objects, uploader, self.parts.clock))
+                tasks.create_task(self.encryption.keep_current(objects, uploader))
             tasks.create_task(Pruner(uploader, self.parts).run())
             await uploader.run()
 

@@ -1,16 +1,17 @@
 """Encrypts the backups of an encrypted deployment, and keeps the wrapped key in each of them current."""
 
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from backup.encryption import archive_key, store_key, stored_key
 from backup.store import BackupStore
 from control_plane.backup.uploader import Uploader
-from runtime.clock import Clock, until_tick
 from runtime.encryption.encrypted_objects import EncryptedObjectStore
 from runtime.encryption.master_key import DataKey, WrappedKey
+from runtime.loops import run_loop
 from runtime.objects.store import ObjectStore
-from volume.errors import ArchiveDamaged, InvalidRequest, VolumeError
+from volume.errors import ArchiveDamaged, InvalidRequest
 
 _LOOK_S: Final = 2.0
 
@@ -39,22 +40,21 @@ class BackupEncryption:
             ) from error
         await self._renew(objects, self._key.wrapped())
 
-    async def keep_current(self, objects: ObjectStore, uploader: Uploader, clock: Clock) -> None:
+    async def keep_current(self, objects: ObjectStore, uploader: Uploader) -> None:
         """Keep the backup's wrapped key current, until cancelled.
 
         The object store is accessed only at the start, and after a rotation of the master key.
         """
         renewed = None
-        while True:
-            try:
-                if (own := self._key.wrapped()) != renewed:
-                    await uploader.archive.index()  # checks that the backup still exists, and has our key
-                    await self._renew(objects, own)
-                    renewed = own
-                uploader.troubles.pop("key", None)
-            except VolumeError as error:
-                uploader.troubles["key"] = str(error)
-            await clock.sleep(until_tick(_LOOK_S))
+
+        async def renew_if_rotated() -> None:
+            nonlocal renewed
+            if (own := self._key.wrapped()) != renewed:
+                await uploader.archive.index()  # checks that the backup still exists, and has our key
+                await self._renew(objects, own)
+                renewed = own
+
+        await run_loop(partial(uploader.attempt, "key", renew_if_rotated), _LOOK_S)
 
     async def _renew(self, objects: ObjectStore, own: WrappedKey) -> None:
         """Store our wrapped key, unless another machine has rotated its master key and stored a newer one."""

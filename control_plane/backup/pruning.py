@@ -11,8 +11,8 @@ from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.uploader import Uploader
 from control_plane.state.backups import snapshots_to_archive
 from control_plane.state.model import PlacedVolume
-from runtime.clock import until_tick
 from runtime.logs import get_logger
+from runtime.loops import run_loop
 
 events = get_logger("control.backup")
 
@@ -31,15 +31,14 @@ class Pruner:
 
     async def run(self) -> None:
         """Copy snapshots and prune, until cancelled."""
-        clock = self._parts.clock
-        while True:
-            await clock.sleep(until_tick(self._parts.pace.round_s))
-            # While the end of its log is unknown, the backup may be corrupt, or belong to a copy of this
-            # cluster.
-            if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
-                await self._uploader.attempt("snapshot", self._copy_next_snapshot)
-                if clock.monotonic() >= self._prune_at_s:
-                    await self._uploader.attempt("retention", self._tidy)
+        await run_loop(self._reconcile, self._parts.pace.round_s)
+
+    async def _reconcile(self) -> None:
+        # While the end of its log is unknown, the backup may be corrupt, or belong to a copy of this cluster.
+        if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
+            await self._uploader.attempt("snapshot", self._copy_next_snapshot)
+            if self._parts.clock.monotonic() >= self._prune_at_s:
+                await self._uploader.attempt("retention", self._tidy)
 
     async def _copy_next_snapshot(self) -> None:
         """Copy one pending snapshot, chosen round-robin so that an unreadable one delays no other."""

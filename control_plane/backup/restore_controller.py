@@ -32,6 +32,7 @@ from control_plane.state.model import (
 from control_plane.volumes import restore_rules
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, Signal
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
@@ -80,7 +81,7 @@ class RestoreController:
         self._preparing: dict[str, asyncio.Task[None]] = {}
         self._renew_at_s: dict[str, float] = {}
         self._turn = asyncio.Lock()
-        self._news = asyncio.Event()
+        self._news = Signal()
 
     async def begin(self, access: ObjectStoreAccess, spec: RestoreSpec) -> None:
         """Record the restore, unless it is already in progress. `run` does the rest."""
@@ -120,17 +121,13 @@ class RestoreController:
 
     async def run(self) -> None:
         """Drive all incomplete restores until cancelled."""
+        errors = ErrorLog("restore.round_failed", VolumeError)
         try:
             while True:
-                self._news.clear()
-                try:
+                busy = True
+                with errors:
                     busy = await self._act()
-                except VolumeError as error:
-                    busy = True
-                    events.warning("restore.round_failed", reason=str(error))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_ROUND_S if busy else None):
-                        await self._news.wait()
+                await self._news.wait(_ROUND_S if busy else None)
         finally:
             for task in self._preparing.values():
                 task.cancel()

@@ -16,8 +16,8 @@ from control_plane.backup.base_backup import BaseCopier
 from control_plane.backup.log_chain import BackupContext, LogChain
 from control_plane.state.backups import note_archived, volumes_to_archive
 from control_plane.state.model import Backup
-from runtime.clock import until_tick
 from runtime.logs import get_logger
+from runtime.loops import Signal, run_loop
 from volume.errors import LsnCollected, VolumeBusy, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 
@@ -43,7 +43,7 @@ class Uploader:
         """The backup has all that was durable at this time; 0 before the first round."""
         self._parts = parts
         self._writing = asyncio.Lock()
-        self._round_ended = asyncio.Event()
+        self._round_ended = Signal()
         self._round_bytes = 0
         self._based_s = parts.clock.monotonic()
         self._base_at: tuple[VolumeId, Lsn] | None = None
@@ -75,10 +75,11 @@ class Uploader:
         """Upload log and base backups until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._make_bases())
-            while True:
-                await self.attempt("log", self.catch_up)
-                self._round_ended.set()
-                await self._parts.clock.sleep(until_tick(self._parts.pace.round_s))
+            await run_loop(self._upload_log, self._parts.pace.round_s)
+
+    async def _upload_log(self) -> None:
+        await self.attempt("log", self.catch_up)
+        self._round_ended.set()
 
     async def catch_up(self, *, exactly: bool = False) -> None:
         """Write the log that is durable now. If there is none, the object store gets no request."""
@@ -92,9 +93,7 @@ class Uploader:
             raise VolumeBusy(f"another control plane is also writing to {self.archive.url}")
 
     async def _make_bases(self) -> None:
-        while True:
-            await self._round_ended.wait()
-            self._round_ended.clear()
+        while await self._round_ended.wait():
             await self.attempt("base", self._make_what_is_due)
 
     async def _make_what_is_due(self) -> None:

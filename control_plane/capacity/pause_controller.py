@@ -6,7 +6,8 @@ A pause is stored before any process stops, so control_plane/clusters/controller
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 from control_plane.clusters import capacity_rules
@@ -22,6 +23,7 @@ from control_plane.state.state import State
 from launcher.data_directory import LocalClusterError
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import Signal, run_loop
 from runtime.uninterrupted import uninterrupted
 from volume.errors import VolumeError
 
@@ -67,30 +69,28 @@ class AutoPauseController:
         self._clock = clock
         self._used_s: dict[str, float] = {}
         self._operations: Counter[str] = Counter()
-        self._woken = asyncio.Event()
+        self._woken = Signal()
 
     async def run(self) -> None:
         """Pause idle clusters until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            while True:
-                state = await self._metadata.state()
-                awake = [
-                    name
-                    for name, record in state.named().items()
-                    if record.profile.capacity.pauses and record.profile.runs
-                ]
-                for name in self._used_s.keys() - awake:
-                    del self._used_s[name]
-                    self.awake_because.pop(name, None)
-                for name in self.wakes.keys() - state.named().keys():
-                    del self.wakes[name]
-                for name in awake:
-                    if self._is_due(state, name) and not self._clusters.turn(name).locked():
-                        tasks.create_task(self._try_to_pause(name))
-                self._woken.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(until_tick(RESTING_TICK_S if state.rests else _LOOK_S)):
-                        await self._woken.wait()
+            await run_loop(
+                partial(self._reconcile, tasks),
+                lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S),
+                wake=self._woken,
+            )
+
+    async def _reconcile(self, tasks: asyncio.TaskGroup) -> None:
+        state = await self._metadata.state()
+        awake = [name for name, it in state.named().items() if it.profile.capacity.pauses and it.profile.runs]
+        for name in self._used_s.keys() - awake:
+            del self._used_s[name]
+            self.awake_because.pop(name, None)
+        for name in self.wakes.keys() - state.named().keys():
+            del self.wakes[name]
+        for name in awake:
+            if self._is_due(state, name) and not self._clusters.turn(name).locked():
+                tasks.create_task(self._try_to_pause(name))
 
     def record_activity(self, name: str, how: str) -> None:
         """Reset the cluster's idle timer."""
@@ -190,11 +190,10 @@ class AutoPauseController:
             await self._until_serving(name, any, _HEAD_START_S)
 
     async def _until_serving(self, name: str, enough: Callable[[list[bool]], bool], within_s: float) -> None:
-        directory = self._clusters.directory
-        with suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
-                while not enough([it.serves for it in directory.targets() if it.cluster == name] or [False]):
-                    await directory.until_changed(directory.version, within_s)
+        table = self._clusters.directory
+        await table.changed.until(
+            lambda: enough([it.serves for it in table.targets() if it.cluster == name] or [False]), within_s
+        )
 
     @asynccontextmanager
     async def awake(self, name: str, who: str) -> AsyncIterator[None]:

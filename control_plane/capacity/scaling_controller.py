@@ -14,8 +14,9 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.state.model import ClusterSpec, Instance, InstanceReport
 from control_plane.state.state import State
 from launcher.data_directory import LocalClusterError
-from runtime.clock import Clock, until_tick
+from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import run_loop
 from volume.errors import VolumeError
 from volume.limits import TIER_LAST
 
@@ -76,18 +77,19 @@ class Autoscaler:
 
     async def run(self) -> None:
         """Scale the clusters until cancelled."""
-        while True:
-            await self._clock.sleep(until_tick(_LOOK_S))
-            names, now_s = _to_watch(await self._metadata.state()), self._clock.monotonic()
-            self._watched = {name: each for name, each in self._watched.items() if name in names}
-            self._rests_until_s = {name: it for name, it in self._rests_until_s.items() if it > now_s}
-            for name in sorted(names - self._rests_until_s.keys()):
-                try:
-                    if step := self._next_step(await self._metadata.state(), name):
-                        await self._take(name, step)
-                except (VolumeError, OSError, LocalClusterError) as error:
-                    events.warning("scaling.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
-                    self._rests_until_s[name] = now_s + _AGAIN_S
+        await run_loop(self._reconcile, _LOOK_S)
+
+    async def _reconcile(self) -> None:
+        names, now_s = _to_watch(await self._metadata.state()), self._clock.monotonic()
+        self._watched = {name: each for name, each in self._watched.items() if name in names}
+        self._rests_until_s = {name: it for name, it in self._rests_until_s.items() if it > now_s}
+        for name in sorted(names - self._rests_until_s.keys()):
+            try:
+                if step := self._next_step(await self._metadata.state(), name):
+                    await self._take(name, step)
+            except (VolumeError, OSError, LocalClusterError) as error:
+                events.warning("scaling.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
+                self._rests_until_s[name] = now_s + _AGAIN_S
 
     def _next_step(self, state: State, name: str) -> Step | None:
         """Return the cluster's next step, if any.

@@ -17,6 +17,7 @@ from control_plane.state.state import Rule, State
 from launcher.data_directory import LocalClusterError
 from runtime.clock import RESTING_TICK_S, until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, run_loop
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
 
 events = get_logger("control.upkeep")
@@ -41,13 +42,14 @@ class ClusterController:
         """Reconcile the clusters, and delete those that are due, until cancelled."""
         state = await self._metadata.state()
         self._unsettled |= {name for name in state.named() if state.is_cluster(name)}
-        while True:
-            for name in self._due(await self._metadata.state()):
-                try:
-                    await self._look_after(name)
-                except (VolumeError, OSError, LocalClusterError) as error:
-                    events.warning("upkeep.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
-            await self._clock.sleep(until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S))
+        await run_loop(
+            self._reconcile, lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S)
+        )
+
+    async def _reconcile(self) -> None:
+        for name in self._due(await self._metadata.state()):
+            with ErrorLog("upkeep.put_off", VolumeError, OSError, LocalClusterError, cluster=name):
+                await self._look_after(name)
 
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()

@@ -33,6 +33,7 @@ from control_plane.volumes.forks import Forks, landed_at
 from control_plane.volumes.restore_rules import give_name
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import Signal
 from volume.errors import InvalidRequest, VolumeError, no_such_cluster
 from volume.ids import MAIN_VOLUME
 
@@ -68,21 +69,16 @@ class Clusters:
         self._clock = clock
         self._running: dict[str, tuple[FailoverController | MultiWriterController, asyncio.Task[None]]] = {}
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._news = asyncio.Event()
+        self._news = Signal()
 
     async def run(self) -> None:
         """Start and stop the clusters' controllers, and delete expired earlier volumes, until cancelled."""
         await self._delete_unfinished()
         try:
             while True:
-                self._news.clear()
                 await self.follow()
                 await self._forget_past()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(
-                        until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S)
-                    ):
-                        await self._news.wait()
+                await self._news.wait(until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S))
         finally:
             for name in list(self._running):
                 await self.end(name)

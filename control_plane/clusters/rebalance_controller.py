@@ -15,8 +15,9 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.model import Instance
 from control_plane.state.state import State
-from runtime.clock import Clock, until_tick
+from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, run_loop
 from volume.errors import VolumeBusy, VolumeError
 
 events = get_logger("control.machines")
@@ -39,48 +40,38 @@ class RebalanceController:
         self._started_s = clock.monotonic()
         self._last: dict[str, tuple[str, float]] = {}
         """By cluster: the instance that has moved last, and when."""
-        self._complaints: dict[str, str] = {}
+        self._move_errors: dict[str, ErrorLog] = {}
+        self._rebalanced: tuple[State, set[str]] | None = None
+        """The state after the last rebalance, and the machines that were gone then."""
 
     async def run(self) -> None:
         """Rebalance until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._prune_loop())
-            tasks.create_task(self._keep_moving())
+            errors = ErrorLog("move.put_off", VolumeError)
+            tasks.create_task(run_loop(self._rebalance, _LOOK_S, errors=errors))
+            tasks.create_task(run_loop(self._move_instances, _LOOK_S))
 
-    async def _prune_loop(self) -> None:
-        pruned: tuple[State, set[str]] | None = None
-        while True:
-            try:
-                before, gone = await self._metadata.state(), self._machine_registry.gone()
-                if pruned is None or pruned[0] is not before or pruned[1] != gone:
-                    pruned = await self._tidy(before, gone), gone
-            except VolumeError as error:
-                self._complain("", error)
-            await self._clock.sleep(until_tick(_LOOK_S))
-
-    async def _tidy(self, before: State, gone: set[str]) -> State:
+    async def _rebalance(self) -> None:
+        before, gone = await self._metadata.state(), self._machine_registry.gone()
+        if self._rebalanced and self._rebalanced[0] is before and self._rebalanced[1] == gone:
+            return
         async with self._machine_registry.placing:
             after = await self._metadata.change(lambda state: rebalance(state, gone))
         if after.endpoints != before.endpoints:
             self._clusters.directory.note_change()
-        ids, clusters = (
-            {"", *(each.id for each in after.instances)},
-            {each.cluster for each in after.instances},
-        )
+        ids, clusters = {each.id for each in after.instances}, {each.cluster for each in after.instances}
         self._last = {name: last for name, last in self._last.items() if name in clusters}
-        self._complaints = {id: text for id, text in self._complaints.items() if id in ids}
+        self._move_errors = {id: errors for id, errors in self._move_errors.items() if id in ids}
         self._machine_registry.wake()
-        return after
+        self._rebalanced = after, gone
 
-    async def _keep_moving(self) -> None:
-        while True:
-            for each in instances_to_move(self._metadata.known):
-                try:
-                    async with self._clusters.turn(each.cluster):
-                        await self._step(each)
-                except VolumeError as error:
-                    self._complain(each.id, error)
-            await self._clock.sleep(until_tick(_LOOK_S))
+    async def _move_instances(self) -> None:
+        for each in instances_to_move(self._metadata.known):
+            with self._move_errors.setdefault(
+                each.id, ErrorLog("move.put_off", VolumeError, instance=each.id)
+            ):
+                async with self._clusters.turn(each.cluster):
+                    await self._step(each)
 
     async def _step(self, instance: Instance) -> None:
         state = await self._metadata.state()
@@ -138,8 +129,3 @@ class RebalanceController:
     def _check_heard(self, machine: str) -> None:
         if machine not in self._machine_registry.heard():
             raise VolumeBusy(f"the machine {machine} is unreachable")
-
-    def _complain(self, instance: str, error: VolumeError) -> None:
-        if self._complaints.get(instance) != str(error):
-            self._complaints[instance] = str(error)
-            events.warning("move.put_off", instance=instance, reason=str(error))

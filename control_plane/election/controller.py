@@ -11,6 +11,7 @@ from control_plane.state.state import State
 from proto import council_pb2 as pb
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog
 from runtime.rpc.callers import caller
 from volume.errors import NotAllowed, VolumeBusy, VolumeError
 
@@ -54,19 +55,12 @@ class EtcdMembershipController:
 
     async def run(self) -> None:
         """Reconcile etcd's membership until cancelled."""
-        last_error = ""
+        errors = ErrorLog("council.waits", VolumeError, OSError, level="info")
         await self._clock.sleep(_FIRST_REPORTS_S)
         while True:
             before = (await self._metadata.state()).council.seats
-            try:
+            with errors:  # etcd rejects a membership change for five seconds after the last one
                 await self.act()
-                last_error = ""
-            except (
-                VolumeError,
-                OSError,
-            ) as error:  # etcd rejects a membership change for five seconds after the last one
-                if last_error != (last_error := f"{type(error).__name__}: {error}"):
-                    events.info("council.waits", reason=last_error)
             state = await self._metadata.state()
             if state.council.seats != before:
                 self._on_change()

@@ -4,7 +4,6 @@ The controller observes the cluster's instances, chooses the writer (rules.py), 
 that choice, and then sends each instance its assignment.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -35,6 +34,7 @@ from control_plane.state.state import State
 from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, Signal
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME, VolumeId
 
@@ -73,10 +73,9 @@ class FailoverController:
         self._metadata = metadata
         self._machines = machines
         self._clock = clock
-        self._news = asyncio.Event()
+        self._news = Signal()
         self._in_doubt = False
         """Whether the new writer is waiting because an older one may still serve clients."""
-        self._timer: asyncio.TimerHandle | None = None
         self._settled_in: State | None = None
         """The metadata of the last round, if that round has found a healthy, idle cluster and left nothing to do."""
         self._noted_history = VolumeId(0), 0
@@ -88,37 +87,26 @@ class FailoverController:
 
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
+        errors = ErrorLog(
+            "failover.round_failed", VolumeError, OSError, LocalClusterError, cluster=self._cluster
+        )
         try:
             while True:
-                self._news.clear()
                 self._settled_in = None
-                try:
+                with errors:
                     await self.act()
-                except (VolumeError, OSError, LocalClusterError) as error:
-                    reason = f"{type(error).__name__}: {error}"
-                    events.warning("failover.round_failed", cluster=self._cluster, reason=reason)
-                self._set_timer()
-                await self._news.wait()
-                self._cancel_timer()
+                await self._until_round_is_due()
         finally:
-            self._cancel_timer()
             self._gap.end()
             await self.instance_watch.close()
 
-    def _set_timer(self) -> None:
-        wait_s = _LOOK_SOON_S if self._in_doubt else until_tick(self.instance_watch.wait_s)
-        self._timer = asyncio.get_running_loop().call_later(wait_s, self._on_timer)
-
-    def _on_timer(self) -> None:
+    async def _until_round_is_due(self) -> None:
         """A settled cluster needs no round while its metadata stay the same, and each instance repeats its answer in time."""
-        if self._settled_in is self._metadata.known and self._instance_health.are_all_idle():
-            self._set_timer()
-        else:
-            self._news.set()
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        while not await self._news.wait(
+            _LOOK_SOON_S if self._in_doubt else until_tick(self.instance_watch.wait_s)
+        ):
+            if self._settled_in is not self._metadata.known or not self._instance_health.are_all_idle():
+                return
 
     async def act(self) -> None:
         if self._machines.ending:

@@ -7,7 +7,6 @@ loop executes the steps of multi_writer_rules.py, which may take seconds.
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -38,6 +37,7 @@ from control_plane.volumes.forks import Forks, landed_at
 from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, Signal, run_loop
 from volume.errors import VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -68,7 +68,7 @@ class MultiWriterController:
         self._forks = forks
         self._joins: dict[int, str] = {}
         """The engine run that may join, keyed by the only generation for which that holds."""
-        self._to_tell, self._to_steer = asyncio.Event(), asyncio.Event()
+        self._to_tell, self._to_steer = Signal(), Signal()
         self._turn = asyncio.Lock()
         self._instance_watch = InstanceWatch(rpc_clients, observer, clock, self.wake)
         self._instance_health = InstanceHealth(self._instance_watch, machines, clock)
@@ -106,18 +106,14 @@ class MultiWriterController:
                 await self._delete_unused([fork for _, fork in reversed(forks)])
         return restore_point, multi_writer.appointments(state)[0], until_s
 
-    async def _repeat(self, act: Callable[[], Awaitable[None]], news: asyncio.Event) -> None:
-        while True:
-            news.clear()
-            try:
-                if not self._machines.ending and (await self._metadata.state()).members_with_volume():
-                    self._instance_health.look()
-                    await act()
-            except (VolumeError, OSError, LocalClusterError) as error:
-                events.warning("writers.round_failed", reason=f"{type(error).__name__}: {error}")
-            with suppress(TimeoutError):
-                async with asyncio.timeout(until_tick(self._instance_watch.wait_s)):
-                    await news.wait()
+    async def _repeat(self, act: Callable[[], Awaitable[None]], wake: Signal) -> None:
+        async def step() -> None:
+            if not self._machines.ending and (await self._metadata.state()).members_with_volume():
+                self._instance_health.look()
+                await act()
+
+        errors = ErrorLog("writers.round_failed", VolumeError, OSError, LocalClusterError)
+        await run_loop(step, lambda: until_tick(self._instance_watch.wait_s), wake=wake, errors=errors)
 
     async def _tell(self) -> None:
         for member in (await self._metadata.state()).members_with_volume():

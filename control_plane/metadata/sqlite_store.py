@@ -16,6 +16,7 @@ from control_plane.metadata.encoding import encode_changes
 from control_plane.metadata.old_tables import take_old_tables
 from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
+from runtime.loops import Signal
 from volume.errors import UnknownFormat, VolumeBusy
 
 FORMAT: Final = 8
@@ -50,7 +51,7 @@ class SqliteStore:
         self._db = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None)
         if path.exists():  # a database in memory has no file
             path.chmod(0o600)  # the file holds secrets; SQLite gives its journal the same mode
-        self._written = asyncio.Event()
+        self._written = Signal()
         self._leading: asyncio.Future[None] | None = None
         try:
             self._prepare()
@@ -108,9 +109,7 @@ class SqliteStore:
         return after + 1
 
     async def until_changed(self, known: int) -> None:
-        while self._revision() <= known:
-            self._written.clear()
-            await self._written.wait()
+        await self._written.until(lambda: self._revision() > known)
 
     async def lead(self, name: str, ttl_s: int) -> asyncio.Future[None]:
         """Lead at once: the process that has the file open is the leader."""

@@ -24,13 +24,11 @@ from control_plane.state.backups import backup_of
 from control_plane.state.model import Instance, InstanceReport
 from control_plane.state.state import State, VolumeRecord
 from control_plane.state.usage_model import MeterState
-from runtime.clock import Clock, until_tick
-from runtime.logs import get_logger
+from runtime.clock import Clock
+from runtime.loops import ErrorLog, poll_until, run_loop
 from volume.errors import VolumeError
 from volume.ids import VolumeId
 from volume.typed_json import MALFORMED
-
-events = get_logger("control.meter")
 
 _SAVE_S: Final = 3600.0
 _BUSY_SAVE_S: Final = 60.0
@@ -65,25 +63,21 @@ class UsageMeter:
 
     async def run(self) -> None:
         """Meter until cancelled, and then save the usage."""
-        await self._until_reported()
+        ids = {each.id for each in (await self._metadata.state()).instances}
+        await poll_until(lambda: ids <= self._observer.instance_reports().keys(), _LOOK_S, _FIRST_REPORTS_S)
         self.metering = Metering((await self._metadata.state()).meter)
         try:
-            while True:
-                await self.look()
-                self.ready.set()
-                if self._is_due((await self._metadata.state()).meter):
-                    await self._save()
-                await self._clock.sleep(until_tick(STEP_S))
+            await run_loop(self._step, STEP_S)
         finally:
             with suppress(VolumeError):
                 await self.look()
             await self._save()
 
-    async def _until_reported(self) -> None:
-        deadline_s = self._clock.monotonic() + _FIRST_REPORTS_S
-        ids = {each.id for each in (await self._metadata.state()).instances}
-        while ids - self._observer.instance_reports().keys() and self._clock.monotonic() < deadline_s:
-            await self._clock.sleep(_LOOK_S)
+    async def _step(self) -> None:
+        await self.look()
+        self.ready.set()
+        if self._is_due((await self._metadata.state()).meter):
+            await self._save()
 
     async def look(self) -> None:
         """Bring the usage up to date."""
@@ -188,11 +182,9 @@ class UsageMeter:
 
     async def _save(self) -> None:
         meter = self.metering.state()
-        try:
+        with ErrorLog("meter.not_saved", VolumeError):
             await self._metadata.change(lambda state: replace(state, meter=meter))
             self._unsaved_requests = 0
-        except VolumeError as error:
-            events.warning("meter.not_saved", reason=str(error))
 
 
 def _sizes(state: State) -> dict[str, str]:

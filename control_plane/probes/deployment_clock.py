@@ -9,8 +9,9 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clock_history import ClockHistory, stored_history, with_history
 from control_plane.state.model import NodeId
-from runtime.clock import RESTING_TICK_S, SKEW_S, Clock, until_tick
+from runtime.clock import RESTING_TICK_S, SKEW_S, Clock
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, run_loop
 from volume.errors import VolumeError
 from volume.quorum import READ_QUORUM
 
@@ -78,22 +79,21 @@ class DeploymentClock:
     async def run(self) -> None:
         """Keep the stored history current, until cancelled."""
         try:
-            while True:
-                saved, history = stored_history(await self._metadata.state()), self.history()
-                has_jumped = (saved.forward, saved.back) != (history.forward, history.back)
-                if has_jumped and (jump := history.recent_jump()) and jump != saved.recent_jump():
-                    events.warning("clock.jumped", from_s=jump.from_s, to_s=jump.to_s)
-                if has_jumped or not saved.now_s or history.run_s - saved.run_s >= _SAVE_S:
-                    await self._save()
-                await self.sleep(until_tick(RESTING_TICK_S))
+            await run_loop(self._save_if_due, RESTING_TICK_S)
         finally:
             await self._save()
 
+    async def _save_if_due(self) -> None:
+        saved, history = stored_history(await self._metadata.state()), self.history()
+        has_jumped = (saved.forward, saved.back) != (history.forward, history.back)
+        if has_jumped and (jump := history.recent_jump()) and jump != saved.recent_jump():
+            events.warning("clock.jumped", from_s=jump.from_s, to_s=jump.to_s)
+        if has_jumped or not saved.now_s or history.run_s - saved.run_s >= _SAVE_S:
+            await self._save()
+
     async def _save(self) -> None:
-        try:
+        with ErrorLog("clock.not_saved", VolumeError):
             await self._metadata.change(lambda state: with_history(state, self.history()))
-        except VolumeError as error:
-            events.warning("clock.not_saved", reason=str(error))
 
     def skews(self) -> dict[str, float]:
         """Return how far each wrong clock is ahead.

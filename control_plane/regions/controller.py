@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from clients.instance import login_from, survey
@@ -14,6 +15,7 @@ from control_plane.state import regions as rules
 from control_plane.state.model import Instance
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import ErrorLog, Signal, run_loop
 from runtime.rpc.transport import Transport
 from runtime.uninterrupted import uninterrupted
 from volume.errors import (
@@ -73,7 +75,7 @@ class RegionController:
         self._clusters = clusters
         self._transport = transport
         self._clock = clock
-        self._news = asyncio.Event()
+        self._news = Signal()
         self._surveying = asyncio.Lock()
         self._changed_s = 0.0
         self._tries = 0
@@ -99,13 +101,11 @@ class RegionController:
     async def run(self) -> None:
         """Exchange the topology and watch the writer, until cancelled."""
         while True:
-            self._news.clear()
             async with asyncio.TaskGroup() as group:
-                meetings = [group.create_task(self._keep_meeting(each)) for each in self.standing.others]
-                while not self._news.is_set():
-                    pause_s = await self._act() if self.standing.charter else None
-                    with suppress(TimeoutError):
-                        await asyncio.wait_for(self._news.wait(), pause_s)
+                others = self.standing.others
+                meetings = [group.create_task(run_loop(partial(self.meet, it), _LOOK_S)) for it in others]
+                while not await self._news.wait(await self._act() if self.standing.charter else None):
+                    pass
                 for each in meetings:
                     each.cancel()
 
@@ -153,11 +153,6 @@ class RegionController:
         self.lacks_backup[self.standing.own] = lacks
         return lacks
 
-    async def _keep_meeting(self, region: Region) -> None:
-        while True:
-            await self.meet(region)
-            await self._clock.sleep(until_tick(_LOOK_S))
-
     async def survey(self, awaits: str = "") -> Progress:
         """Ask this region's writer for its progress. The result is valid for the current region state."""
         async with self._surveying:
@@ -200,15 +195,13 @@ class RegionController:
         """Run one round. Returns the time until the next, or None if only a change needs one."""
         own, region_state = await self.survey(), self.standing
         assert region_state.charter is not None
-        try:
+        with ErrorLog("region.round_failed", VolumeError, level="info"):
             if own.diverged and not self.stuck:
                 await self._go_back(region_state.charter.primary_term.term)
             elif own.serves and not region_state.follows:
                 mark, user = region_state.charter.mark, await self.user()
                 await self.change(lambda now: rules.served(now, mark, own.parting, user))
                 return until_tick(_LOOK_S) if region_state.others else None
-        except VolumeError as error:
-            events.info("region.round_failed", reason=str(error))
         is_settled = region_state.follows and not own.problem
         hurries = not is_settled and self._clock.monotonic() < self._changed_s + _HURRY_S
         return SOON_S if hurries else until_tick(_LOOK_S)

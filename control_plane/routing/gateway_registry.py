@@ -1,13 +1,13 @@
 """Tracks the gateways of all machines in memory: their reports, and the client holds requested of them."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from cluster.capacity import GatewayCounts
 from runtime.clock import Clock
+from runtime.loops import Signal
 
 _SILENT_S: Final = 3.0
 """A gateway polls again as soon as it has its routes.
@@ -37,7 +37,7 @@ class GatewayRegistry:
         self._reports: dict[str, dict[str, GatewayCounts]] = {}
         self._holds: dict[str, ClientHold] = {}
         self._last_hold = round(1000 * clock.now())  # above the numbers of earlier leaders
-        self._news = asyncio.Event()
+        self._news = Signal()
 
     @contextmanager
     def asking(self, gateway: str) -> Iterator[None]:
@@ -81,15 +81,14 @@ class GatewayRegistry:
         self._last_hold += 1
         self._holds[cluster] = hold = ClientHold(self._last_hold, pausing)
         self._on_change()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
-                while not all(each.held == hold.number for each in self.reports_on(cluster)):
-                    if pausing and self.sum_of(cluster).in_use:
-                        return False
-                    self._news.clear()
-                    await self._news.wait()
-                return True
-        return False
+
+        def is_held() -> bool:
+            return all(each.held == hold.number for each in self.reports_on(cluster))
+
+        def is_decided() -> bool:
+            return is_held() or (pausing and self.sum_of(cluster).in_use)
+
+        return await self._news.until(is_decided, within_s) and is_held()
 
     def release(self, cluster: str) -> None:
         if self._holds.pop(cluster, None):

@@ -1,8 +1,6 @@
 """The routing table from endpoints to instances, for the endpoints process and `sixfold endpoints`."""
 
-import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -26,6 +24,7 @@ from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
 from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
+from runtime.loops import Signal
 from volume.ids import MAIN_VOLUME
 
 
@@ -42,7 +41,7 @@ class RoutingTable:
         self.gateways: Final = GatewayRegistry(RealClock(), self.note_change)
         self._base_port = base_port
         self._metadata = metadata
-        self._changed = asyncio.Event()
+        self.changed: Final = Signal()
 
     def update(self, cluster: str, targets: Sequence[Target]) -> None:
         """Set the cluster's instances and their state; none when the cluster is deleted."""
@@ -132,12 +131,8 @@ class RoutingTable:
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:
         """Return once `version` is not `known_version` any more, or after `longest_s`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(longest_s):
-                while self.version == known_version:
-                    self._changed.clear()
-                    await self._changed.wait()
+        await self.changed.until(lambda: self.version != known_version, longest_s)
 
     def note_change(self) -> None:
         self.version += 1
-        self._changed.set()
+        self.changed.set()

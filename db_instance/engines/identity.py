@@ -40,7 +40,6 @@ class Identity(SqlCertificate):
     async def keep_written(self, write: Write, reload: Callable[[], Awaitable[None]]) -> None:
         """Install each renewed certificate in the running engine, until cancelled."""
         while True:
-            self._renewed.clear()
             if self._written != self.certificate:
                 self.write(write)
                 await reload()

@@ -6,12 +6,13 @@ The instance must check that, because PostgreSQL starts even if it can bind only
 import os
 import socket
 import struct
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
 from db_instance.engines.engine import EngineError
-from runtime.clock import Clock
+from runtime.loops import poll_until
 
 _LISTEN: Final = "0A"
 _PEER: Final = struct.Struct("3i")
@@ -33,14 +34,11 @@ def _ip_address_of(host: str) -> str:
     return str(min(found, key=lambda each: each[0])[4][0])  # IPv4 first
 
 
-async def until_free(addresses: tuple[str, ...], port: int, clock: Clock) -> None:
+async def until_free(addresses: tuple[str, ...], port: int) -> None:
     """Wait until the port is free on all addresses. Raises EngineError if another program keeps one."""
-    deadline_s = clock.monotonic() + _ADDRESS_S
     for address in addresses:
-        while not is_free(address, port):
-            if clock.monotonic() > deadline_s:
-                raise EngineError(f"another program listens on {address}:{port}: stop it first")
-            await clock.sleep(_POLL_S)
+        if not await poll_until(partial(is_free, address, port), _POLL_S, _ADDRESS_S):
+            raise EngineError(f"another program listens on {address}:{port}: stop it first")
 
 
 def is_free(address: str, port: int) -> bool:

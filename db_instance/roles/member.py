@@ -17,6 +17,7 @@ from db_instance.roles.role import InstanceContext, events
 from db_instance.roles.writer import Writer
 from db_instance.served_files import ServedFiles
 from runtime.clock import until_tick
+from runtime.loops import Signal
 from volume.errors import VolumeBusy
 
 _LOOK_S: Final = 1.0
@@ -51,7 +52,7 @@ class MemberWriter(Writer):
         self.left_because = ""
         self._member: MemberEngine | None = None
         self._has_entered = False
-        self._ordered = asyncio.Event()
+        self._ordered = Signal()
         super().__init__(context, assignment)
         self.volume_name = assignment.group.volume
 
@@ -113,7 +114,6 @@ class MemberWriter(Writer):
             self.assignment.joins,
             self.assignment.founding and self.assignment.founding.run,
         ):
-            self._ordered.clear()
             await self._ordered.wait()
         self._has_entered = True
         if (founding := self.assignment.founding) and founding.run == self.run_id:

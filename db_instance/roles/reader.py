@@ -18,6 +18,7 @@ from db_instance.roles.replication_health import ReplicationWatch
 from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.tasks import start
 from runtime.clock import until_tick
+from runtime.loops import ErrorLog, Signal, run_loop
 from runtime.uninterrupted import ending_in_order
 from volume.errors import VolumeBusy, VolumeError
 from volume.ids import VolumeId
@@ -71,7 +72,7 @@ class Reader(InstanceRole):
         self._writer_rate = WriterRate()
         self._writer_allows_skipping = False
         self._upstream = Upstream(assignment.writer_sql)
-        self._news = asyncio.Event()
+        self._news = Signal()
         self._layer: LocalOverlay | None = None
 
     def accept(self, assignment: Assignment) -> bool:
@@ -189,13 +190,12 @@ class Reader(InstanceRole):
 
     async def _renew(self, view: ReadSnapshot) -> None:
         """Renew the lease while the writer or storage answers."""
-        while True:
-            try:
-                await self._hear(view)
-                self.context.lease.until_s = self.context.clock.monotonic() + READER_LEASE_S
-            except VolumeError as error:
-                events.warning("reader.hears_nobody", reason=str(error))
-            await self.context.clock.sleep(until_tick(_LOOK_S))
+
+        async def renew() -> None:
+            await self._hear(view)
+            self.context.lease.until_s = self.context.clock.monotonic() + READER_LEASE_S
+
+        await run_loop(renew, _LOOK_S, errors=ErrorLog("reader.hears_nobody", VolumeError))
 
     async def _hear(self, view: ReadSnapshot) -> None:
         try:
@@ -218,7 +218,6 @@ class Reader(InstanceRole):
     async def _follow(self, engine: Engine) -> None:
         """Pass each update of the writer's state to the engine."""
         while True:
-            self._news.clear()
             await engine.follow(self._upstream, self.context.config.id)
             await self._news.wait()
 

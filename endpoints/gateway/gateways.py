@@ -15,6 +15,7 @@ from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.mysql.startup import MysqlStartupHandler
 from endpoints.gateway.postgres.startup import PostgresStartupHandler
 from endpoints.gateway.tls import GatewayTls
+from runtime.loops import Signal, poll_until
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import Tls
 from volume.errors import VolumeError
@@ -40,7 +41,7 @@ class Gateway:
         self._control = control
         self._tls = GatewayTls(tls)
         self._startup_handlers: dict[tuple[str, EngineName], StartupHandler] = {}
-        self._changed = asyncio.Event()
+        self._changed = Signal()
         self._reported: list[GatewayCounts] | None = None
 
     def listener(self, endpoint: Endpoint) -> GatewayListener:
@@ -83,9 +84,7 @@ class Gateway:
         """Report changed counts and renew the certificate, until cancelled."""
         certifying = asyncio.create_task(self._tls.renew_loop(self._transport, self._control))
         try:
-            while True:
-                await self._changed.wait()
-                self._changed.clear()
+            while await self._changed.wait():
                 if (counts := self.counts()) != self._reported:
                     await self._report(counts)
         finally:
@@ -100,10 +99,7 @@ class Gateway:
         except VolumeError:
             self._changed.set()
             await asyncio.sleep(5 * _CALM_S)
-        for _ in range(10):
-            if any(proxy.holds for proxy in self.gates.values()):
-                return
-            await asyncio.sleep(_CALM_S / 10)
+        await poll_until(lambda: any(proxy.holds for proxy in self.gates.values()), _CALM_S / 10, _CALM_S)
 
     def counts(self) -> list[GatewayCounts]:
         return [

@@ -5,13 +5,13 @@ import os
 import re
 import sys
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import cache
 from typing import Any, Final
 
+from runtime.loops import poll_until_blocking
 from runtime.objects.access import ARCHIVE_KEY, CA_BUNDLE, MACHINE_ROLE, ObjectStoreAccess
 from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnavailable
 
@@ -129,14 +129,10 @@ def _wait_for_callbacks_at_exit() -> None:
     If the interpreter is finalized at that moment, it terminates the thread, and the whole process aborts.
     """
 
-    def wait() -> None:
-        deadline_s = time.monotonic() + _EXIT_S
-        while time.monotonic() < deadline_s:
-            if sys._current_frames().keys() <= {each.ident for each in threading.enumerate()}:
-                return
-            time.sleep(_EXIT_POLL_S)
+    def have_returned() -> bool:
+        return sys._current_frames().keys() <= {each.ident for each in threading.enumerate()}
 
-    atexit.register(wait)
+    atexit.register(poll_until_blocking, have_returned, _EXIT_POLL_S, _EXIT_S)
 
 
 @contextmanager

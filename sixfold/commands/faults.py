@@ -5,7 +5,6 @@ unreachable or is itself the target, the command writes the desired state to clu
 plane finds it later, and signals the processes itself.
 """
 
-import time
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -17,6 +16,7 @@ from cluster.processes import Action, DesiredState, ProcessStatus, plan_processe
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import CONTROL_LOCK, MACHINE, DataDirectory, DeploymentSpec, ProcessSpec
+from runtime.loops import poll_until_blocking
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
@@ -118,9 +118,7 @@ def _directly(folder: DataDirectory, processes: Sequence[ProcessSpec], wanted: D
                 _start(folder, spec, spec.process(id))
         elif (alive := pids.find(folder, id)) is not None:
             pids.send(alive.pid, pids.SIGNALS[action])
-    give_up_at = time.monotonic() + SETTLE_S_MAX
-    while _left_to_do(folder, changed) and time.monotonic() < give_up_at:
-        time.sleep(LOOK_EVERY_S)
+    poll_until_blocking(lambda: not _left_to_do(folder, changed), LOOK_EVERY_S, SETTLE_S_MAX)
     return ids
 
 

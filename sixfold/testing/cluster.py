@@ -12,6 +12,7 @@ from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from cluster.engine import EngineName
+from runtime.loops import poll_until_blocking
 from sixfold.errors import CommandFailed
 from sixfold.testing.commands import Commands, url_in
 from sixfold.testing.drivers import DRIVERS, rows
@@ -115,8 +116,5 @@ class Cluster:
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
     """Poll until the condition holds. Raises CommandFailed on timeout."""
-    give_up_at = time.monotonic() + _WAIT_S_MAX
-    while not condition():
-        if time.monotonic() > give_up_at:
-            raise CommandFailed(f"timed out waiting for {what} after {_WAIT_S_MAX:.0f} s")
-        time.sleep(_LOOK_EVERY_S)
+    if not poll_until_blocking(condition, _LOOK_EVERY_S, _WAIT_S_MAX):
+        raise CommandFailed(f"timed out waiting for {what} after {_WAIT_S_MAX:.0f} s")

@@ -60,7 +60,7 @@ class Mysqld:
         place, folder = self._place, self._sandbox.folder
         self.of_role = fixed
         if listens:
-            await until_free(ip_addresses_of(place.addresses), place.port, self._clock)
+            await until_free(ip_addresses_of(place.addresses), place.port)
         self._gate.unlink(missing_ok=True)
         os.mkfifo(self._gate, 0o600)
         os.chown(self._gate, *place.owner)
