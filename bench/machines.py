@@ -22,8 +22,9 @@ from bench.tables import TextTable
 from cluster.engine import EngineName
 from sixfold.local.layout import parse_size
 from tests.harness.chaos.setup import is_complete
+from tests.harness.waiting import wait_until
 from tests.machines.chaos import Loss, killed, without_power
-from tests.machines.hosts import DEADLINE_S, Host, connect, until
+from tests.machines.hosts import DEADLINE_S, Host, connect
 from tests.machines.three_machines import ThreeMachines
 from tests.machines.write_probe import Pulse
 
@@ -59,7 +60,7 @@ def join_s(cluster: ThreeMachines, host: Host) -> float:
     began_s = time.monotonic()
     joining = threading.Thread(target=cluster.join, args=(host,))
     joining.start()
-    until(is_full, f"the copies on {host.name}")
+    wait_until(is_full, f"the copies on {host.name}")
     took_s = time.monotonic() - began_s
     joining.join()
     say(f"{host.name} has joined and is full after {took_s:.1f} s")
@@ -68,7 +69,7 @@ def join_s(cluster: ThreeMachines, host: Host) -> float:
 
 def loss_s(cluster: ThreeMachines, pulse: Pulse, loss: Loss) -> tuple[float, float]:
     """Lose the machine with the leader and the writer. Returns the times to the next commit, and to the next leader."""
-    until(lambda: is_complete(cluster), "a complete cluster")
+    wait_until(lambda: is_complete(cluster), "a complete cluster")
     victim = cluster.leader()
     if not cluster.bring_writer_to(victim, DEADLINE_S):
         raise BenchFailed(f"the writer does not move to {victim.name}")

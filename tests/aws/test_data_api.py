@@ -23,6 +23,7 @@ from api.errors import ApiError
 from runtime.rpc.socket_transport import SocketTransport
 from tests.aws.aws_tools import environment_of, refused, wait
 from tests.aws.data_tools import add_instance, cluster_with_data_api, parameters
+from tests.harness.waiting import wait_until_async
 
 ERROR = "DatabaseErrorException"
 DIGITS = (
@@ -276,8 +277,12 @@ async def test_a_slow_call_is_cancelled_unless_it_may_continue(db, cluster):
 async def test_a_forgotten_transaction_expires(db, cluster):
     async with limited(db, cluster, transactions=1, idle_s=1) as call:
         forgotten = await call("/BeginTransaction")
-        while "error" in (later := await call("/BeginTransaction")):
-            await asyncio.sleep(0.1)
+
+        async def begin():
+            answer = await call("/BeginTransaction")
+            return "error" not in answer and answer
+
+        later = await wait_until_async(begin, interval_s=0.1)
         assert "TransactionNotFoundException" in (await call("/CommitTransaction", **forgotten))["error"]
         await call("/RollbackTransaction", **later)
 

@@ -1,6 +1,6 @@
 """Options and waits for the tests of auto-pause."""
 
-from sixfold.testing.cluster import wait_until
+from tests.harness.waiting import wait_until
 
 SOON = ("--min-acu", "0", "--pause-after", "1s")
 

@@ -33,6 +33,7 @@ from tests.capacity.loop_drivers import DRIVERS
 from tests.capacity.loop_states import SCHEMA, STATES
 from tests.harness.dialects import DIALECTS
 from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import becomes_true
 from volume.ids import MAIN_VOLUME
 
 _WAIT_S_MAX: Final = 90.0
@@ -181,11 +182,8 @@ class Stage:
             raise TimeoutError(f"{error}; not {', '.join(late())}") from None
 
     def _until(self, condition: Callable[[], bool], what: str) -> None:
-        deadline_s = time.monotonic() + _WAIT_S_MAX
-        while not condition():
-            if time.monotonic() > deadline_s:
-                raise TimeoutError(f"{self.engine.label}, {self.ledger.event}: waited in vain until {what}")
-            time.sleep(0.1)
+        if not becomes_true(condition, _WAIT_S_MAX):
+            raise TimeoutError(f"{self.engine.label}, {self.ledger.event}: timed out waiting until {what}")
 
 
 EVENTS: Final = {

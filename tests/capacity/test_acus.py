@@ -8,10 +8,10 @@ import pytest
 from db_instance.capacity.own_processes import is_ours
 from db_instance.capacity.parent_cgroup import find_home
 from launcher.data_directory import DataDirectory
-from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.cpu_load import load_on
+from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 import pytest
 
 from sixfold.errors import CommandFailed
-from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.cpu_load import load_on
+from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
@@ -16,10 +15,10 @@ from proto.clusters_pb2 import ChangeInstanceRequest, DropInstanceRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
-from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS, rows
 from sixfold.testing.temporary import temporary_cluster
 from tests.capacity.auto_pause import SOON, instance_pids, until_paused
+from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
@@ -141,9 +140,8 @@ def test_a_client_that_comes_while_it_pauses_is_answered(cluster):
         for n in range(100, 104):
             with log.open() as lines:
                 lines.seek(0, os.SEEK_END)
-                awaited, give_up_s = "pause.begun" if n % 2 else "process.ended", time.monotonic() + 60
-                while awaited not in lines.readline():
-                    assert time.monotonic() < give_up_s
+                event = "pause.begun" if n % 2 else "process.ended"
+                wait_until(lambda: event in lines.readline(), event, 60, interval_s=0)  # noqa: B023
             session.cursor().execute(f"INSERT INTO t VALUES ({n})")
         assert rows(session, "SELECT count(*) FROM t WHERE n >= 100") == [(4,)]
 

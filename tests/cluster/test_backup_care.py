@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from sixfold.testing.cluster import wait_until
 from sixfold.testing.commands import SIXFOLD
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
+from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -9,6 +9,7 @@ import pytest
 from db_instance.engines.engine import EngineError, EngineKilled, Upstream
 from db_instance.engines.postgres.binaries import find_binaries
 from tests.harness.engine_host import EngineHost, nothing
+from tests.harness.waiting import wait_until_async
 
 _OWNER = 7
 _USED = 5
@@ -64,8 +65,10 @@ async def _serve_or_be_killed(host: EngineHost, after_s: float) -> bool:
 
 async def _has_no_empty_history(host: EngineHost) -> None:
     """PostgreSQL may serve clients a moment before."""
-    while any(not file.stat().st_size for file in host.volume.glob("data/pg_wal/*.history")):
-        await asyncio.sleep(0.01)
+    await wait_until_async(
+        lambda: all(file.stat().st_size for file in host.volume.glob("data/pg_wal/*.history")),
+        interval_s=0.01,
+    )
 
 
 def test_it_has_no_slots_no_subscriptions_and_a_new_timeline_however_often_it_is_interrupted(
@@ -161,8 +164,9 @@ async def test_a_crash_after_the_promotion_does_not_hide_a_backtrack(host_folder
         engine = host.new_engine()
         await engine.take_over(0, _USED, nothing)
         await engine.start(nothing)
-        while "ready" not in (host.volume / "data/postmaster.pid").read_text():
-            await asyncio.sleep(0.01)
+        await wait_until_async(
+            lambda: "ready" in (host.volume / "data/postmaster.pid").read_text(), interval_s=0.01
+        )
         await host.sql("CHECKPOINT")
         await host.kill()
         host.new_engine()
@@ -182,8 +186,9 @@ async def test_a_promotion_that_has_not_reached_the_control_file_is_repeated(hos
         engine = host.new_engine()
         await engine.take_over(0, _USED, nothing)
         await engine.start(nothing)
-        while "ready" not in (host.volume / "data/postmaster.pid").read_text():
-            await asyncio.sleep(0.01)
+        await wait_until_async(
+            lambda: "ready" in (host.volume / "data/postmaster.pid").read_text(), interval_s=0.01
+        )
         await host.kill()
         control.write_bytes(before)
         host.new_engine()
@@ -269,10 +274,13 @@ async def test_a_job_of_pg_cron_runs_in_its_own_cluster_and_in_a_clone_only_once
         await _serve(host, owner, 0)
 
     async def until_runs(count: int) -> None:
-        while await host.sql("SELECT count(*) FROM cron.job_run_details WHERE status = 'succeeded'") != [
-            (count,)
-        ]:
-            await asyncio.sleep(0.05)
+
+        async def has_run():
+            return await host.sql("SELECT count(*) FROM cron.job_run_details WHERE status = 'succeeded'") == [
+                (count,)
+            ]
+
+        await wait_until_async(has_run, interval_s=0.05)
 
     settings = {"shared_preload_libraries": "pg_cron", "cron.database_name": "main"}
     async with EngineHost(tmp_path) as host:

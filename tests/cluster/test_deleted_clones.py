@@ -17,6 +17,7 @@ from cluster.endpoint import GATEWAY_METRICS_PORT
 from db_instance.capacity.parent_cgroup import NoCgroup, find_home
 from launcher.pids import find
 from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until
 from volume.limits import MIB
 
 _DEADLINE_S = 90.0
@@ -120,8 +121,8 @@ def test_deleted_clones_leave_nothing_behind(cluster: Cluster, tmp_path: Path) -
     allowed.update({key: _SLACK[key[-1]] for key in allowed if key[-1] in _SLACK})
     instance_pids = _use_and_delete(cluster, ["one", "two", "three"])
 
-    deadline_s = time.monotonic() + _DEADLINE_S
-    while (left := _resources(cluster, tmp_path / "copy.db") - allowed) and time.monotonic() < deadline_s:
-        time.sleep(1.0)
-    assert not dict(left)
+    def left() -> dict:
+        return dict(_resources(cluster, tmp_path / "copy.db") - allowed)
+
+    wait_until(lambda: not left(), lambda: f"the removal of {left()}", _DEADLINE_S, 1.0)
     assert not _cgroups(instance_pids)

@@ -20,6 +20,7 @@ from db_instance.files.file_system import FileSystem
 from db_instance.files.free_space import ORPHANS
 from db_instance.volume_files import LocalPages, VolumeFiles
 from tests.harness.mounted_volume import MountedVolume, needs_mount
+from tests.harness.waiting import wait_until
 from volume.errors import CorruptPage
 from volume.limits import MIB
 from volume_client.volume import Volume
@@ -33,13 +34,6 @@ BLOCK: Final = 8192
 def mounted(tmp_path: Path) -> Iterator[MountedVolume]:
     with MountedVolume(tmp_path) as volume:
         yield volume
-
-
-def until(condition: Callable[[], bool], within_s: float = 20) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def program(source: str, *arguments: object) -> subprocess.Popen[str]:
@@ -74,7 +68,7 @@ def test_the_mount_that_a_killed_process_left_is_replaced(tmp_path: Path) -> Non
 
 def test_what_nobody_syncs_is_committed_all_the_same(mounted: MountedVolume) -> None:
     (mounted.folder / "postgresql.conf").write_text("port = 5440\n")
-    until(lambda: not mounted.files.tree.dirty_inodes())
+    wait_until(lambda: not mounted.files.tree.dirty_inodes(), timeout_s=20, interval_s=0.01)
     mounted.crash()
     assert (mounted.folder / "postgresql.conf").read_text() == "port = 5440\n"
 
@@ -152,7 +146,7 @@ def test_no_commit_contains_half_a_block(
         with program(WRITE_IN_HALVES, tmp_path / "content", table, seed) as writer:
             assert writer.stdout is not None
             assert writer.stdout.readline() == "writing\n"
-            until(partial(has_changed, table, table.read_bytes()))
+            wait_until(partial(has_changed, table, table.read_bytes()), timeout_s=20, interval_s=0.01)
             if seed % 3:
                 writer.kill()
                 writer.wait()
@@ -300,7 +294,7 @@ def test_a_deleted_file_lives_until_it_is_closed(mounted: MountedVolume) -> None
         file.seek(0)
         assert file.read() == b"x" * MIB
         assert len(mounted.files.tree.names.entries(ORPHANS)) == 1
-    until(lambda: not mounted.files.tree.names.entries(ORPHANS))
+    wait_until(lambda: not mounted.files.tree.names.entries(ORPHANS), timeout_s=20, interval_s=0.01)
 
 
 @pytest.mark.parametrize("cache_bytes", [0, 64 * MIB])
@@ -401,5 +395,5 @@ def test_a_cached_write_that_cannot_be_stored_aborts_the_mount(write_back: Mount
     os.rmdir(write_back.local_folder)  # temporary tables are stored there
     with suppress(OSError):
         (write_back.folder / "t3_16384").write_bytes(b"x" * BLOCK)
-    until(write_back.mount.write_back_failed.is_set)
+    wait_until(write_back.mount.write_back_failed.is_set, timeout_s=20, interval_s=0.01)
     write_back.crash()

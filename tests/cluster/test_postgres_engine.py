@@ -27,6 +27,7 @@ from db_instance.engines.watchdog import Launch
 from runtime.tls.self_signed import self_signed
 from tests.harness.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports
+from tests.harness.waiting import wait_until_async
 
 _ROOT = Path(__file__).parents[2]
 
@@ -104,8 +105,11 @@ async def test_nobody_is_let_in_after_a_crash_before_the_older_writer_is_gone(ho
         await alone.wait()
 
     starting = asyncio.create_task(engine.start(wait))
-    while await engine._data.status() != "standby":  # it has recovered, or is about to
-        await asyncio.sleep(0.01)
+
+    async def is_standby():
+        return await engine._data.status() == "standby"
+
+    await wait_until_async(is_standby, interval_s=0.01)  # it has recovered, or is about to
     with pytest.raises(psycopg.OperationalError, match="not accepting connections"):
         await host.sql("SELECT 1")
     alone.set()

@@ -11,6 +11,7 @@ from cluster.engine import Login, StaleIndex
 from db_instance.engines.engine import EngineError, EngineKilled
 from db_instance.engines.postgres.trial_start import try_start
 from tests.harness.engine_host import EngineHost, nothing
+from tests.harness.waiting import wait_until_async
 
 
 @pytest.fixture
@@ -137,5 +138,8 @@ async def test_no_query_uses_an_index_that_another_icu_has_sorted(host: EngineHo
     await host.sql("CREATE DATABASE newer")
     await host.sql("REINDEX INDEX t_word_key")
     assert "t_word_key" in str(await host.sql(plan))
-    while (await host.engine.activity()).stale_indexes != stale[:2]:
-        await asyncio.sleep(0.05)
+
+    async def reports_stale_indexes():
+        return (await host.engine.activity()).stale_indexes == stale[:2]
+
+    await wait_until_async(reports_stale_indexes, interval_s=0.05)

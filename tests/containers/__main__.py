@@ -19,6 +19,7 @@ import psycopg
 from control_plane.failover.rules import STEADY_S
 from tests.containers.commands import try_commands
 from tests.harness.ledger import Ledger, Load, until_acknowledged
+from tests.harness.waiting import wait_until
 
 _DEPLOY: Final = Path(__file__).parents[2] / "deploy"
 _HOSTS: Final = ("172.28.1.11", "172.28.2.12", "172.28.3.13")
@@ -137,13 +138,6 @@ def all_serve() -> bool:
     return True
 
 
-def until(condition: Callable[[], bool]) -> None:
-    give_up_at = time.monotonic() + _SERVES_S
-    while not condition():
-        assert time.monotonic() < give_up_at, f"not so after {_SERVES_S:.0f} s: {condition.__name__}"
-        time.sleep(0.1)
-
-
 def play(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) -> float:
     """Load, fault, failover, and all is well again. Returns the seconds from the fault to the next commit."""
     with connect() as connection:
@@ -164,7 +158,7 @@ def play(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) 
     time.sleep(_LOAD_S)
     for each in hit:
         fault.end(each)
-    until(all_serve)
+    wait_until(all_serve, "all instances to serve", _SERVES_S)
     before.stop()
     after.stop()
     return took_s
@@ -178,9 +172,9 @@ def main() -> int:
     found = parser.parse_args()
     print(f"seed {found.seed}", flush=True)
     rng = random.Random(found.seed)
-    until(all_serve)
+    wait_until(all_serve, "all instances to serve", _SERVES_S)
     try_commands({**control_from_host(), "PGPASSWORD": (_DEPLOY / "password").read_text().strip()})
-    until(all_serve)
+    wait_until(all_serve, "all instances to serve", _SERVES_S)
     with connect() as connection:
         connection.execute("DROP TABLE IF EXISTS account, ledger")
     ledger = Ledger(connect)

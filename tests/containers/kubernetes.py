@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from db_instance.engines import programs
 from deploy.container.invitations import add_to_secret
-from sixfold.testing.cluster import wait_until
+from tests.harness.waiting import wait_until
 
 _MANIFEST = (Path(__file__).parents[2] / "deploy" / "kubernetes.yml").read_text()
 _PACKAGES = ("kubernetes-server >=1.34,<1.35", "kubernetes-client >=1.34,<1.35", "etcd")

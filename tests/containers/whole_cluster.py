@@ -10,8 +10,9 @@ import pytest
 from testcontainers.core.container import DockerContainer
 
 from sixfold.testing import CommandFailed
-from sixfold.testing.cluster import Cluster, wait_until
+from sixfold.testing.cluster import Cluster
 from sixfold.testing.containers import SixfoldContainer
+from tests.harness.waiting import wait_until
 
 _IMAGE = os.environ.get("SIXFOLD_IMAGE", "sixfold")
 _SCRIPTS = "/docker-entrypoint-initdb.d"

@@ -1,6 +1,5 @@
 """A real etcd with one member, started as on the first machine of a cluster."""
 
-import asyncio
 import time
 from contextlib import asynccontextmanager, suppress
 
@@ -12,6 +11,7 @@ from launcher.etcd_program import find_etcd_programs
 from runtime.clock import RealClock
 from runtime.tls import certificates
 from tests.harness.ports import free_ports
+from tests.harness.waiting import wait_until_async
 from volume.errors import VolumeBusy
 
 LONG_LEASE_S = 60
@@ -43,9 +43,11 @@ async def one_etcd(machine, authority=None):
 async def connect(etcd_member, clock=None):
     """Returns once etcd answers."""
     store = EtcdStore(EtcdClient(etcd_member), clock or RealClock())
-    async with asyncio.timeout(30):
-        while True:
-            with suppress(VolumeBusy):
-                await store.read()
-                return store
-            await asyncio.sleep(0.02)
+
+    async def answers():
+        with suppress(VolumeBusy):
+            await store.read()
+            return True
+
+    await wait_until_async(answers, 30, 0.02)
+    return store

@@ -7,13 +7,13 @@ has looked.
 
 import random
 import threading
-import time
 from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
 from tests.harness import mysql_dialect
 from tests.harness.dialects import ERRORS, Connect, Connection, dialect_of
+from tests.harness.waiting import wait_until
 
 ACCOUNTS: Final = 20
 BALANCE: Final = 1_000
@@ -224,7 +224,5 @@ class Load:
 
 def until_acknowledged(ledger: Ledger, more: int) -> None:
     """Wait for so many more commits."""
-    wanted, deadline_s = len(ledger.acknowledged) + more, time.monotonic() + _DEADLINE_S
-    while len(ledger.acknowledged) < wanted:
-        assert time.monotonic() < deadline_s, "no commit is acknowledged any more"
-        time.sleep(0.002)
+    wanted = len(ledger.acknowledged) + more
+    wait_until(lambda: len(ledger.acknowledged) >= wanted, "more acknowledged commits", _DEADLINE_S, 0.002)

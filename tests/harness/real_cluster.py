@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -21,6 +20,7 @@ from sixfold.commands.status import status_object
 from sixfold.local.layout import cluster_spec
 from tests.harness.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
 from tests.harness.ports import free_ports
+from tests.harness.waiting import wait_until
 from volume.ids import MAIN_VOLUME
 from volume.limits import MIB
 
@@ -162,10 +162,8 @@ class Cluster:
         return unequal_readers(self.writer_of(cluster), readers, self._deadline_s)
 
     def until(self, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + self._deadline_s
-        while not condition():
-            assert time.monotonic() < deadline, f"the condition did not come true in time: {self.status()}"
-            time.sleep(0.2)
+        """`wait_until` with this cluster's timeout. A failure shows the status."""
+        wait_until(condition, lambda: f"a condition; the status is {self.status()}", self._deadline_s, 0.2)
 
 
 @contextmanager

@@ -16,25 +16,22 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import psycopg
 import pytest
 
 from tests.harness.chaos.network import FROM_HOST, TO_HOST, Network, Undo
-
-T = TypeVar("T")
+from tests.harness.waiting import wait_until
 
 SQL_PORT: Final = 5440
 DEADLINE_S: Final = 200.0
 """Longer than `sixfold up` waits, which then tells what is missing."""
 
 _ROOT: Final = Path(__file__).parents[2]
-_AGAIN_S: Final = 0.3
 _NAMED: Final = ("unshare", "--uts", "sh", "-c", 'echo "$0" >/proc/sys/kernel/hostname; exec "$@"')
 
 needs_root: Final = pytest.mark.skipif(
@@ -98,7 +95,9 @@ class Host:
     def kill(self) -> None:
         """kill -9 of all processes at once. The host's kernel closes their connections. `sixfold up` starts them again."""
         self._send(signal.SIGSTOP)
-        until(lambda: not self._send(signal.SIGKILL), f"the end of {self.name}'s processes", again_s=0.02)
+        wait_until(
+            lambda: not self._send(signal.SIGKILL), f"the end of {self.name}'s processes", interval_s=0.02
+        )
 
     def pause(self) -> None:
         self._send(signal.SIGSTOP)
@@ -171,12 +170,3 @@ def connect(
         keepalives_interval=1,
         autocommit=True,
     )
-
-
-def until(condition: Callable[[], T], what: str, seconds: float = DEADLINE_S, again_s: float = _AGAIN_S) -> T:
-    """Return the first answer that is true."""
-    deadline_s = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline_s, f"waited {seconds:.0f} s in vain for {what}"
-        time.sleep(again_s)
-    return found

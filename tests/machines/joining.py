@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 
-from tests.machines.hosts import Host, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import Host
 
 
 def found(first: Host, *options: str) -> str:
@@ -33,5 +34,5 @@ def grow(hosts: Sequence[Host], *up_options: str, join_options: Sequence[str] = 
     password = found(hosts[0], *up_options)
     for number, host in enumerate(hosts[1:], 1):
         join(hosts[0], host, f"az{number % 3 + 1}", *join_options)
-    until(lambda: is_settled(hosts[0], len(hosts)), "the copies to move", again_s=1.0)
+    wait_until(lambda: is_settled(hosts[0], len(hosts)), "the copies to move", interval_s=1.0)
     return password

@@ -8,7 +8,8 @@ import pymysql
 import pytest
 
 from runtime.tls.certificates import found_cluster
-from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
 from tests.machines.joining import found, grow
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
@@ -36,7 +37,11 @@ def test_clients_and_readers_verify_the_engine(engine, tmp_path):
         password = grow([a, b], "--engine", engine, "--base-port", str(SQL_PORT))
         ours = str(a.folder / "tls/authority.crt")
         for host in (b, a):  # the writer has started before b joined
-            until(lambda: _ask(engine, host.address, SQL_PORT, password, ours, "SELECT 1"), "a login", 60)  # noqa: B023
+            wait_until(
+                lambda: _ask(engine, host.address, SQL_PORT, password, ours, "SELECT 1"),  # noqa: B023
+                "a login",
+                60,
+            )
         assert not _ask(engine, a.address, SQL_PORT, password, str(foreign / "authority.crt"), "SELECT 1")
         checking = {
             "postgres": "SELECT 1 FROM pg_stat_wal_receiver WHERE conninfo LIKE '%sslmode=verify-ca%'",
@@ -44,13 +49,15 @@ def test_clients_and_readers_verify_the_engine(engine, tmp_path):
             " JOIN performance_schema.replication_connection_status USING (channel_name)"
             " WHERE ssl_ca_file LIKE '%authority.crt' AND service_state = 'ON'",
         }[engine]
-        until(lambda: _ask(engine, b.address, SQL_PORT + 1, password, ours, checking), "a reader", 60)
+        wait_until(lambda: _ask(engine, b.address, SQL_PORT + 1, password, ours, checking), "a reader", 60)
 
         (foreign / "authority.crt").write_text((a.folder / "tls/authority.crt").read_text())
         refused = b.run("status", "--control", a.address, env={"SIXFOLD_TLS": str(foreign)})
         assert "our certificate is not of its cluster" in refused.stderr
         assert "accepts only TLS" in b.run("status", "--control", a.address).stderr
-        until(lambda: "its certificate is not of this cluster" in a.must("audit"), "the refusal's line", 30)
+        wait_until(
+            lambda: "its certificate is not of this cluster" in a.must("audit"), "the refusal's line", 30
+        )
         assert "m1, m2" in b.must("secure")
         assert not a.status()["accepts_plain"]
         a.must("certificate", "m2", str(b.folder / "tls"))
@@ -78,15 +85,15 @@ def test_regions_of_two_authorities_switch_over(tmp_path):
         )
         west.must("region-token", "east", stdin=token)
         assert found(west) == password
-        until(lambda: "region-token west" in east.must("regions", "--json"), "the hint", 60)
+        wait_until(lambda: "region-token west" in east.must("regions", "--json"), "the hint", 60)
         east.must("region-token", "west", stdin=_token(west))
-        until(lambda: _has_met(east) and _has_met(west), "the regions to meet", 60)
+        wait_until(lambda: _has_met(east) and _has_met(west), "the regions to meet", 60)
         with connect([east], password) as connection:
             connection.execute("CREATE TABLE t AS SELECT 1 AS n")
         west.must("switchover")
-        with until(lambda: _writer(west, password), "the new primary", 60) as connection:
+        with wait_until(lambda: _writer(west, password), "the new primary", 60) as connection:
             assert connection.execute("INSERT INTO t SELECT n + 1 FROM t RETURNING n").fetchone() == (2,)
-        until(lambda: _has_met(east), "the old primary to follow", 60)
+        wait_until(lambda: _has_met(east), "the old primary to follow", 60)
 
 
 def _writer(host, password):

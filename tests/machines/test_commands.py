@@ -6,7 +6,8 @@ import shutil
 import psycopg
 import pytest
 
-from tests.machines.hosts import connect, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
@@ -15,14 +16,16 @@ pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 def test_commands_work_without_the_first_machine() -> None:
     with hosts(3) as (a, b, c):
         password = grow([a, b, c])
-        until(lambda: len(c.status().get("metadata", {}).get("members", [])) == 3, "three control planes")
+        wait_until(
+            lambda: len(c.status().get("metadata", {}).get("members", [])) == 3, "three control planes"
+        )
         c.must("sql", "CREATE TABLE t AS SELECT 'kept' AS word")
         a.kill()
-        until(lambda: c.status().get("writer") in ("db2", "db3"), "another writer")
-        until(lambda: c.run("sql", "SELECT 1").returncode == 0, "the end of its recovery")
+        wait_until(lambda: c.status().get("writer") in ("db2", "db3"), "another writer")
+        wait_until(lambda: c.run("sql", "SELECT 1").returncode == 0, "the end of its recovery")
 
         assert "kept" in c.must("sql", "SELECT word FROM t")
-        until(lambda: "m1 is unreachable" in b.must("status"), "the warning")
+        wait_until(lambda: "m1 is unreachable" in b.must("status"), "the warning")
         c.must("snapshot", "monday")
         token = c.must("token", "make", "jane", "--json")
         for each in (b, c):  # one of them stands by
@@ -42,7 +45,7 @@ def test_commands_work_without_the_first_machine() -> None:
 
         a.must("up", "--detach")
         b.must("down", "--all")
-        until(lambda: not any(each.pids() for each in (a, b, c)), "all machines to stop")
+        wait_until(lambda: not any(each.pids() for each in (a, b, c)), "all machines to stop")
         keys = (c.folder / "api/credentials").read_text()
         (c.folder / "password").write_text("new\n")
         (c.folder / "api/credentials").unlink()

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines.hosts import connect, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import grow, is_settled, join
 from tests.machines.write_probe import Pulse
 
@@ -27,8 +28,10 @@ class Four:
         return self.hosts[asked].status().get("metadata") or {}
 
     def until_members(self, *names):
-        until(
-            lambda: self.metadata(names[0]).get("members") == list(names), f"the members {names}", again_s=1
+        wait_until(
+            lambda: self.metadata(names[0]).get("members") == list(names),
+            f"the members {names}",
+            interval_s=1,
         )
 
     def logged(self, event):
@@ -36,7 +39,7 @@ class Four:
         return sum(log.read_text().count(f'"{event}"') for log in logs)
 
     def until_led(self, asked, besides=None):
-        return until(lambda: (it := self.metadata(asked).get("leader")) != besides and it, "a leader")
+        return wait_until(lambda: (it := self.metadata(asked).get("leader")) != besides and it, "a leader")
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +53,7 @@ def four():
 
 def test_the_metadata_moves_to_etcd_at_the_third_machine(four):
     four.until_members("m1", "m2", "m3")
-    until(lambda: four.logged("control.stands_by") >= 2, "two control planes that stand by")
+    wait_until(lambda: four.logged("control.stands_by") >= 2, "two control planes that stand by")
     assert four.metadata("m2")["store"] == "etcd"
     assert not list(four.hosts["m1"].folder.glob("control/metadata.db*"))
     assert "etcd on m1, m2 and m3" in four.hosts["m3"].must("status")
@@ -65,12 +68,12 @@ def test_another_machine_leads_and_the_old_leader_stands_by(four, fault):
         time.monotonic(),
     )
     repair = getattr(host, fault)() or host.resume
-    until(lambda: four.logged("control.leads") > leaders, "another leader", again_s=0.05)
+    wait_until(lambda: four.logged("control.leads") > leaders, "another leader", interval_s=0.05)
     print(f"{fault}: another leader after {time.monotonic() - began_s:.1f} s")
     repair()
     four.pulse.gap_during(lambda: None)
-    until(lambda: four.logged("control.stands_by") > standbys, "the old leader's next start")
-    until(lambda: is_settled(host, 3), "all machines")
+    wait_until(lambda: four.logged("control.stands_by") > standbys, "the old leader's next start")
+    wait_until(lambda: is_settled(host, 3), "all machines")
     assert not four.pulse.lost()
 
 
@@ -85,7 +88,7 @@ def test_the_cluster_comes_back_after_all_were_killed_and_one_lost_its_copy(four
             list(pool.map(lambda host: host.must("up", "--detach"), three))
 
     four.pulse.gap_during(kill_and_start)
-    until(lambda: list(three[2].folder.glob("etcd/data/member/wal/*.wal")), "a new copy")
+    wait_until(lambda: list(three[2].folder.glob("etcd/data/member/wal/*.wal")), "a new copy")
     four.until_members("m1", "m2", "m3")
     assert not four.pulse.lost()
 
@@ -106,6 +109,6 @@ def test_one_machine_takes_over_when_two_are_lost(four):
     assert refused.returncode == 1 and "still has a leader" in refused.stderr
     for name in lost:
         four.hosts[name].kill()
-    until(lambda: not four.metadata(last), "the end of the last leader")
+    wait_until(lambda: not four.metadata(last), "the end of the last leader")
     four.hosts[last].must("take-over", *lost, "--yes")
     assert four.metadata(last) == {"store": "etcd", "leader": last, "members": [last], "joining": []}

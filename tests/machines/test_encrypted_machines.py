@@ -7,7 +7,8 @@ import psycopg
 import pytest
 
 from tests.harness.plaintext import MARK, places_with_mark
-from tests.machines.hosts import connect, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import found, is_settled, join
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
@@ -36,16 +37,20 @@ def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
         assert "wrong master key" in b.run(*joining, "--master-key-file", str(new), env=token).stderr
         b.must(*joining, "--master-key-command", f"cat {old}", env=token)
         join(a, c, "az3", "--master-key-file", str(old))
-        until(lambda: is_settled(a, 3) and a.status()["metadata"]["store"] == "etcd", "etcd", again_s=2.0)
+        wait_until(
+            lambda: is_settled(a, 3) and a.status()["metadata"]["store"] == "etcd", "etcd", interval_s=2.0
+        )
 
         b.must("change-key", "--master-key-file", str(new))
-        until(lambda: "change-key" in a.must("status"), "a warning about different keys")
+        wait_until(lambda: "change-key" in a.must("status"), "a warning about different keys")
         c.must("change-key", "--master-key-file", str(new))
-        until(lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", again_s=2.0)
+        wait_until(
+            lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
+        )
         a.kill()
-        until(lambda: _can_insert([b, c], password), "a writer")
+        wait_until(lambda: _can_insert([b, c], password), "a writer")
         b.must("backup", "--wait")
-        until(
+        wait_until(
             lambda: (now := b.status())["backup"]["master_key"] == now["master_key"], "the backup's new key"
         )
         checked = c.must("backup", "verify", backup, "--no-restore", "--json")

@@ -4,7 +4,8 @@ import psycopg
 import pytest
 
 from cluster.endpoint import GATEWAY_PORT
-from tests.machines.hosts import SQL_PORT, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
@@ -26,6 +27,6 @@ def test_remote_sessions_need_tls_and_the_password_and_outlive_a_failover(tmp_pa
         with enter(a, **checks, channel_binding="require") as one, enter(b, **checks) as other:
             for session in (one, other):
                 session.execute("SET app.tenant = 7")
-            until(lambda: a.run("failover").returncode == 0, "a failover", 120)
+            wait_until(lambda: a.run("failover").returncode == 0, "a failover", 120)
             state = "SELECT current_setting('app.tenant'), inet_client_addr() << '127.0.0.0/8'"
             assert [each.execute(state).fetchone() for each in (one, other)] == [("7", False)] * 2

@@ -6,7 +6,8 @@ from functools import partial
 import psycopg
 import pytest
 
-from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
 from tests.machines.joining import found, is_settled, join
 from tests.machines.write_probe import Pulse
 
@@ -51,16 +52,16 @@ def test_a_cluster_grows_and_shrinks_while_a_client_writes(tmp_path):
         finally:
             pulse.stop()
         c.must("down", "--all")
-        until(lambda: not (a.pids() or b.pids() or c.pids()), "the end of all processes")
+        wait_until(lambda: not (a.pids() or b.pids() or c.pids()), "the end of all processes")
 
 
 def _the_writer_hands_over_and_moves(a, b, password):
     join(a, b, "az2")
-    until(lambda: is_settled(a, 2), "the copies to move", again_s=1.0)
-    until(lambda: processes(b)["db2"]["state"] == "running", "db2")
+    wait_until(lambda: is_settled(a, 2), "the copies to move", interval_s=1.0)
+    wait_until(lambda: processes(b)["db2"]["state"] == "running", "db2")
     assert (b.status()["writer"], processes(b)["db2"]["machine"]) == ("db1", "m2")
     assert [each["loss_costs"] for each in b.status()["machines"]] == ["data", "nothing"]
-    until(lambda: not (a.folder / "s3").exists(), "the stand-in's folder to go")
+    wait_until(lambda: not (a.folder / "s3").exists(), "the stand-in's folder to go")
 
 
 def _every_machine_has_every_endpoint(a, b, password):
@@ -73,11 +74,11 @@ def _every_machine_has_every_endpoint(a, b, password):
                 == 7
             )
         for port in (SQL_PORT + 1, SQL_PORT + 2):
-            until(partial(ask, host, password, port, "SELECT pg_is_in_recovery()"), "a reader")
+            wait_until(partial(ask, host, password, port, "SELECT pg_is_in_recovery()"), "a reader")
     a.must("stop-cluster", "old")
     assert status_of(b, "old")["idle"]
     b.must("delete", "old")
-    until(lambda: not (a.folder / "old-db1").exists(), "the clone's folder to go")
+    wait_until(lambda: not (a.folder / "old-db1").exists(), "the clone's folder to go")
 
 
 def _faults_and_nodes(a, b):
@@ -91,12 +92,14 @@ def _faults_and_nodes(a, b):
     assert processes(a)["s9"]["machine"] == "m2"
     a.must("drain", "s9")
     a.must("remove-node", "s9")
-    until(lambda: not (b.folder / "s9").exists(), "the node's folder to go")
+    wait_until(lambda: not (b.folder / "s9").exists(), "the node's folder to go")
 
 
 def _backup_and_restore(a, b, password, folder):
     b.must("backup", str(folder))
-    until(lambda: b.run("restore", "--from", str(folder), "restored").returncode == 0, "a restore", again_s=3)
+    wait_until(
+        lambda: b.run("restore", "--from", str(folder), "restored").returncode == 0, "a restore", interval_s=3
+    )
     assert ask(a, password, port_of(a, "restored"), "SELECT n FROM t") == 7
     a.must("delete", "restored")
 
@@ -105,14 +108,14 @@ def _a_second_machine_in_a_zone_takes_over(a, b, c, password):
     refused = a.run("leave", "m2")
     assert refused.returncode and "last machine of az2" in refused.stderr
     join(a, c, "az2")
-    until(lambda: is_settled(a, 3), "a copy to move", again_s=1.0)
+    wait_until(lambda: is_settled(a, 3), "a copy to move", interval_s=1.0)
     machine_of = {id: each["machine"] for id, each in processes(a).items()}
     voters = [each["node"] for each in a.status()["segments"] if each["az"] == "az2" and not each["reason"]]
     assert sorted(machine_of[each] for each in voters) == ["m2", "m3"]
     b.must("leave")
     assert [each["name"] for each in c.status()["machines"]] == ["m1", "m3"]
-    until(lambda: not b.pids(), "the end of the machine that has left")
-    until(
+    wait_until(lambda: not b.pids(), "the end of the machine that has left")
+    wait_until(
         lambda: c.run("sql", "--cluster", "new", "SELECT n FROM t").returncode == 0,
         "the clone that has moved",
     )
@@ -123,14 +126,14 @@ def test_mysql_continues_when_a_machine_is_lost_for_good(tmp_path):
         found(a, "--engine", "mysql")
         a.must("sql", "CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (1)")
         join(a, b, "az2")
-        until(lambda: is_settled(a, 2), "the copies to move", again_s=1.0)
-        until(lambda: b.run("failover").returncode == 0, "a failover")
+        wait_until(lambda: is_settled(a, 2), "the copies to move", interval_s=1.0)
+        wait_until(lambda: b.run("failover").returncode == 0, "a failover")
         b.must("clone", "copy")
         a.must("sql", "INSERT INTO t VALUES (2)")
         assert "is not lost" in a.run("leave", "m2", "--lost", "--stand-ins").stderr
         b.kill()
         a.must("leave", "m2", "--lost", "--stand-ins")
-        until(lambda: is_settled(a, 1), "new copies", again_s=1.0)
+        wait_until(lambda: is_settled(a, 1), "new copies", interval_s=1.0)
         for cluster, total in (("main", "3"), ("copy", "1")):
             words = "sql", "--cluster", cluster, "SELECT concat('sum=', sum(n)) FROM t"
-            until(lambda: f"sum={total}" in a.run(*words).stdout, f"the rows of {cluster}")  # noqa: B023
+            wait_until(lambda: f"sum={total}" in a.run(*words).stdout, f"the rows of {cluster}")  # noqa: B023

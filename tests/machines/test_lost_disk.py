@@ -6,7 +6,8 @@ import shutil
 
 import pytest
 
-from tests.machines.hosts import hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import grow, is_settled
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
@@ -20,7 +21,7 @@ def boot_with_empty_disk(host):
     assert refused.returncode == 1 and "--existing creates no" in refused.stderr
     assert not host.folder.exists()
     host.run("up", "--detach", "--listen", host.address)
-    until(lambda: not host.pids(), "the second deployment to stop")
+    wait_until(lambda: not host.pids(), "the second deployment to stop")
     assert "conflict.txt" in host.run("up", "--detach").stderr
     return host.run("status").stderr
 
@@ -34,7 +35,7 @@ def advised(pattern, text):
 def test_the_first_of_three_machines_is_replaced_at_its_address():
     with hosts(3) as (a, b, c):
         grow([a, b, c])
-        until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes")
+        wait_until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes")
         b.must("sql", "CREATE TABLE t AS SELECT 'first' AS word")
         assert "belongs to a machine of its own deployment" in boot_with_empty_disk(a)
         assert c.status()["foreign_hosts"] == [a.address]
@@ -43,8 +44,10 @@ def test_the_first_of_three_machines_is_replaced_at_its_address():
         steps = b.must(*advised(r"To replace it, run `sixfold (leave .*?)`", b.must("status")))
         shutil.rmtree(a.folder)
         a.must(*advised(r"sixfold (join .*?) #", steps), stdin=b.must("invite"))
-        until(lambda: is_settled(b, 3), "the copies to move", again_s=2.0)
-        until(lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", again_s=2.0)
+        wait_until(lambda: is_settled(b, 3), "the copies to move", interval_s=2.0)
+        wait_until(
+            lambda: len(b.status()["metadata"]["members"]) == 3, "three control planes", interval_s=2.0
+        )
         assert b.status()["foreign_hosts"] == []
         assert "first" in a.must("sql", "SELECT word FROM t")
         assert "already running" in a.must("up", "--detach", "--listen", a.address, "--existing")
@@ -54,11 +57,11 @@ def test_a_machine_without_a_control_plane_claims_the_address():
     with hosts(2) as (a, b):
         grow([a, b])
         assert f"because {b.address} says" in boot_with_empty_disk(a)
-        until(lambda: b.status().get("foreign_hosts") == [a.address], "the status to name the address")
+        wait_until(lambda: b.status().get("foreign_hosts") == [a.address], "the status to name the address")
         assert "Another deployment has answered" in b.must("status")
 
         (a.folder / "conflict.txt").unlink()  # the operator keeps the new deployment
         a.must("up", "--detach")
-        until(lambda: a.status()["claimed_by"] == [b.address], "another claim")
+        wait_until(lambda: a.status()["claimed_by"] == [b.address], "another claim")
         assert "42" in a.must("sql", "SELECT 42")
         assert not (a.folder / "conflict.txt").exists()

@@ -7,7 +7,8 @@ import psycopg
 import pymysql
 import pytest
 
-from tests.machines.hosts import SQL_PORT, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import SQL_PORT, hosts, needs_root
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
 
@@ -44,8 +45,10 @@ def test_a_machine_joins_and_its_reader_follows(tmp_path, engine):
         files = ("--token-file", str(token), "--master-key-file", str(plain_key))
         b.must("join", a.address, "--az", "az2", "--detach", *files)
         b.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
-        until(lambda: "4711" in b.run("sql", "--reader", "SELECT n FROM t").stdout, "the reader", again_s=1.0)
-        until(lambda: _logs_in(engine, b, _PASSWORD), "a login at the new machine")
+        wait_until(
+            lambda: "4711" in b.run("sql", "--reader", "SELECT n FROM t").stdout, "the reader", interval_s=1.0
+        )
+        wait_until(lambda: _logs_in(engine, b, _PASSWORD), "a login at the new machine")
         assert not _logs_in(engine, b, _PASSWORD.strip())
 
 
@@ -60,4 +63,6 @@ def test_a_region_follows(tmp_path, engine):
         west.must(*follow, "--name", "west", env={"SIXFOLD_TOKEN": f"\ufeff{token}\r", **_GIVEN})
         west.must("sql", "--reader", "SELECT 1")
         east.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
-        until(lambda: "4711" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row", again_s=1.0)
+        wait_until(
+            lambda: "4711" in west.run("sql", "--reader", "SELECT n FROM t").stdout, "the row", interval_s=1.0
+        )

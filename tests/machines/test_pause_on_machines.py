@@ -3,7 +3,8 @@
 import psycopg
 import pytest
 
-from tests.machines.hosts import SQL_PORT, hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import SQL_PORT, hosts, needs_root
 from tests.machines.joining import grow
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
@@ -21,14 +22,14 @@ def test_it_pauses_only_when_no_machine_has_a_busy_client(tmp_path):
             )
 
         b.must("capacity", "--min", "0", "--pause-after", "2s")
-        until(is_paused, "the first pause")
+        wait_until(is_paused, "the first pause")
         with psycopg.connect(**usual, host=b.address) as session:
             session.execute("SET work_mem = '7MB'")
             session.execute("SELECT pg_sleep(5)")  # longer than --pause-after, and no pause may end it
-            until(is_paused, "the second pause")
+            wait_until(is_paused, "the second pause")
             assert "paused since" in b.must("up", "--detach")
             assert session.execute("SHOW work_mem").fetchone() == ("7MB",)
-        until(is_paused, "the third pause")
+        wait_until(is_paused, "the third pause")
         assert "42" in a.must("sql", "SELECT 42")
         assert "gateway is disabled" in a.must("capacity", "--min", "0.5")
         with psycopg.connect(**usual, host=a.address) as session:

@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.machines.hosts import hosts, needs_root, until
+from tests.harness.waiting import wait_until
+from tests.machines.hosts import hosts, needs_root
 from tests.machines.joining import grow
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
@@ -16,7 +17,9 @@ def test_tokens_and_the_audit_log_outlive_the_first_machine():
         made = json.loads(a.must("token", "make", "jane", "--right", "operate", "--json"))
         jane = {"SIXFOLD_TOKEN": made["token"], "SIXFOLD_CONTROL": f"{b.address},{c.address}"}
         wrong = jane | {"SIXFOLD_TOKEN": f"wrong.{made['token'].partition('.')[2]}"}
-        until(lambda: len((a.status().get("metadata") or {}).get("members", ())) == 3, "etcd", again_s=1.0)
+        wait_until(
+            lambda: len((a.status().get("metadata") or {}).get("members", ())) == 3, "etcd", interval_s=1.0
+        )
 
         desk.must("snapshot", "janes", env=jane)
         assert "jane has the role operate" in desk.run("invite", env=jane).stderr
@@ -31,7 +34,7 @@ def test_tokens_and_the_audit_log_outlive_the_first_machine():
         before = json.loads(a.must("audit", "--json"))
 
         a.kill()
-        until(lambda: desk.run("clusters", env=jane).returncode == 0, "another leader")
+        wait_until(lambda: desk.run("clusters", env=jane).returncode == 0, "another leader")
         after = json.loads(b.must("audit", "--json"))
         assert after[: len(before)] == before
         assert [(each["who"], each["what"].split()[0], each["result"]) for each in before[-5:]] == [

@@ -17,8 +17,9 @@ from sixfold.options import control_address
 from tests.harness.chaos.base_cluster import AnyCluster, ailments
 from tests.harness.chaos.machine import Exit
 from tests.harness.chaos.setup import is_complete
+from tests.harness.waiting import wait_until
 from tests.machines import joining
-from tests.machines.hosts import Host, hosts, keep_logs, until
+from tests.machines.hosts import Host, hosts, keep_logs
 
 _MACHINES: Final = 3
 
@@ -66,10 +67,10 @@ class ThreeMachines(AnyCluster):
             status = self.status()
             return status if status is not None and _is_grown(status) else None
 
-        status = until(grown, "three machines with a zone and a control plane each")
+        status = wait_until(grown, "three machines with a zone and a control plane each")
         assert status is not None
         self._learn_addresses(status)
-        until(lambda: is_complete(self), "a complete cluster")
+        wait_until(lambda: is_complete(self), "a complete cluster")
 
     def _learn_addresses(self, status: dict[str, Any]) -> None:
         self.nodes = [each["id"] for each in status["nodes"]]
@@ -179,7 +180,7 @@ class ThreeMachines(AnyCluster):
 
         self._starts.append(thread := threading.Thread(target=up, daemon=True))
         thread.start()
-        until(lambda: host.pids() or not thread.is_alive(), f"a process on {host.name}", again_s=0.02)
+        wait_until(lambda: host.pids() or not thread.is_alive(), f"a process on {host.name}", interval_s=0.02)
 
     def _stop(self) -> None:
         for host in self.hosts:

@@ -38,7 +38,7 @@ from tests.harness.chaos.processes import (
 from tests.harness.chaos.runner import print_finding
 from tests.harness.chaos.setup import Load, is_complete, on_stage, start
 from tests.harness.dialects import ERRORS
-from tests.machines.hosts import until
+from tests.harness.waiting import wait_until
 from tests.machines.write_probe import Pulse
 
 RELEASE: Final = "018d316"
@@ -136,8 +136,8 @@ class Upgrade:
     def step(self, title: str, action: Callable[[], object], new_writers: int = 0) -> float:
         def act() -> None:
             action()
-            until(lambda: is_complete(self._cluster), f"a complete cluster after `{title}`", 90)
-            until(self._cluster.reader_endpoint_answers, f"the reader endpoint after `{title}`", 90)
+            wait_until(lambda: is_complete(self._cluster), f"a complete cluster after `{title}`", 90)
+            wait_until(self._cluster.reader_endpoint_answers, f"the reader endpoint after `{title}`", 90)
 
         epoch = self._cluster.epoch()
         gap_s = self.gaps[title] = self._pulse.gap_during(act)
@@ -150,13 +150,13 @@ class Upgrade:
         cluster = self._cluster
         cluster.machines[name].replace(ROOT, *options)
         listening = ("ip", "netns", "exec", cluster.network.namespace(name), "ss", "-Hltn")
-        until(lambda: command(*listening), f"a port of {name}", 90)
+        wait_until(lambda: command(*listening), f"a port of {name}", 90)
         if name in INSTANCES:
-            until(lambda: _reads(cluster, name), f"{name} as a reader", 90)
+            wait_until(lambda: _reads(cluster, name), f"{name} as a reader", 90)
 
     def _fail_over(self, to: str) -> None:
         self._cluster._ask(lambda client: client.fail_over(to))
-        until(lambda: self._cluster.writer() == to, f"{to} as the writer", 90)
+        wait_until(lambda: self._cluster.writer() == to, f"{to} as the writer", 90)
 
 
 def _reads(cluster: OldCluster, name: str) -> bool:
@@ -203,7 +203,9 @@ def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
 def _secure(cluster: OldCluster) -> None:
     cluster.must("secure", tls=cluster.admin)
     folders = [cluster.path / "tls" / name for name in cluster.machines]
-    until(lambda: not any(read_policy(each).accepts_plain for each in folders), "all to refuse plain", 90)
+    wait_until(
+        lambda: not any(read_policy(each).accepts_plain for each in folders), "all to refuse plain", 90
+    )
     assert "only TLS" in cluster.sixfold("status").stderr
 
 
@@ -213,7 +215,7 @@ def _lose_writer(cluster: OldCluster) -> None:
     with ExitStack() as repairing:
         for direction in (TO_HOST, FROM_HOST):
             repairing.callback(cluster.network.lose(writer, direction))
-        until(lambda: cluster.epoch() > epoch, "another writer", 90)
+        wait_until(lambda: cluster.epoch() > epoch, "another writer", 90)
 
 
 def main() -> int:

@@ -7,7 +7,7 @@ from itertools import count, pairwise
 from typing import Final
 
 from tests.harness.dialects import ERRORS, Connect
-from tests.machines.hosts import until
+from tests.harness.waiting import wait_until
 
 _EVERY_S: Final = 0.02
 
@@ -50,7 +50,7 @@ class Pulse:
 
     def _until_more(self) -> None:
         wanted = self.rows + 5
-        until(lambda: self.rows >= wanted, "more commits", again_s=_EVERY_S)
+        wait_until(lambda: self.rows >= wanted, "more commits", interval_s=_EVERY_S)
 
     def stop(self) -> None:
         self._stopping.set()

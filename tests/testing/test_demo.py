@@ -11,7 +11,7 @@ import pytest
 from bench.recording import PAGE, Line, svg, with_output
 from sixfold.demo_client import Client
 from sixfold.testing import temporary_cluster
-from sixfold.testing.cluster import wait_until
+from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 

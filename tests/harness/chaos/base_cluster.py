@@ -1,7 +1,6 @@
 """What clients and checkers need of a cluster, however its processes are run: connections, and its status."""
 
 import socket
-import time
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable
@@ -14,6 +13,7 @@ from cluster.engine import EngineName
 from sixfold.control_client import ControlClient
 from tests.harness.chaos.machine import Exit
 from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
+from tests.harness.waiting import becomes_true
 from volume.errors import VolumeError
 
 _ASK_S: Final = 0.3
@@ -130,12 +130,7 @@ class AnyCluster(ABC):
         return (status := self.status()) is not None and not ailments(status) and copies_are_alike(status)
 
     def until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() > deadline:
-                return False
-            time.sleep(_ASK_S)
-        return True
+        return becomes_true(condition, seconds, _ASK_S)
 
 
 def _end_after_silence(connection: Connection) -> None:

@@ -8,7 +8,7 @@ import random
 import signal
 import threading
 import time
-from typing import Final
+from typing import Any, Final
 
 from tests.harness.chaos.base_cluster import AnyCluster, ailments
 from tests.harness.chaos.injector import Fault, FaultInjector
@@ -16,6 +16,7 @@ from tests.harness.chaos.namespace_cluster import CONTROL, COPY, INSTANCES, REPL
 from tests.harness.chaos.network import FROM_HOST, TO_HOST
 from tests.harness.dialects import ERRORS
 from tests.harness.ledger import look
+from tests.harness.waiting import WaitTimeout, wait_until
 
 _DELAY_S: Final = (0.05, 0.1, 0.2, 0.5)
 _LOSS: Final = (0.02, 0.1, 0.3)
@@ -338,13 +339,16 @@ def _see_to_damage(m: FaultInjector, name: str, after_s: float) -> None:
 def scrub(cluster: AnyCluster, name: str) -> list[str] | None:
     """What it found; None if it did not come to its end."""
     number = cluster.scrub(name, start=True).get("number", 0)
-    deadline = time.monotonic() + _SCRUB_S_MAX
-    while time.monotonic() < deadline:
-        told = cluster.scrub(name, start=False)
-        if told.get("number", 0) >= number > 0 and not told["running"]:
-            return [str(each) for each in told["found"]]
-        time.sleep(_SCRUB_LOOK_S)
-    return None
+
+    def finished_report() -> dict[str, Any] | None:
+        report = cluster.scrub(name, start=False)
+        return report if report.get("number", 0) >= number > 0 and not report["running"] else None
+
+    try:
+        report = wait_until(finished_report, "the scrub", _SCRUB_S_MAX, _SCRUB_LOOK_S)
+    except WaitTimeout:
+        return None
+    return [str(each) for each in report["found"]]
 
 
 ALONE: Final = (bytes_rot, disk_is_emptied, cluster_is_backtracked)

@@ -10,6 +10,7 @@ import uvloop
 from cluster.endpoint import Target
 from endpoints.relay import RegionRelay, Relay, _ClientConnection
 from endpoints.sockets import enable_fast_keepalive, host_of
+from tests.harness.waiting import wait_until_async
 
 _RELAY = "127.0.0.1:23456"
 
@@ -107,8 +108,7 @@ def test_it_knows_how_many_connections_each_has() -> None:
         await _talk(b"")
         assert seen == [0, 1]
         writer.close()
-        while relay.connections["db2"]:
-            await asyncio.sleep(0.001)
+        await wait_until_async(lambda: not relay.connections["db2"], interval_s=0.001)
         await relay.close()
         server.close()
 
@@ -232,9 +232,7 @@ def test_a_silent_client_does_not_outlast_its_instance_connection(monkeypatch) -
         await relay.start()
         reader, writer = await asyncio.open_connection("127.0.0.1", 23456)
         assert await reader.read() == b""
-        async with asyncio.timeout(20):
-            while relay.connections["db2"]:
-                await asyncio.sleep(0.01)
+        await wait_until_async(lambda: not relay.connections["db2"], 20, interval_s=0.01)
         await relay.close()
         writer.close()
         server.close()

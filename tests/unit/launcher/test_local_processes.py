@@ -28,6 +28,7 @@ from launcher import local_processes, pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
+from tests.harness.waiting import wait_until_async
 from volume.errors import InvalidRequest, VolumeBusy
 
 WAIT = "import signal; signal.pause()"
@@ -76,9 +77,7 @@ class World:
         return pid
 
     async def until(self, done: Callable[[], bool]) -> None:
-        async with asyncio.timeout(DEADLINE_S):
-            while not done():
-                await RealClock().sleep(0.005)
+        await wait_until_async(done, DEADLINE_S)
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """A protection group on six storage nodes, and an empty seventh node."""
 
-import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -9,6 +8,7 @@ from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
 from storage_node.server import StorageService
+from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
@@ -91,9 +91,7 @@ class Seven:
         await self.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), members)
 
     async def until(self, condition: Callable[[], bool], within_s: float = 30.0) -> None:
-        async with asyncio.timeout(within_s):
-            while not condition():
-                await asyncio.sleep(0.005)
+        await wait_until_async(condition, within_s)
 
     def is_filled(self, name: str = "g") -> bool:
         return self.segment(name).chain.durable_scl == self.log.end

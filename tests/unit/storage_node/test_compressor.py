@@ -18,6 +18,7 @@ from storage_node.node import StorageNode
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_store import SegmentStore
 from storage_node.server import StorageService
+from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.branches import Branch, compact, node_on, with_source
 from tests.unit.volume.quorum_model import quorum_set
@@ -200,8 +201,7 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
             segment.layers.folder.path(oldest.info.name), oldest.info.size_bytes * 3 // 4
         )
         nodes[0].scrub.start()
-        while nodes[0].scrub.report.running:
-            await asyncio.sleep(0.1)
+        await wait_until_async(lambda: not nodes[0].scrub.report.running, interval_s=0.1)
         assert len(nodes[0].scrub.report.mended) == 1
         assert _cold(segment)[0] > 0.3, "peers send their files as they are"
         check(old, old_lsn)

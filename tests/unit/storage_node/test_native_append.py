@@ -21,6 +21,7 @@ from storage_node.encryption import disk_for
 from storage_node.native_append import native_append
 from storage_node.node import StorageNode
 from storage_node.server import StorageService
+from tests.harness.waiting import wait_until_async
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptRecord, StaleEpoch
 from volume.frame import seal_frame
@@ -171,8 +172,7 @@ def test_a_promise_interrupts_a_busy_writer(site):
     async def main():
         async with site.node() as node:
             writing, segment = asyncio.create_task(site.write(1, work)), node.host.segment(1, 0)
-            while node.fast_path.batches < 20:
-                await asyncio.sleep(0.01)
+            await wait_until_async(lambda: node.fast_path.batches >= 20, interval_s=0.01)
             await segment.promise(Epoch(2))
             scl = segment.chain.scl
             assert (await writing).acknowledged[0] <= scl == segment.chain.scl

@@ -9,6 +9,7 @@ from proto import storage_pb2
 from runtime.disk import Disk
 from storage_node.node import StorageNode
 from storage_node.server import StorageService
+from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
@@ -37,8 +38,7 @@ def test_a_segment_dropped_while_its_tail_is_read_tells_of_no_empty_one() -> Non
             await node.flusher.flush(segment)
         ask = storage_pb2.PromiseRequest(volume=VOLUME, group=GROUP, epoch=1, membership_epoch=1)
         promising = asyncio.ensure_future(StorageService(node).promise(ask))
-        while not (segment.layers.deltas._runs or promising.done()):
-            await asyncio.sleep(0)
+        await wait_until_async(lambda: segment.layers.deltas._runs or promising.done(), interval_s=0)
         await node.drop_segment(VOLUME, GROUP, 3)
         with pytest.raises(SegmentFailed):
             reply = await promising

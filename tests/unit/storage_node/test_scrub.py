@@ -15,6 +15,7 @@ from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_store import SegmentStore
 from storage_node.server import StorageService
 from tests.harness.seeds import seeds
+from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
@@ -91,8 +92,7 @@ class Six:
     async def scrubbed(self, name: str) -> ScrubProgress:
         node = self.nodes[name]
         node.scrub.start()
-        while node.scrub.report.running:
-            await asyncio.sleep(0.01)
+        await wait_until_async(lambda: not node.scrub.report.running, interval_s=0.01)
         return node.scrub.report
 
     def check(self, name: str) -> None:

@@ -16,6 +16,7 @@ from storage_node.segment import hot_pages
 from storage_node.segment.chain import Chain
 from storage_node.segment.condition import SegmentHealth
 from storage_node.segment_store import SegmentStore
+from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_disk import SimDisk, SimFile
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of
@@ -660,8 +661,7 @@ def test_log_of_a_new_timeline_is_taken_once_the_manifest_has_it() -> None:
         new = framed([log.write(1)], log.timeline.epoch)
         disk.faults.slow_factor = 100.0
         task = asyncio.create_task(store.install(log.timeline, LSN_ZERO))
-        while store.chain.timeline != log.timeline:
-            await asyncio.sleep(0)
+        await wait_until_async(lambda: store.chain.timeline == log.timeline, interval_s=0)
         refused = 0
         while not task.done():
             left = disk.durable_copy()

@@ -21,6 +21,7 @@ from control_plane.volumes.forks import Forks
 from storage_node.node import StorageNode
 from storage_node.server import StorageService
 from tests.harness.machines import no_machines
+from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
@@ -219,6 +220,4 @@ def clients(volume: Volume) -> dict[str, NodeClient]:
 
 
 async def soon(condition: Callable[[], bool], within_s: float = 5.0) -> None:
-    async with asyncio.timeout(within_s):
-        while not condition():
-            await asyncio.sleep(0.05)
+    await wait_until_async(condition, within_s, interval_s=0.05)

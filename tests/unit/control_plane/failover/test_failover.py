@@ -24,6 +24,7 @@ from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.rpc.transport import Handlers, Server, Stream
 from tests.harness.machines import no_machines
+from tests.harness.waiting import wait_until_async
 from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, StaleEpoch, VolumeBusy
 from volume.ids import MAIN_VOLUME, GroupId
 
@@ -150,16 +151,16 @@ class Cluster:
             await asyncio.gather(self.running, return_exceptions=True)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(30):
-            while not condition():
-                await asyncio.sleep(0.01)
+        await wait_until_async(condition, 30, interval_s=0.01)
 
     async def until_writes(self, id: str) -> None:
         """It was told so, and the metadata know that it serves."""
         await self.until(lambda: self.network.instances[id].role == "writer")
-        async with asyncio.timeout(30):
-            while (await self.metadata.state()).appointments(MAIN_VOLUME)[0].served_at_s is None:
-                await asyncio.sleep(0.01)
+
+        async def has_served():
+            return (await self.metadata.state()).appointments(MAIN_VOLUME)[0].served_at_s is not None
+
+        await wait_until_async(has_served, 30, interval_s=0.01)
 
 
 @pytest.fixture

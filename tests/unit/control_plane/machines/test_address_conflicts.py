@@ -23,6 +23,7 @@ from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.certificates import found_cluster
 from runtime.tls.directory import Tls
+from tests.harness.waiting import wait_until_async
 
 
 def new_authority(path):
@@ -70,8 +71,7 @@ async def test_a_deployment_is_established_after_it_has_run_for_a_while(tmp_path
     files.mark_provisional()
     async with control_port(folder, 1) as (address, conflicts), asyncio.timeout(30):
         running = asyncio.create_task(conflicts.run())
-        while files.is_provisional():
-            await asyncio.sleep(0.005)
+        await wait_until_async(lambda: not files.is_provisional())
         running.cancel()
         assert await claim_addresses(new_authority(tmp_path / "other"), [address]) == {"127.0.0.1"}
     assert files.claimant() == ""

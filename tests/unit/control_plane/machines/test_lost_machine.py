@@ -10,6 +10,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from proto import machines_pb2 as pb
 from tests.harness.small_storage import PassingClock
+from tests.harness.waiting import wait_until_async
 from tests.unit.control_plane.machines.machine_states import first, joined
 from volume.errors import InvalidRequest
 
@@ -42,8 +43,7 @@ async def test_a_machine_that_reports_meanwhile_is_not_lost(control):
     edge, machine_registry, clock = control
     report_s = clock.monotonic() + 5
     leaving = asyncio.create_task(edge.leave(pb.LeaveRequest(machine="m2", lost=True)))
-    while clock.monotonic() < report_s:
-        await asyncio.sleep(0)
+    await wait_until_async(lambda: clock.monotonic() >= report_s, interval_s=0)
     machine_registry.note(pb.ReportRequest(machine="m2"))
     with pytest.raises(InvalidRequest, match="is not lost"):
         await leaving

@@ -25,6 +25,7 @@ from runtime.objects.keyring import Keyring
 from runtime.tls import certificates
 from tests.harness.etcd import LONG_LEASE_S, certified, connect, one_etcd
 from tests.harness.ports import free_ports
+from tests.harness.waiting import wait_until_async
 from volume.errors import PeerUnavailable, VolumeBusy
 from volume.limits import MIB
 
@@ -54,8 +55,7 @@ async def test_a_deposed_leader_writes_nothing(etcd_member):
     revision = await old.write({"a": b"1"}, 0)
     new = await connect(etcd_member)
     waiting = asyncio.create_task(new.lead("two", LONG_LEASE_S))
-    while new.leader != "one":
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: new.leader == "one", interval_s=0.01)
     await depose(old)
     await waiting
     assert old.leads()

@@ -34,6 +34,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from runtime.tls.certificates import LIFETIME_S, found_cluster, make_key, make_request
 from runtime.tls.directory import Policy, Tls, ca_hash, write_identity, write_policy, write_whole
+from tests.harness.waiting import wait_until_async
 from volume.errors import InvalidRequest, MachineRemoved, NotTrusted
 
 
@@ -98,11 +99,6 @@ async def cluster(tmp_path):
         yield Cluster(tmp_path, stack)
 
 
-async def _until(condition):
-    while not condition():
-        await asyncio.sleep(0.005)
-
-
 def _hosts(certificate):
     names = x509.load_pem_x509_certificate(certificate.encode()).extensions
     return {str(each.value) for each in names.get_extension_for_class(x509.SubjectAlternativeName).value}
@@ -160,7 +156,9 @@ async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, 
 
     async def service(_stopping):
         await cluster.ask(own, pb.RevokeRequest(name="lost"), pb.RevokeReply)
-        await _until(lambda: path.read_text() != old and Tls.load(tls.folder).policy.removed == ("lost",))
+        await wait_until_async(
+            lambda: path.read_text() != old and Tls.load(tls.folder).policy.removed == ("lost",)
+        )
         return 7
 
     assert await with_tls_renewal(service, tls)(asyncio.Event()) == 7

@@ -16,6 +16,7 @@ from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound
 from control_plane.state.model import Instance, NodeId, WriterTerm
 from control_plane.volumes.repair_controller import RepairController
 from storage_node.layers import coverage
+from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.volume_client.volume_world import ONE, World, in_world, page
@@ -282,12 +283,10 @@ def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_rep
         node, disk = world.nodes["d"], world.disks["d"]
         disk.flip_bit(next(path for path in disk.paths() if path.endswith(".layer")))
         node.scrub.start()
-        while node.scrub.report.running:
-            await asyncio.sleep(0.5)
+        await wait_until_async(lambda: not node.scrub.report.running, interval_s=0.5)
         assert len(node.scrub.report.found) == len(node.scrub.report.mended) == 2
         node.scrub.start()
-        while node.scrub.report.running:
-            await asyncio.sleep(0.5)
+        await wait_until_async(lambda: not node.scrub.report.running, interval_s=0.5)
         assert not node.scrub.report.found
         assert sum(node.host.shared_bytes().values()) > 0
         await source.close()
@@ -300,8 +299,11 @@ def test_a_fork_that_nobody_completes_is_given_up_and_its_source_may_forget() ->
         source = await world.open("w1")
         await _write_some(source)
         asking = asyncio.create_task(world.forks.fork("main", "copy"))
-        while not [volume for volume in (await world.metadata.state()).volumes() if volume.name == "copy"]:
-            await asyncio.sleep(0.001)
+
+        async def has_copy():
+            return [volume for volume in (await world.metadata.state()).volumes() if volume.name == "copy"]
+
+        await wait_until_async(has_copy, interval_s=0.001)
         asking.cancel()  # the control plane dies
         for name in "abcd":
             await world.nodes[name].stop()
@@ -424,8 +426,11 @@ def test_a_cluster_that_is_being_copied_keeps_its_instances_when_its_deletion_is
         )
         async with _clusters(world) as (clusters, _):
             copying = asyncio.create_task(world.forks.fork("copy", "second"))
-            while "second" not in [volume.name for volume in (await world.metadata.state()).volumes()]:
-                await asyncio.sleep(0.001)
+
+            async def has_second():
+                return "second" in [volume.name for volume in (await world.metadata.state()).volumes()]
+
+            await wait_until_async(has_second, interval_s=0.001)
             with pytest.raises(InvalidRequest, match="second is still being created from it"):
                 await clusters.delete("copy")
             assert [each.id for each in (await world.metadata.state()).instances] == ["w2"]

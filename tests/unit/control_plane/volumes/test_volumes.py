@@ -21,6 +21,7 @@ from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.rpc.transport import Handlers, Server, Stream
 from tests.harness.machines import no_machines
+from tests.harness.waiting import wait_until_async
 from volume.errors import InvalidRequest, PeerUnavailable, QuorumLost, SegmentFailed, StaleEpoch
 from volume.ids import Epoch, GroupId, VolumeId
 from volume.limits import LEASE_S
@@ -188,9 +189,9 @@ async def test_a_writer_that_is_replaced_while_segments_are_made_gets_no_epoch(c
     await cluster.metadata.change(rules.promote, "main", WriterTerm(1, "w1", "the first writer", 0.0))
     opening = asyncio.create_task(cluster.volumes.open("main", "w1"))
     main = (await cluster.metadata.state()).volume("main").id
-    async with asyncio.timeout(10):
-        while not cluster.volumes.is_asking(main, GroupId(0), NodeId("s4")):
-            await asyncio.sleep(0)
+    await wait_until_async(
+        lambda: cluster.volumes.is_asking(main, GroupId(0), NodeId("s4")), 10, interval_s=0
+    )
     await cluster.metadata.change(rules.promote, "main", WriterTerm(2, "w2", "w1 is lost", 0.0))
     cluster.storage.hurry.set()
     with pytest.raises(StaleEpoch, match="w2 writes it, not w1"):
@@ -284,9 +285,11 @@ async def test_a_slow_node_is_not_waited_for_and_counts_when_it_comes(
     assert cluster.volumes.is_asking(main, GroupId(1), NodeId("s6"))
     assert not cluster.volumes.is_asking(main, GroupId(1), NodeId("s5"))
     cluster.storage.hurry.set()
-    async with asyncio.timeout(10):
-        while await created(cluster) != [6, 6]:
-            await asyncio.sleep(0)
+
+    async def all_are_created():
+        return await created(cluster) == [6, 6]
+
+    await wait_until_async(all_are_created, 10, interval_s=0)
 
 
 async def test_a_replacement_is_asked_for_though_the_one_it_replaces_still_is(cluster: Cluster) -> None:
@@ -294,9 +297,11 @@ async def test_a_replacement_is_asked_for_though_the_one_it_replaces_still_is(cl
     await cluster.volumes.open("main", "w1")
     cluster.storage.slow = {"h:5"}
     adding = asyncio.create_task(cluster.volumes.add_group("main", GroupId(1), Epoch(1)))
-    async with asyncio.timeout(10):
-        while await created(cluster) != [6, 5]:
-            await asyncio.sleep(0)
+
+    async def five_are_created():
+        return await created(cluster) == [6, 5]
+
+    await wait_until_async(five_are_created, 10, interval_s=0)
     await cluster.metadata.change(
         rules.begin_change, "main", GroupId(1), Epoch(1), 5, NodeId("s6"), Reason.REPAIR
     )

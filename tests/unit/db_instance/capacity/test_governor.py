@@ -8,6 +8,7 @@ import pytest
 from cluster.capacity import Capacity
 from db_instance.capacity.governor import CapacityController
 from db_instance.capacity.parent_cgroup import ParentCgroup
+from tests.harness.waiting import wait_until_async
 from volume.limits import GIB
 
 FILES = {
@@ -88,9 +89,7 @@ async def test_only_an_engine_that_serves_is_limited_and_not_while_a_failover_wa
 async def test_the_limits_are_lifted_when_the_engine_is_to_end(run):
     run.task.cancel()
     await asyncio.wait([run.task])
-    async with asyncio.timeout(30):
-        while (run.group / "memory.high").read_text() != "max":
-            await asyncio.sleep(0.01)
+    await wait_until_async(lambda: (run.group / "memory.high").read_text() == "max", 30, interval_s=0.01)
 
 
 async def test_pages_that_are_read_again_raise_the_capacity_only_if_the_memory_is_full(run):

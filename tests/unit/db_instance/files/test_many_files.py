@@ -11,6 +11,7 @@ from db_instance.files import ROOT
 from db_instance.files.file_names import Purpose
 from db_instance.scratch import MemoryStore
 from db_instance.volume_files import LocalPages, VolumeFiles
+from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_clock import SimClock
 
 BLOCK = 8192
@@ -161,8 +162,6 @@ async def test_the_background_flush_releases_forgotten_inodes(tables, monkeypatc
     (ino,) = await tables.written(1)
     tables.tree.names.forget(ino)
     flushing = asyncio.create_task(tables.files.run())
-    async with asyncio.timeout(10):
-        while tables.tree.inode_in_memory(ino) is not None:
-            await asyncio.sleep(0)
+    await wait_until_async(lambda: tables.tree.inode_in_memory(ino) is None, 10, interval_s=0)
     flushing.cancel()
     assert tables.after_crash().read(ino, 0, BLOCK) == ROWS

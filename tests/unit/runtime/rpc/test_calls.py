@@ -9,6 +9,7 @@ import pytest
 from runtime.rpc.calls import Calls, answering
 from runtime.rpc.stream_client import connect
 from runtime.rpc.stream_server import StreamServer
+from tests.harness.waiting import wait_until_async
 from volume.errors import DeadlineExceeded, Internal, InvalidRequest, PeerUnavailable, StaleEpoch
 
 _LIMIT_S = 5.0
@@ -111,7 +112,6 @@ async def test_a_stream_ends_when_it_is_unused_but_not_during_a_call() -> None:
         with pytest.raises(DeadlineExceeded):
             await calls.call("wait", b"", 0.05)
         assert await calls.call("echo", b"still here", _LIMIT_S) == b"still here"
-        while not calls.is_over:
-            await asyncio.sleep(0.005)
+        await wait_until_async(lambda: calls.is_over)
         with pytest.raises(PeerUnavailable):
             await calls.call("echo", b"", _LIMIT_S)

@@ -1,6 +1,5 @@
 """Who gets through a port with TLS, what the others are told, and what a handler learns of its caller."""
 
-import asyncio
 import os
 import resource
 import time
@@ -14,6 +13,7 @@ from runtime.tls import directory as tls_directory
 from runtime.tls.certificates import LIFETIME_S, make_key, make_request, renew, sign
 from runtime.tls.directory import Policy, Tls, ca_hash, write_policy
 from tests.harness.tls_peers import OURS, THEIRS, WHO, World
+from tests.harness.waiting import wait_until_async
 from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable
 
 TOKEN = f"secret.{ca_hash(OURS.certificate)}"
@@ -57,8 +57,7 @@ async def test_a_refused_client_is_told_why(world, options, told, noted, admits_
     address = await world.serve(server, admits_unauthenticated=admits_unauthenticated)
     with pytest.raises(NotTrusted, match=told):
         await world.ask(address, options and world.machine(**{"name": "m2", **options}))
-    while not world.refusals:
-        await asyncio.sleep(0.005)
+    await wait_until_async(lambda: world.refusals)
     ((host, reason),) = world.refusals
     assert host == "127.0.0.1" and noted in reason
 

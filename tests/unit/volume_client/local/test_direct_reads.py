@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.waiting import wait_until_async
 from volume.limits import MIB
 from volume_client.local.direct_reads import DirectReads
 
@@ -58,7 +59,6 @@ async def test_a_read_that_timed_out_keeps_its_buffer_until_the_disk_answers(rea
     assert reads._buffers.small == free[:-1]
     reads._timeout_s = 60.0
     assert await _begin(reads, 5000, 100) == _CONTENT[5000:5100]
-    while len(reads._buffers.small) < len(free):
-        await asyncio.sleep(0)
+    await wait_until_async(lambda: len(reads._buffers.small) >= len(free), interval_s=0)
     reads._expire()
     assert not any(reads._buffers.view[:5000])  # the kernel has taken the memory back
