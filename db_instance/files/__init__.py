@@ -1,4 +1,4 @@
-"""Which page of the volume holds which block of which file. Pure; file_system.py says how to use it."""
+"""The file system: maps the blocks of files to the pages of a volume. Pure; file_system.py says how to use it."""
 
 from db_instance.files.directory import Entry
 from db_instance.files.file_system import FileSystem

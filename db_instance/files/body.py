@@ -12,9 +12,9 @@ If `is_wide`, one more byte for each page number follows: its upper bits.
 
 An extent page begins with the four bytes "6EXT"; 341 extents follow.
 
-A body has two states. `size` and `extents` are the present state. `stored` is the state that every commit of the inode
-contains, until `store` replaces it with the present one. So a commit contains a file's new size and extents only together
-with the content that belongs to them.
+A body has two states. `size` and `extents` are the current state. `stored` is the state that every commit of the
+inode contains, until `store` replaces it with the current one. So a commit contains a file's new size and extents
+only together with the content that belongs to them.
 """
 
 import struct
@@ -31,7 +31,7 @@ _HEAD: Final = struct.Struct("<QIHH")
 assert _HEAD.size == 16
 
 BODY_BYTES: Final = PAGE - 56
-"""An inode's page without the attributes."""
+"""The size of an inode's page without the attributes."""
 
 PAYLOAD_BYTES: Final = BODY_BYTES - _HEAD.size
 _INLINE: Final = PAYLOAD_BYTES // EXTENT_BYTES
@@ -42,11 +42,13 @@ assert _PER_PAGE == 341
 
 
 def extents_max(space: FreeSpace) -> int:
-    """A file cannot be in more pieces than this: 343,000 extents, or 274,000 in a volume beyond 8 TiB."""
+    """Return the most extents that a file can have: 343,000, or 274,000 in a volume beyond 8 TiB."""
     return PAYLOAD_BYTES // (5 if space.is_wide else 4) * _PER_PAGE
 
 
 class Body:
+    """The size and extents of an inode, in their current state and in their encoded, stored state."""
+
     __slots__ = ("_extent_pages", "changed", "dropped", "extents", "size", "stored")
 
     def __init__(self, stored: bytes = bytes(_HEAD.size)) -> None:
@@ -54,7 +56,7 @@ class Body:
         self.size = 0
         self.extents = Extents()
         self.changed = False
-        """The present state differs from the stored one."""
+        """True if the current state differs from the stored one."""
         self.dropped: list[Run] = []
         """Pages that only the stored state uses."""
         self._extent_pages: list[PageNumber] = []
@@ -87,12 +89,12 @@ class Body:
 
     @property
     def target(self) -> bytes:
-        """The path in a symbolic link."""
+        """The path that a symbolic link points to."""
         size = _HEAD.unpack_from(self.stored)[0]
         return self.stored[_HEAD.size : _HEAD.size + size]
 
     def runs(self) -> list[Run]:
-        """Every page that the present or the stored state uses."""
+        """Return every page that the current or the stored state uses."""
         return [*(run for _, run in self.extents), *self.dropped, *self.extent_pages()]
 
     def extent_pages(self) -> list[Run]:
@@ -104,7 +106,7 @@ class Body:
         self.changed = True
 
     def store(self, space: FreeSpace) -> dict[PageNumber, bytes]:
-        """Make the present state the one that commits contain. Return the extent pages that changed."""
+        """Make the current state the one that commits contain. Return the extent pages that have changed."""
         extents, count = self.extents, len(self.extents)
         changed_from = extents.changed_from if self._extent_pages else 0
         needed = 0 if count <= _INLINE else -(-count // _PER_PAGE)
@@ -122,7 +124,7 @@ class Body:
         return changed
 
     def on_size_stored(self, size: int) -> None:
-        """A commit contains the stored state with this size."""
+        """Record that a commit contains the stored state with this size."""
         assert not self.changed
         self.size = size
         self.stored = _HEAD.pack(size, *_HEAD.unpack_from(self.stored)[1:]) + self.stored[_HEAD.size :]

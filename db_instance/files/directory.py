@@ -1,4 +1,4 @@
-"""The names in one directory. They are read all at once, and written page by page.
+"""The entries of one directory. They are read all at once, and written page by page.
 
 A page of a directory holds entries one after the other. A name never moves to another page.
 
@@ -32,6 +32,8 @@ NAME_BYTES_MAX: Final = 255
 
 
 class Entry(NamedTuple):
+    """A directory entry."""
+
     name: bytes
     ino: int
     mode: int
@@ -39,6 +41,8 @@ class Entry(NamedTuple):
 
 
 class Directory:
+    """A directory in memory: its entries by page, and the pages that have changed."""
+
     __slots__ = ("_changed", "_encoded", "_first_with_room", "_pages", "_places", "_used", "body")
 
     def __init__(self, body: Body, names: list[dict[bytes, Entry]]) -> None:
@@ -50,7 +54,7 @@ class Directory:
         self._first_with_room = 0
         self._changed: set[int] = set()
         self._encoded: dict[int, bytes] = {}
-        """The encoded entries of the page that was taken last. The next commit often only adds a name to it."""
+        """The encoded entries of the page that was taken last. The next commit often only appends a name to it."""
 
     @classmethod
     def load(cls, body: Body, pages: Pages) -> "Directory":
@@ -67,14 +71,15 @@ class Directory:
         return None if index is None else self._pages[index][name]
 
     def neighbours(self, name: bytes) -> list[int]:
-        """The inodes whose names are on the same page. A program that needs one of them often needs the others, too."""
+        """Return the inodes whose names are on the same page. A program that needs one of them often needs the
+        others, too."""
         return [entry.ino for entry in self._pages[self._places[name]].values()]
 
     def entries(self) -> list[Entry]:
         return [entry for page in self._pages for entry in page.values()]
 
     def add(self, entry: Entry, space: FreeSpace) -> None:
-        """Add an entry. May take one free page."""
+        """Add an entry. This may allocate one page."""
         assert entry.name not in self._places
         index = self._find_room(_entry_bytes(entry.name), space)
         self._pages[index][entry.name] = entry
@@ -95,7 +100,7 @@ class Directory:
         self._changed.add(index)
 
     def take(self, space: FreeSpace) -> dict[PageNumber, bytes]:
-        """The pages that changed since this was last called."""
+        """Return the pages that have changed since the last call."""
         changed = self.body.store(space) if self.body.changed else {}
         for index in self._changed:
             entries = self._encoded.get(index) or _encode_entries(self._pages[index].values())

@@ -1,8 +1,8 @@
-"""Which page holds which block of a file: sorted runs, found by bisection. Pure arithmetic.
+"""The extent map of a file: sorted runs of pages, found by binary search. Pure.
 
-An extent says that `count` blocks from `block` on lie in `count` pages from `page` on. Extents do not
-overlap, and neighbours that continue each other are one extent. A block without an extent is a hole:
-it reads as zeros. A gigabyte that was written in sequence needs only a few extents.
+An extent says that `count` blocks from `block` on are stored in `count` pages from `page` on. Extents do not
+overlap, and contiguous ones are merged. A block without an extent is a hole, which reads as zeros. A gigabyte that
+was written sequentially needs only a few extents.
 
     offset  size  field
     ------  ----  -----
@@ -33,6 +33,8 @@ NO_PAGE: Final = PageNumber(0)
 
 
 class Extent(NamedTuple):
+    """Consecutive blocks of a file that are stored in consecutive pages."""
+
     block: int
     page: PageNumber
     length: int
@@ -42,12 +44,14 @@ _BLOCK: Final = itemgetter(0)
 
 
 class Extents:
+    """The extents of one file, sorted by block."""
+
     __slots__ = ("_extents", "changed_from", "total")
 
     def __init__(self) -> None:
         self._extents: list[Extent] = []
         self.total = 0
-        """Blocks that have a page."""
+        """The number of blocks that have a page."""
         self.changed_from = 0
         """Extents before this index have not changed since the owner last set this to len()."""
 
@@ -59,7 +63,8 @@ class Extents:
             yield block, Run(page, count)
 
     def find(self, block: int) -> tuple[PageNumber, int]:
-        """The page of a block, and for how many blocks the pages continue. For a hole: NO_PAGE, and the hole's length."""
+        """Return the page of a block, and for how many blocks the pages are contiguous. For a hole, return NO_PAGE
+        and its length."""
         at = bisect_right(self._extents, block, key=_BLOCK)
         if at:
             first, page, count = self._extents[at - 1]
@@ -69,7 +74,7 @@ class Extents:
         return NO_PAGE, following - block
 
     def pages_of(self, blocks: Iterable[int]) -> list[PageNumber]:
-        """The page of each block, or NO_PAGE. Neighbouring blocks cost one search."""
+        """Return the page of each block, or NO_PAGE. Neighbouring blocks cost one search."""
         pages: list[int] = []
         first = end = page = 0
         for block in blocks:
@@ -80,7 +85,7 @@ class Extents:
         return cast(list[PageNumber], pages)
 
     def put(self, block: int, page: PageNumber, count: int) -> None:
-        """Give pages to blocks that are a hole."""
+        """Map the blocks of a hole to pages."""
         extents, end = self._extents, block + count
         self.total += count
         at = bisect_right(extents, block, key=_BLOCK)
@@ -99,7 +104,7 @@ class Extents:
         self.changed_from = min(self.changed_from, at)
 
     def cut(self, block: int, end: int = BLOCKS_MAX) -> list[Run]:
-        """Make a hole of the blocks from `block` up to `end`; return the pages that were there."""
+        """Punch a hole from `block` up to `end`, and return the pages that were there."""
         first, last = self._split(block), self._split(end)
         dropped = [Run(page, count) for _, page, count in self._extents[first:last]]
         del self._extents[first:last]
@@ -108,7 +113,8 @@ class Extents:
         return dropped
 
     def _split(self, block: int) -> int:
-        """Let no extent cross the beginning of this block. Return the index of the first extent after that place."""
+        """Split the extent that crosses the start of this block, if any. Return the index of the first extent from
+        the block on."""
         at = bisect_left(self._extents, block, key=_BLOCK)
         if at:
             first, page, count = self._extents[at - 1]
@@ -120,7 +126,7 @@ class Extents:
         return at
 
     def encode(self, first: int, last: int) -> bytes:
-        """The bytes of the extents with these indices."""
+        """Encode the extents with the indices from `first` up to `last`."""
         pack, extents = _EXTENT.pack, self._extents[first:last]
         return b"".join([pack(block, page & LOW_BITS, count, page >> 32) for block, page, count in extents])
 

@@ -6,9 +6,9 @@
     files.write(ino, 0, b"world")
     sync = files.sync(ino, own=True)              # see sync.py
 
-What always holds:
-- Every commit is a consistent tree: names lead to inodes, and no page is used twice.
-- No commit contains half an engine's block, a size without its content, or half a rename.
+Invariants:
+- Every commit is a consistent tree: every name refers to an inode, and no page is used twice.
+- No commit contains half of an engine's block, a size without its content, or half of a rename.
 - An operation that raises PagesMissing, VolumeTooSmall or OSError has changed nothing.
 """
 
@@ -30,6 +30,8 @@ from volume.ids import Lsn
 
 
 class FileSystem:
+    """The operations on files' content and attributes, by inode number. `names` has the operations on directories."""
+
     def __init__(
         self, pages: Pages, now_ns: Callable[[], int], durable: Callable[[], Lsn], file_names: FileNames
     ) -> None:
@@ -48,18 +50,18 @@ class FileSystem:
 
     @property
     def dirty_bytes(self) -> int:
-        """Content of files that no commit contains yet, and the metadata of commits that wait for a sync."""
+        """The size of uncommitted file content, plus the metadata of commits that wait for a sync."""
         return (self.space.unsaved.blocks + self._inodes.waiting_pages) * PAGE
 
     def is_formatted(self) -> bool:
-        """False for an empty volume. Raises UnknownFormat for one that this release cannot read."""
+        """Return False for an empty volume. Raises UnknownFormat for one that this release cannot read."""
         return is_formatted(get_all(self._pages, [SUPERBLOCK])[0])
 
     def attributes(self, ino: int) -> Attributes:
         return self._inodes.inode(ino).attributes()
 
     def note_name(self, parent: int, name: bytes, ino: int) -> None:
-        """A program uses this name, which tells the inode's purpose."""
+        """Record that a program uses this name, which determines the inode's purpose."""
         self._inodes.use(ino).purpose = self.file_names.purpose(self.purpose_of(parent), name)
 
     def purpose_of(self, ino: int) -> Purpose:
@@ -67,7 +69,7 @@ class FileSystem:
         return Purpose.OTHER if inode is None else inode.purpose
 
     def is_beyond_table(self, ino: int, end: int) -> bool:
-        """Is the file a table, and shorter than this?"""
+        """Return True if the file is a table, and shorter than `end`."""
         inode = self._inodes.known(ino)
         return inode is not None and inode.purpose is Purpose.TABLE and end > self._file(inode).size
 
@@ -89,7 +91,7 @@ class FileSystem:
         if not (data := bytes(data)):
             return
         if not file.size and self._is_new_table(inode) and self._is_zero_blocks(offset, data):
-            # Engines give a new table its size in this way. Later zeros take pages, so that large files stay in order.
+            # Engines size a new table in this way. Later zeros do take pages, so that large files stay contiguous.
             file.begin_as_hole(offset + len(data))
             inode.mtime_ns = inode.ctime_ns = self._now_ns()
             return
@@ -109,7 +111,7 @@ class FileSystem:
         )
 
     def write_ended(self, ino: int) -> None:
-        """The program's write is over, so its last block is whole."""
+        """Record that the program's write() has returned, so its last block is complete."""
         inode = self._inodes.known(ino)
         if inode is not None:
             self._file(inode).half_block = NO_BLOCK
@@ -138,11 +140,11 @@ class FileSystem:
             self._after_write(inode)
 
     def seek(self, ino: int, offset: int, hole: bool) -> int:
-        """SEEK_HOLE or SEEK_DATA."""
+        """Implement SEEK_HOLE or SEEK_DATA."""
         return self._file(self._inodes.inode(ino)).seek(offset, hole)
 
     def set_attributes(self, ino: int, **changes: int) -> None:
-        """`changes`: any of mode, uid, gid, atime_ns and mtime_ns."""
+        """Change any of mode, uid, gid, atime_ns and mtime_ns."""
         inode = self._inodes.inode(ino)
         if "mode" in changes:
             changes["mode"] = stat.S_IFMT(inode.mode) | stat.S_IMODE(changes["mode"])
@@ -153,11 +155,11 @@ class FileSystem:
         self._inodes.settle()
 
     def sync(self, ino: int, *, own: bool, data_only: bool = False) -> Sync:
-        """What to commit so that this file or directory is durable, with the names that lead to it.
+        """Return what to commit so that this file or directory is durable, with the names that lead to it.
 
-        `own`: this is the file's own fsync. Meanwhile the kernel lets no write through, so every block is whole.
-        A background flush leaves out the block in which the last write ended: the kernel may have sent only half of
-        that write.
+        `own` means the file's own fsync, during which the kernel lets no write through, so every block is complete.
+        A background flush leaves out the block in which the last write ended, because the kernel may have sent only
+        half of that write.
         """
         inode = self._inodes.known(ino)
         if inode is not None and isinstance(inode.content, RegularFile):
@@ -171,7 +173,7 @@ class FileSystem:
         return Sync(self._inodes, self.space, inode, earlier, times=not data_only)
 
     def _frozen(self, purpose: Purpose) -> Iterable[Inode]:
-        """Set aside what was written to the files of this purpose. Returns a live view of them."""
+        """Freeze what was written to the files of this purpose, and return a live view of those files."""
         written = self._goes_first[purpose]
         for inode in list(written.values()):
             file = self._file(inode)
@@ -184,7 +186,7 @@ class FileSystem:
         return written.values()
 
     def dirty_inodes(self) -> list[int]:
-        """The files with something to commit, for the background flush."""
+        """Return the files with something to commit, for the background flush."""
         self._written = {
             ino: inode
             for ino, inode in self._written.items()
@@ -194,7 +196,7 @@ class FileSystem:
 
     @property
     def written_files(self) -> int:
-        """At least the length of `dirty_inodes`."""
+        """An upper bound for the length of `dirty_inodes`."""
         return len(self._written)
 
     def trim(self) -> None:
@@ -202,7 +204,7 @@ class FileSystem:
         self._inodes.trim()
 
     def metadata(self) -> Sync:
-        """What to commit so that all names and attributes are durable, except those of content that is not committed."""
+        """Return what to commit so that all names and attributes are durable, except those of uncommitted content."""
         self._inodes.change_all_touched()
         return Sync(self._inodes, self.space, None)
 
@@ -212,7 +214,7 @@ class FileSystem:
         return self._inodes.known(ino)
 
     def syncs_need_only(self, inos: Collection[int]) -> bool:
-        """Would an fdatasync of one of these log files commit nothing but the content and size of these files?"""
+        """Return True if an fdatasync of one of these log files would commit only the content and size of these files."""
         return not self._inodes.has_changes and not any(
             ino not in inos and self._file(inode).has_changes and self._inodes.holds(inode)
             for written in self._goes_first.values()
@@ -220,7 +222,7 @@ class FileSystem:
         )
 
     def preallocate(self, ino: int, first_block: int, end_block: int) -> None:
-        """Let the next sync give a page to each of these blocks."""
+        """Make the next sync allocate a page for each of these blocks."""
         inode = self._inodes.inode(ino)
         self._file(inode).preallocate(first_block, end_block)
         self._after_write(inode)
@@ -228,7 +230,10 @@ class FileSystem:
     def on_fast_path(
         self, ino: int, blocks: dict[int, bytes], size: int, committed_size: int, write_end: int, lsn: Lsn
     ) -> None:
-        """A run has committed the file's new content, except for these blocks. `write_end`: 0 if it wrote nothing."""
+        """Record that the fast path has committed the file's new content, except for these blocks.
+
+        `write_end` is 0 if it wrote nothing.
+        """
         inode = self._inodes.inode(ino)
         file = self._file(inode)
         file.replace_written(blocks, size, committed_size, lsn)

@@ -1,11 +1,11 @@
-"""Runs of free pages in memory, and which of them a file gets. Pure.
+"""The allocation policy: runs of free pages in memory, and which of them a file gets. Pure.
 
-Files get low pages, so that the end of the volume becomes empty when data is deleted. A file that grows gets the pages
-after its last one, of which some are set aside for it. If they are taken, it goes on in a long run. So a scan of the file
-reads neighbouring pages.
+Files get low pages, so that the end of the volume becomes empty when data is deleted. A growing file gets the pages
+after its last one, of which some are reserved for it. If they are taken, it continues in a long run. So a scan of
+the file reads neighbouring pages.
 
-The volume's first pages are for inodes. An inode cannot move, since its page is its number. If it lay behind a large
-table, it would hold the high-water mark when the table is gone.
+The volume's first pages are for inodes. An inode cannot move, since its page is its number. Behind a large table,
+it would keep the high-water mark up after the table is dropped.
 """
 
 from bisect import bisect_right
@@ -16,13 +16,13 @@ from db_instance.files.pages import Run
 from volume.ids import PageNumber
 
 _LONG: Final = 64
-"""A run of this many pages is long: 256 KiB. So many are also set aside for a file that grows."""
+"""A run of this many pages, 256 KiB, counts as long. This many are also reserved for a growing file."""
 
 _FOR_INODES: Final = 4096
 """Pages below this one, 16 MiB, are for allocations of a single page, such as an inode."""
 
 _AHEAD_MAX: Final = 64
-"""How many growing files have pages set aside."""
+"""How many growing files have reserved pages."""
 
 _TRIES: Final = 64
 """How many runs an allocation examines before it takes a long one."""
@@ -33,11 +33,13 @@ _PAGE: Final = itemgetter(0)
 
 
 class FreeRuns:
+    """A sorted list of free runs, with reservations for growing files."""
+
     def __init__(self) -> None:
         self._runs: list[Run] = []
-        """In ascending order. Neighbours are joined."""
+        """The runs in ascending order. Adjacent ones are merged."""
         self._ahead: dict[int, int] = {}
-        """Runs set aside for growing files: the number of pages by the first page."""
+        """The runs that are reserved for growing files: the number of pages, by the first page."""
         self._long_from = 0
         """No long run begins below this page."""
 
@@ -91,12 +93,12 @@ class FreeRuns:
         return self._cut_out(at, near, wanted)
 
     def _find(self, page: int) -> int | None:
-        """The index of the run that contains this page."""
+        """Return the index of the run that contains this page."""
         at = bisect_right(self._runs, page, key=_PAGE) - 1
         return at if at >= 0 and page < self._runs[at].end else None
 
     def _choose(self, wanted: int) -> int:
-        """The first page of a run that is long enough. If there is none, the longest of the first runs must do."""
+        """Return the first page of a run that is long enough, or else of the longest among the first runs."""
         runs = self._runs
         if wanted == 1:
             return runs[0].page
@@ -111,7 +113,7 @@ class FreeRuns:
         return page
 
     def first_long_page(self) -> int:
-        """The first page that a large file would get; ABOVE_ALL_PAGES if there is no long run."""
+        """Return the first page that a large file would get; ABOVE_ALL_PAGES if there is no long run."""
         runs = self._runs
         at = self._run_at(self._long_from)
         while at < len(runs) and runs[at].end < max(runs[at].page, _FOR_INODES) + _LONG:
@@ -120,7 +122,7 @@ class FreeRuns:
         return max(self._long_from, _FOR_INODES)
 
     def _run_at(self, page: int) -> int:
-        """The index of the last run that begins at this page or below it, else 0."""
+        """Return the index of the last run that begins at or below this page, or 0."""
         return max(0, bisect_right(self._runs, page, key=_PAGE) - 1)
 
     def _cut_out(self, at: int, page: int, wanted: int) -> Run:

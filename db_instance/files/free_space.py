@@ -1,19 +1,20 @@
 """Which pages of the volume are free: a bitmap on disk, runs of free pages in memory.
 
-Each group of 32768 pages has one bitmap page, at a fixed place in the group. Bit n of its bytes (the lowest bit of a byte
-first) is 1 while page n of the group is used. The bit of the bitmap page itself has another meaning: it is 0 while all free
-pages of the group are empty, apart from those that `leave_unemptied` has named.
+Each group of 32768 pages has one bitmap page, at a fixed position in the group. Bit n of its bytes (the lowest bit
+of a byte first) is 1 while page n of the group is used. The bit of the bitmap page itself has another meaning: it
+is 0 while all free pages of the group are empty, apart from those that were passed to `leave_unemptied`.
 
-A bitmap page is read when an operation needs its group, to find free pages or to free one. The others are read in the
-background. Those of partly used groups stay in memory: 4 KiB for each 128 MiB. For full groups, see full_groups.py.
+A bitmap page is read when an operation needs its group, to find free pages or to free one. The others are read in
+the background. Those of partly used groups stay in memory: 4 KiB for each 128 MiB. For full groups, see
+full_groups.py.
 
-What always holds:
+Invariants:
 - A page has one user at a time. `allocate` sets its bit, and the next commit contains the bitmap.
 - The next commit clears the bit of a freed page. Another file can get the page when that commit is durable.
-- A page that a file gets is no longer stale, so it is not made empty.
-- No page from TEMPORARY_FIRST on is given out, however large the volume is.
+- A page that a file gets is no longer stale, so it is not zeroed.
+- No page from TEMPORARY_FIRST on is allocated, however large the volume is.
 - A commit that uses a page beyond 8 TiB contains or follows a superblock of format 2.
-- `allocate` and `free` never fail. `need` and `load` make sure of that before.
+- `allocate` and `free` never fail. `need` and `load` ensure that beforehand.
 """
 
 import errno
@@ -45,8 +46,8 @@ _BITMAP: Final = 3
 ORPHANS: Final = PageNumber(4)
 
 _FIXED: Final = {0: 0b11111, TABLE.page // GROUP_PAGES: (1 << TABLE.end % GROUP_PAGES) - 1}
-"""By group. In the first: page 0 (there is none), the root, the superblock, the bitmap, the orphans. In the first one beyond
-8 TiB: all pages up to the end of the table of full groups."""
+"""The reserved pages, by group. In the first group: page 0 (which does not exist), the root, the superblock, the
+bitmap and the orphans. In the first group beyond 8 TiB: all pages up to the end of the table of full groups."""
 
 _FULL: Final = b"\xff" * PAGE
 _EMPTY: Final = (1 << _BITMAP).to_bytes(PAGE, "little")
@@ -55,14 +56,15 @@ _LOAD_GROUPS: Final = 16
 """How many bitmap pages are read at once when free pages run out."""
 
 _SPARE: Final = 300
-"""Free pages in reserve: commits need them for the extents of changed directories."""
+"""Free pages in reserve, which commits need for the extents of changed directories."""
 
 _ROOM_TO_MOVE: Final = 4 * _SPARE
 """Files move to lower pages only while at least this many pages stay free."""
 
 _LOOSE: Final = 4
 _LOOSE_PAGES: Final = 4096
-"""Files leave the volume's end if the high-water mark is above the number of used pages by more than a quarter and 16 MiB."""
+"""Files move away from the volume's end if the high-water mark exceeds the number of used pages by more than a
+quarter plus 16 MiB."""
 
 _FREE_RUN: Final = re.compile("0+")
 
@@ -72,7 +74,7 @@ def bitmap_page(group: int) -> PageNumber:
 
 
 def used_bits(group: int, data: bytes) -> int:
-    """The bitmap of a group as a number. The pages of the format itself are always used."""
+    """Return the bitmap of a group as a number. The format's reserved pages always count as used."""
     return int.from_bytes(data, "little") | _FIXED.get(group, 1 << _BITMAP)
 
 
@@ -83,7 +85,7 @@ def free_runs(group: int, bits: int) -> Iterator[Run]:
 
 
 class PageUsage(NamedTuple):
-    """The pages that files use."""
+    """The number of pages that files use, and the highest one."""
 
     pages: int
     last_page: PageNumber
@@ -91,6 +93,8 @@ class PageUsage(NamedTuple):
 
 
 class FreeSpace:
+    """The page allocator of a volume."""
+
     def __init__(self, pages: Pages, durable: Callable[[], Lsn]) -> None:
         self._pages = pages
         self._durable = durable
@@ -100,7 +104,7 @@ class FreeSpace:
         """The bitmaps that were read, with all changes since, except for those of `_full`."""
         self._full = FullGroups()
         self._has_new_format = False
-        """A commit of this instance has contained the superblock of format 2."""
+        """True once a commit of this instance has contained the superblock of format 2."""
         self._uses: dict[int, PageUsage] = {}
         """A cache for `use`: the partly used groups. It is out of date for those in `_uncounted`."""
         self._uncounted: set[int] = set()
@@ -111,12 +115,12 @@ class FreeSpace:
         self._unemptied: set[Run] = set()
         """Freed runs that will not become stale."""
         self._unclean: set[int] = set()
-        """Groups whose bitmaps say that free pages may be stale."""
+        """The groups whose bitmaps say that free pages may be stale."""
         self._far_from = ABOVE_ALL_PAGES
         self._next_group = 0
         self._freed: list[Run] = []
         self._commits_to_free = 0
-        """Commits that free pages, and whose LSN is not known yet."""
+        """The number of commits that free pages, and whose LSN is not known yet."""
         self._waiting: deque[tuple[Lsn, list[Run]]] = deque()
         self.changed: set[int] = set()
         """Groups whose bitmaps the next commit must contain."""
@@ -136,11 +140,11 @@ class FreeSpace:
 
     @property
     def is_wide(self) -> bool:
-        """Does the volume reach so far beyond 8 TiB that files may get pages there?"""
+        """True if the volume extends so far beyond 8 TiB that files may get pages there."""
         return self._size >= TABLE.end
 
     def need(self, pages: int) -> None:
-        """Make sure that there are this many free pages, besides those for content that is not committed yet."""
+        """Ensure that this many pages are free, besides those reserved for uncommitted content."""
         # At worst, a block needs two pages: one for itself, and one for its extent.
         pages += 2 * self.unsaved.unplaced + _SPARE
         self._reclaim()
@@ -152,7 +156,7 @@ class FreeSpace:
             raise VolumeTooSmall(self._size + min(pages - self._free + _BITMAP + 1, self._growth_left))
 
     def has_room(self, pages: int) -> bool:
-        """Would this many pages be free if the volume grew to its largest size? Raises PagesMissing."""
+        """Return True if this many pages would be free once the volume has its maximum size. Raises PagesMissing."""
         pages += 2 * self.unsaved.unplaced + _SPARE - self._growth_left
         if self._free < pages:
             self._reclaim()
@@ -173,7 +177,7 @@ class FreeSpace:
         return group in self._bits or group in self._full
 
     def load_more(self) -> bool:
-        """Read the next bitmaps. False if all of them are in memory. Raises PagesMissing."""
+        """Read the next bitmaps. Return False if all of them are in memory already. Raises PagesMissing."""
         self._load(())
         while self._is_loaded(self._next_group):
             self._next_group = self._full.skip(self._next_group + 1)
@@ -183,7 +187,7 @@ class FreeSpace:
         return self._next_group < last
 
     def load(self, runs: Iterable[Run]) -> None:
-        """Make sure that these pages can be freed. Raises PagesMissing."""
+        """Load the bitmaps that are needed to free these pages. Raises PagesMissing."""
         groups = {group for run in runs for group, _, _ in split(run)}
         if not groups <= self._bits.keys():
             self._load(groups)
@@ -202,11 +206,11 @@ class FreeSpace:
             self._freed.append(run)
 
     def leave_unemptied(self, runs: Iterable[Run]) -> None:
-        """These runs, which were just freed, keep their content until another file gets them."""
+        """Do not zero these runs, which were just freed. They keep their content until another file gets them."""
         self._unemptied.update(runs)
 
     def take_bitmaps(self) -> dict[PageNumber, bytes]:
-        """The bitmaps that have changed since the last call, and the pages that depend on them."""
+        """Return the bitmaps that have changed since the last call, and the pages that depend on them."""
         changed = {}
         for group in self.changed:
             changed[bitmap_page(group)] = self._encode(group)
@@ -219,7 +223,7 @@ class FreeSpace:
         return changed
 
     def take_freed(self) -> list[Run]:
-        """The pages freed since the last call. Pass them to `free_after` with their commit's LSN."""
+        """Return the pages that were freed since the last call. Pass them to `free_after` with their commit's LSN."""
         freed, self._freed = self._freed, []
         self._commits_to_free += bool(freed)
         return freed
@@ -229,8 +233,10 @@ class FreeSpace:
         self._waiting.append((lsn, freed))
 
     def take_stale(self, count: int) -> list[PageNumber]:
-        """Free pages that still hold content of deleted files. Commit them as empty in the same turn of the event loop:
-        later a file may already use them."""
+        """Return free pages that still hold content of deleted files.
+
+        Commit them as empty in the same turn of the event loop, because a file may use them later.
+        """
         self._reclaim()
         if not (self._stale or self._waiting or self._freed or self._commits_to_free):
             self.changed |= self._unclean
@@ -238,7 +244,7 @@ class FreeSpace:
         return self._stale.take(count)
 
     def find_far_pages(self) -> None:
-        """Decide again which pages are far: so high that files should leave them. Load all bitmaps first."""
+        """Recompute which pages are far: so high that files should move away from them. Load all bitmaps first."""
         self._reclaim()
         pages, last_page = self.use()
         enough = pages + pages // _LOOSE + _LOOSE_PAGES
@@ -248,12 +254,12 @@ class FreeSpace:
         return page >= self._far_from
 
     def has_room_to_move(self, pages: int) -> bool:
-        """Can `allocate` take this many pages that are not far, without a call of `need`?"""
+        """Return True if `allocate` can take this many pages that are not far, without a call of `need`."""
         enough = self._free >= pages + 2 * self.unsaved.unplaced + _ROOM_TO_MOVE
         return enough and not self.is_far(self._runs.first_long_page())
 
     def use(self) -> PageUsage:
-        """The pages that files use, in the groups whose bitmaps are in memory."""
+        """Count the pages that files use, in the groups whose bitmaps are in memory."""
         while self._uncounted:
             group = self._uncounted.pop()
             self._uses.pop(group, None)
@@ -273,7 +279,7 @@ class FreeSpace:
             self._bits[group] = _EMPTY if bits == _EMPTY else bits
 
     def _changeable(self, group: int) -> bytearray:
-        """The bitmap of a loaded group, for a change."""
+        """Return the bitmap of a loaded group in mutable form."""
         bits = _FULL if group in self._full else self._bits[group]
         if not isinstance(bits, bytearray):
             bits = self._bits[group] = bytearray(bits)
@@ -337,6 +343,6 @@ class FreeSpace:
 
 
 def _use_of(group: int, bits: int) -> PageUsage:
-    if group and bits == _FIXED.get(group):  # only the pages of the format itself
+    if group and bits == _FIXED.get(group):  # only the format's reserved pages
         return PageUsage(0, PageNumber(0))
     return PageUsage(bits.bit_count(), PageNumber(group * GROUP_PAGES + bits.bit_length() - 1))

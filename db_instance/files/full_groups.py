@@ -14,7 +14,7 @@ from volume.errors import CorruptPage
 from volume.ids import WIDE_FIRST, PageNumber
 
 TABLE: Final = Run(PageNumber(WIDE_FIRST + 4), TEMPORARY_FIRST // GROUP_PAGES // PAGE)
-"""It follows the first bitmap beyond 8 TiB. No volume of format 1 uses these pages."""
+"""The table's pages, after the first bitmap beyond 8 TiB. No volume of format 1 uses them."""
 
 
 class FullGroups:
@@ -39,7 +39,7 @@ class FullGroups:
         return PageNumber(max(0, (self._flags.rfind(1) + 1) * GROUP_PAGES - 1))
 
     def skip(self, group: int) -> int:
-        """The first group from this one on that is not known to be full."""
+        """Return the first group from this one on that is not known to be full."""
         found = self._flags.find(0, group)
         return max(group, len(self._flags)) if found < 0 else found
 
@@ -59,7 +59,7 @@ class FullGroups:
         self.is_loaded = True
 
     def take(self) -> dict[PageNumber, bytes]:
-        """The table's pages that have changed since the last call. Load the table first."""
+        """Return the table's pages that have changed since the last call. Load the table first."""
         assert self.is_loaded
         flags, changed, self._changed = self._flags, sorted(self._changed), set()
         return {PageNumber(TABLE.page + at): bytes(flags[at * PAGE : (at + 1) * PAGE]) for at in changed}

@@ -1,4 +1,4 @@
-"""One file, directory, symbolic link or fifo: its attributes and their bytes.
+"""The inode of a file, directory, symbolic link or FIFO: its attributes and their encoding.
 
 The number of an inode is the number of the page that holds it.
 
@@ -54,7 +54,7 @@ class Attributes(NamedTuple):
     rdev: int
     size: int
     blocks: int
-    """Of 512 bytes."""
+    """The allocated size, in units of 512 bytes."""
     atime_ns: int
     mtime_ns: int
     ctime_ns: int
@@ -62,6 +62,8 @@ class Attributes(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Inode:
+    """An inode in memory: its attributes and its content."""
+
     ino: int
     mode: int
     links: int
@@ -75,7 +77,7 @@ class Inode:
     parent: int = 0
     is_temporary: bool = False
     purpose: Purpose = Purpose.OTHER
-    """Only in memory: known once a program has used the inode's name."""
+    """This is not stored. It is known once a program has used the inode's name."""
 
     @property
     def body(self) -> Body:
@@ -101,7 +103,7 @@ class Inode:
         return self.encode_short().ljust(PAGE, b"\0")
 
     def encode_short(self) -> bytes:
-        """The inode's page without the zeros that fill it."""
+        """Return the inode's page without its zero padding."""
         owner = (self.mode, self.links, self.uid, self.gid, self.rdev, self.parent & LOW_BITS)
         flags = _TEMPORARY if self.is_temporary else 0
         head = _INODE.pack(
@@ -112,7 +114,7 @@ class Inode:
 
     @classmethod
     def decode(cls, ino: int, data: bytes) -> "Inode":
-        """An inode whose `content` is the stored body. The caller replaces it for files and directories."""
+        """Decode an inode whose `content` is the stored body. The caller replaces that for files and directories."""
         magic, mode, links, uid, gid, rdev, low, flags, high, atime, mtime, ctime = _INODE.unpack_from(data)
         if magic != _MAGIC or flags & ~_TEMPORARY:
             raise CorruptPage(f"read inode {ino}: the page begins with {magic!r}, flags {flags:#x}")

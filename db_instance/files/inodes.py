@@ -6,8 +6,8 @@ is a consistent tree, and an operation on several inodes is never torn.
 After every _OPERATIONS_MAX operations, `settle` puts their changes into a commit that waits for the next sync. A sync takes
 the waiting commits first, in their order. Each of them contains the tree as it was after some operation.
 
-The kernel keeps its reference to a file until it lacks memory. So beyond _OBJECTS_MAX inodes, those of small files without
-changes are packed: they stay in memory as bytes, and become objects again when they are needed.
+The kernel keeps its reference to a file until it is short of memory. So beyond _OBJECTS_MAX inodes, those of small,
+unchanged files are packed: they stay in memory as bytes, and become objects again on demand.
 """
 
 import stat
@@ -28,7 +28,7 @@ from db_instance.files.temporary_file import TemporaryFile, TemporarySpace
 from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 _OPERATIONS_MAX: Final = 100
-"""Operations in one commit. Each operation changes a few pages, so a commit has at most 1 MiB of metadata."""
+"""The most operations in one commit. Each changes a few pages, so a commit has at most 1 MiB of metadata."""
 
 _OBJECTS_MAX: Final = 4096
 """The objects of a file take 1.6 KB, and its packed inode 0.2 KB. Python rarely returns the memory of small objects."""
@@ -39,12 +39,16 @@ _PACKED_EXTENTS_MAX: Final = 16
 
 @dataclass(slots=True)
 class NextCommit:
+    """The pages of a commit that is not made yet, and the pages that it frees."""
+
     pages: dict[PageNumber, bytes]
     freed: list[Run]
     has_metadata: bool
 
 
 class Inodes:
+    """The inode cache. It tracks changed metadata, and assembles it into commits."""
+
     def __init__(self, pages: Pages, space: FreeSpace, block_pages: int) -> None:
         self._block_pages = block_pages
         self._pages = pages
@@ -57,12 +61,12 @@ class Inodes:
         self._touched: dict[int, Inode] = {}
         """Inodes of which a write has changed only the times. fdatasync need not commit them."""
         self._operations = 0
-        """Operations since the last commit was put together."""
+        """The number of operations since the last commit was assembled."""
         self.other_pages: dict[PageNumber, bytes] = {}
         """Pages that the next commit must also contain."""
         self._waiting: deque[NextCommit] = deque()
         self.waiting_pages = 0
-        """Pages of the commits that wait to be taken."""
+        """The number of pages in the commits that wait to be taken."""
         self._unused: dict[int, Inode] = {}
         """Inodes that no program uses, and that stay in memory only until their changes are committed."""
         self.lsn: Lsn = LSN_ZERO
@@ -70,7 +74,7 @@ class Inodes:
 
     @property
     def has_changes(self) -> bool:
-        """Would the next sync of any file commit metadata?"""
+        """True if the next sync of any file would commit metadata."""
         return bool(self._changed or self._waiting or self._space.changed)
 
     def inode(self, ino: int) -> Inode:
@@ -84,7 +88,7 @@ class Inodes:
             get_all(self._pages, [PageNumber(each) for each in absent])
 
     def known(self, ino: int) -> Inode | None:
-        """The inode, if it is in memory."""
+        """Return the inode if it is in memory."""
         inode = self._inodes.get(ino)
         if inode is None and (packed := self._packed.pop(ino, None)):
             inode = self._load(ino, packed[1:])
@@ -92,7 +96,7 @@ class Inodes:
         return inode
 
     def holds(self, inode: Inode) -> bool:
-        """False once the inode was deleted, or has been released or packed without any changes."""
+        """Return False once the inode was deleted, or was released or packed without any changes."""
         return self._inodes.get(inode.ino) is inode
 
     def new_content(self, mode: int, *, is_temporary: bool = False) -> Content:
@@ -109,14 +113,14 @@ class Inodes:
         self.change(inode)
 
     def change(self, inode: Inode) -> None:
-        """The next commit contains this inode."""
+        """Include this inode in the next commit."""
         self._changed[inode.ino] = inode
 
     def is_changed(self, inode: Inode) -> bool:
         return inode.ino in self._changed
 
     def touch(self, inode: Inode) -> None:
-        """A write has changed the inode's times. A later commit contains them."""
+        """Record that a write has changed the inode's times. A later commit will contain them."""
         self._touched[inode.ino] = inode
 
     def change_touched(self, inode: Inode) -> None:
@@ -124,29 +128,30 @@ class Inodes:
             self.change(inode)
 
     def change_all_touched(self) -> None:
-        """The times of a file with uncommitted content are left to the sync of that content."""
+        """Include the changed times of all inodes in the next commit, except for files whose content is still to be
+        synced."""
         for inode in list(self._touched.values()):
             if not (isinstance(inode.content, RegularFile) and inode.content.has_changes):
                 self.change(inode)
                 self.settle()
 
     def remove(self, inode: Inode) -> None:
-        """The inode was deleted, released or packed."""
+        """Remove an inode that was deleted, released or packed."""
         del self._inodes[inode.ino]
         self._changed.pop(inode.ino, None)
         self._touched.pop(inode.ino, None)
         self._unused.pop(inode.ino, None)
 
     def use(self, ino: int) -> Inode:
-        """The inode, which stays in memory until it is released."""
+        """Return the inode, and keep it in memory until it is released."""
         inode = self.inode(ino)
         self._unused.pop(ino, None)
         return inode
 
     def release(self, inode: Inode) -> None:
-        """Drop the inode from memory. If something of it is not committed yet, `trim` does that later."""
+        """Drop the inode from memory. If it has uncommitted changes, `trim` does that later."""
         if isinstance(inode.content, TemporaryFile):
-            return  # only the memory knows its pages
+            return  # its extents exist only in memory
         if self._waiting or not self._is_clean(inode):
             self._unused[inode.ino] = inode
         else:
@@ -183,7 +188,7 @@ class Inodes:
         self.remove(inode)
 
     def settle(self) -> None:
-        """An operation is over."""
+        """Count a finished operation. After _OPERATIONS_MAX of them, queue a commit of their changes."""
         self._operations += 1
         if self._operations >= _OPERATIONS_MAX:
             self._waiting.append(self.collect({}))
@@ -196,7 +201,7 @@ class Inodes:
         return self._waiting.popleft()
 
     def collect(self, data: dict[PageNumber, bytes]) -> NextCommit:
-        """A commit of this data and all metadata that has changed."""
+        """Assemble a commit of this data and all changed metadata."""
         assert not self._waiting or not data
         if not self._changed and not self._space.changed:
             return NextCommit(data, [], has_metadata=False)

@@ -1,7 +1,7 @@
-"""Names: create, find, link, rename and remove them.
+"""The namespace operations: create, look up, link, rename and remove.
 
-Each operation first reads and checks everything that it needs, which may raise PagesMissing, VolumeTooSmall or OSError.
-It makes its changes after that. So an operation that raises has changed nothing.
+Each operation first reads and checks everything that it needs, which may raise PagesMissing, VolumeTooSmall or
+OSError. It makes its changes only after that, so an operation that raises has changed nothing.
 """
 
 import errno
@@ -25,6 +25,8 @@ _SLASH: Final = ord("/")
 
 
 class Names:
+    """The POSIX operations on directory entries, by inode number."""
+
     def __init__(
         self,
         space: FreeSpace,
@@ -38,7 +40,7 @@ class Names:
         self._is_temporary = is_temporary
 
     def format(self, uid: int, gid: int) -> None:
-        """Make an empty tree. The next sync commits it."""
+        """Create an empty tree. The next sync commits it."""
         for ino in (ROOT, ORPHANS):
             inode = self._new_inode(ino, stat.S_IFDIR | 0o700, uid, gid)
             inode.parent = ino
@@ -51,7 +53,8 @@ class Names:
         return ino
 
     def find(self, parent: int, name: bytes) -> int | None:
-        """Like `lookup`, but None for a missing name. PostgreSQL asks for several of those for each file that it drops."""
+        """Like `lookup`, but return None for a missing name. PostgreSQL looks up several of those for each file
+        that it drops."""
         directory = self._tree.directory(parent)
         if (entry := directory.get(name)) is None:
             _check_name(name)
@@ -61,13 +64,13 @@ class Names:
         return entry.ino
 
     def entries(self, ino: int) -> list[Entry]:
-        """The names in a directory, without "." and ".."."""
+        """Return the entries of a directory, without "." and ".."."""
         return self._tree.directory(ino).entries()
 
     def create(
         self, parent: int, name: bytes, mode: int, uid: int, gid: int, rdev: int = 0, target: bytes = b""
     ) -> int:
-        """Make a file, a directory, a fifo, or a symbolic link to `target`: the type is in the mode."""
+        """Create a file, a directory, a FIFO, or a symbolic link to `target`. The type is in the mode."""
         self._check_new_name(parent, name)
         if stat.S_ISDIR(mode):
             _check_links(self._inodes.inode(parent))
@@ -142,7 +145,8 @@ class Names:
         self._inodes.settle()
 
     def forget(self, ino: int) -> None:
-        """No program uses the inode any more. Delete it if it has no name, else drop it from memory if possible."""
+        """Release an inode that no program uses any more: delete it if it has no name, or else drop it from memory
+        if possible."""
         inode = self._inodes.known(ino)
         if inode is None:
             return
@@ -154,7 +158,7 @@ class Names:
             self._inodes.release(inode)
 
     def delete_orphans(self) -> None:
-        """Delete the files that were open but had no name when the last writer ended. Call this before the mount."""
+        """Delete the files that were unlinked but still open when the last writer stopped. Call this before the mount."""
         orphans = [self._inodes.inode(entry.ino) for entry in self.entries(ORPHANS)]
         for inode in orphans:
             self._tree.prepare_deletion(inode)
@@ -215,7 +219,7 @@ def _check_links(inode: Inode) -> None:
 
 
 def _check_disk(inode: Inode, temporary: bool) -> None:
-    """A rename cannot make a file temporary, or end that. After EXDEV, programs copy the file instead."""
+    """Raise EXDEV if a new name would make a file temporary, or permanent. Programs then copy the file instead."""
     if stat.S_ISREG(inode.mode) and inode.is_temporary != temporary:
         raise OSError(errno.EXDEV, f"the new name is on another disk than inode {inode.ino}")
 

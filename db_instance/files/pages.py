@@ -1,4 +1,4 @@
-"""Pages of a volume, some of them in memory: the file system is built on them."""
+"""The file system's access to the pages of a volume, of which only some are in memory."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
@@ -9,7 +9,7 @@ from volume.limits import PAGE_SIZE_BYTES, VOLUME_BYTES_MAX
 PAGE: Final = PAGE_SIZE_BYTES
 
 GROUP_PAGES: Final = PAGE * 8
-"""Pages that one bitmap page stands for: 128 MiB."""
+"""The number of pages that one bitmap page covers: 128 MiB."""
 
 LOW_BITS: Final = (1 << 32) - 1
 """The formats store these bits of a page number in one field, and the upper bits in another, which is zero in format 1."""
@@ -19,15 +19,18 @@ TEMPORARY_FIRST: Final = PageNumber(VOLUME_BYTES_MAX // PAGE)
 
 
 class Pages(Protocol):
+    """The pages below a file system. No method waits for storage."""
+
     def get(self, page: PageNumber) -> bytes | None:
-        """The newest committed content; None if it is not in memory. A page that was never written holds zeros."""
+        """Return a page's newest committed content; None if it is not in memory. A page that was never written
+        holds zeros."""
 
     def put_temporary(self, page: PageNumber, data: bytes) -> None:
         """Keep a page on the local disk; `get` returns it from now on."""
 
 
 class Run(NamedTuple):
-    """Neighbouring pages."""
+    """A range of consecutive pages."""
 
     page: PageNumber
     length: int
@@ -39,7 +42,7 @@ class Run(NamedTuple):
 
 
 def split(run: Run) -> Iterator[tuple[int, int, int]]:
-    """The part of a run in each group: the group, the first page within the group, and the number of pages."""
+    """Yield the part of a run in each group: the group, the first page within the group, and the number of pages."""
     page, count = run
     while count:
         group, first = divmod(page, GROUP_PAGES)
@@ -50,7 +53,7 @@ def split(run: Run) -> Iterator[tuple[int, int, int]]:
 
 
 class PagesMissing(Exception):
-    """Read these pages, then repeat the operation, which has changed nothing."""
+    """The operation needs pages that are not in memory, and has changed nothing. Read them, and retry it."""
 
     def __init__(self, pages: Sequence[PageNumber]) -> None:
         super().__init__(f"{len(pages)} pages are not in memory, the first is {pages[0]}")
@@ -58,8 +61,10 @@ class PagesMissing(Exception):
 
 
 class VolumeTooSmall(Exception):
-    """Make the volume at least `pages` large, set `FreeSpace.size_pages`, then repeat the operation, which has changed
-    nothing."""
+    """The operation needs a volume of at least `pages` pages, and has changed nothing.
+
+    Grow the volume, set `FreeSpace.size_pages`, and retry it.
+    """
 
     def __init__(self, pages: int) -> None:
         super().__init__(f"the volume needs {pages} pages")
@@ -67,7 +72,7 @@ class VolumeTooSmall(Exception):
 
 
 def get_all(pages: Pages, wanted: Sequence[PageNumber]) -> list[bytes]:
-    """The content of all these pages. Raises PagesMissing with all of them that are not in memory."""
+    """Return the content of all these pages. Raises PagesMissing with all of them that are not in memory."""
     found = [pages.get(page) for page in wanted]
     if None in found:
         raise PagesMissing([page for page, data in zip(wanted, found, strict=True) if data is None])
@@ -75,11 +80,11 @@ def get_all(pages: Pages, wanted: Sequence[PageNumber]) -> list[bytes]:
 
 
 class DirtyContent:
-    """How much content of all files together is not committed yet."""
+    """The number of uncommitted blocks of all files together."""
 
     __slots__ = ("blocks", "unplaced")
 
     def __init__(self) -> None:
         self.blocks = 0
         self.unplaced = 0
-        """Blocks without a page: they get one in the commit that contains them."""
+        """The number of blocks without a page. They get one in the commit that contains them."""

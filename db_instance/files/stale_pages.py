@@ -1,7 +1,7 @@
 """Free pages that still hold content of deleted files. Pure.
 
-Storage nodes keep this content until the writer makes the pages empty (db_instance/space_reclamation.py). The highest pages come
-first: files take low pages, so new content may soon replace the old one there.
+Storage nodes keep this content until the writer zeroes the pages (db_instance/space_reclamation.py). The highest
+pages come first: files take low pages, so new content may soon overwrite the old there.
 """
 
 from collections.abc import Iterable
@@ -11,6 +11,8 @@ from volume.ids import PageNumber
 
 
 class StalePages:
+    """A set of stale pages, as one bitmap for each group."""
+
     def __init__(self) -> None:
         self._bits: dict[int, int] = {}
         """By group: bit n stands for the group's page n."""
@@ -24,12 +26,12 @@ class StalePages:
                 self._bits[group] = self._bits.get(group, 0) | ((1 << count) - 1) << first
 
     def remove(self, group: int, first: int, count: int) -> None:
-        """A file has taken these pages of the group."""
+        """Remove pages of the group that a file has taken."""
         if group in self._bits:
             self._keep(group, self._bits[group] & ~(((1 << count) - 1) << first))
 
     def take(self, count: int) -> list[PageNumber]:
-        """Take up to this many pages. The caller makes them empty."""
+        """Take up to this many pages. The caller zeroes them."""
         taken: list[PageNumber] = []
         while self._bits and len(taken) < count:
             group = max(self._bits)

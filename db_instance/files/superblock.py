@@ -29,7 +29,7 @@ def encode_superblock(*, is_wide: bool) -> bytes:
 
 
 def is_formatted(data: bytes) -> bool:
-    """Whether this page 2 belongs to a file system. Raises UnknownFormat if this release cannot read it."""
+    """Return True if this page 2 belongs to a file system. Raises UnknownFormat if this release cannot read it."""
     if data == ZERO_PAGE:
         return False
     magic, version = _SUPERBLOCK.unpack_from(data)

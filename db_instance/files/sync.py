@@ -4,8 +4,8 @@
         sync.committed(volume.commit(pages))      # in the same turn of the event loop
     await volume.durable(sync.lsn)
 
-Between two of these commits, programs may go on writing, the file may be cut or deleted, and other syncs, also of the same
-file, may take pages.
+Between two of these commits, programs may continue to write, the file may be truncated or deleted, and other syncs,
+also of the same file, may take pages.
 """
 
 from collections.abc import Iterable
@@ -20,6 +20,8 @@ from volume.ids import LSN_ZERO, Lsn, PageNumber
 
 
 class Sync:
+    """One sync in progress: the sequence of commits that makes a file, or only metadata, durable."""
+
     __slots__ = ("_commit", "_earlier", "_file", "_inode", "_inodes", "_space", "_taken", "_times")
 
     def __init__(
@@ -31,9 +33,9 @@ class Sync:
         *,
         times: bool = False,
     ) -> None:
-        """`earlier`: live views of the files whose frozen content must be committed first, in this order.
+        """`earlier` are live views of the files whose frozen content must be committed first, in this order.
 
-        `times`: also commit the times of the file's last write.
+        With `times`, the sync also commits the times of the file's last write.
         """
         self._times = times
         self._earlier = earlier
@@ -46,11 +48,11 @@ class Sync:
 
     @property
     def lsn(self) -> Lsn:
-        """Once `take` has returned None, everything is durable when this LSN is."""
+        """The LSN that must be durable for the sync to be complete, once `take` has returned None."""
         return max(self._inodes.lsn, self._file.lsn if self._file is not None else LSN_ZERO)
 
     def take(self) -> dict[PageNumber, bytes] | None:
-        """The pages of the next commit, at most about 1 MiB. None if everything is committed."""
+        """Return the pages of the next commit, at most about 1 MiB; None if everything is committed."""
         assert self._commit is None, "the pages taken before were not committed"
         commit = self._inodes.take_waiting() or self._inodes.collect(self._take_data())
         if not commit.pages:
@@ -59,7 +61,7 @@ class Sync:
         return commit.pages
 
     def committed(self, lsn: Lsn) -> None:
-        """The pages that `take` has returned are in the commit with this LSN."""
+        """Record that the pages that `take` has returned are in the commit with this LSN."""
         commit, self._commit = self._commit, None
         assert commit is not None, "no pages were taken"
         if commit.has_metadata:

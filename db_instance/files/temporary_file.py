@@ -1,6 +1,6 @@
 """Files that need not survive a crash: their pages are on the instance's local disk and in no commit.
 
-Their inodes and names are committed like all others, but without content: after a crash the file is empty.
+Their inodes and names are committed like all others, but without content, so after a crash such a file is empty.
 """
 
 from db_instance.files.body import Body
@@ -11,7 +11,7 @@ from volume.ids import PageNumber
 
 
 class TemporarySpace:
-    """Gives out pages of the local disk. Freed pages are used again at once."""
+    """Allocates pages of the local disk. Freed pages are reused at once."""
 
     def __init__(self) -> None:
         self._next = TEMPORARY_FIRST
@@ -29,6 +29,8 @@ class TemporarySpace:
 
 
 class TemporaryFile(RegularFile):
+    """A regular file whose content is written to local disk at once, and never committed."""
+
     __slots__ = ("_temporary",)
 
     def __init__(self, pages: Pages, space: FreeSpace, temporary: TemporarySpace) -> None:
@@ -40,16 +42,16 @@ class TemporaryFile(RegularFile):
         return False
 
     def freeze(self) -> None:
-        """Nothing of this file is ever committed."""
+        """Do nothing: this file's content is never committed."""
 
     def take(self) -> dict[PageNumber, bytes]:
         return {}
 
     def load_for_cut(self) -> None:
-        """No bitmap knows these pages."""
+        """Do nothing: these pages are in no bitmap."""
 
     def _place_later(self, first: int, end: int) -> None:
-        """Each block gets a page at once."""
+        """Do nothing: each block gets a page at once."""
 
     def _keep(self, fresh: dict[int, bytes]) -> None:
         for block, data in fresh.items():

@@ -1,9 +1,9 @@
 """The steps of the operations in names.py.
 
-First an operation calls `prepare`, which loads inodes and makes sure of free pages. After that, no step fails.
+An operation first calls `prepare`, which loads inodes and ensures free pages. After that, no step fails.
 
-An inode without a name is in a hidden directory of orphans until it is deleted. So every inode has an entry somewhere, and
-after a crash the next writer finds all of them.
+An inode without a name is in a hidden directory of orphans until it is deleted. So every inode has an entry
+somewhere, and after a crash the next writer finds all of them.
 """
 
 import errno
@@ -24,11 +24,14 @@ _PAGES_PER_OPERATION: Final = 4
 """The most pages that one operation needs: one for an inode, and one each for two directories and the orphans."""
 
 _UNEMPTIED_PAGES_MAX: Final = 64 * 1024
-"""At its promotion, PostgreSQL deletes the WAL files that it had kept for reuse. A clone shares their pages with its source,
-so emptying them would only take space, and new WAL reuses them first. This many pages of earlier writers' logs stay."""
+"""At its promotion, PostgreSQL deletes the WAL files that it had kept for reuse. A clone shares their pages with
+its source, so zeroing them would only take space, and new WAL reuses them first. Up to this many pages of earlier
+writers' logs are therefore not zeroed."""
 
 
 class Tree:
+    """The primitive changes to the directory tree: add and remove entries, and delete orphans."""
+
     def __init__(self, space: FreeSpace, inodes: Inodes, now_ns: Callable[[], int]) -> None:
         self._space = space
         self._inodes = inodes
@@ -43,7 +46,7 @@ class Tree:
         return inode.content
 
     def prepare(self) -> None:
-        """Make sure of everything that an operation may need besides its own inodes."""
+        """Load and reserve everything that an operation may need besides its own inodes."""
         self._inodes.inode(ORPHANS)
         self._space.need(_PAGES_PER_OPERATION)
 
@@ -56,7 +59,7 @@ class Tree:
             self._space.load(inode.body.runs())
 
     def new_page(self) -> PageNumber:
-        """A free page for a new inode. Its number will be the inode's number."""
+        """Allocate the page of a new inode. Its number will be the inode's number."""
         (run,) = self._space.allocate(1)
         return run.page
 
@@ -73,7 +76,7 @@ class Tree:
         self._change(inode)
 
     def drop_link(self, inode: Inode) -> None:
-        """The inode has lost a name. If that was the last one, the inode becomes an orphan."""
+        """Decrement the inode's link count. Without a name, the inode becomes an orphan."""
         inode.links = 0 if inode.is_directory else inode.links - 1
         if not inode.links:
             entry = Entry(_orphan_name(inode), inode.ino, stat.S_IFMT(inode.mode))
