@@ -17,7 +17,7 @@ enum { ANSWER_HEADER = 16, ATTRIBUTES_BYTES = 104, ATTRIBUTES_SIZE_AT = 24 };
 typedef struct {
     u64 number, lsn;
     PyObject *committed; /* NULL if the content is unknown */
-    PyObject *written;   /* content that no commit contains; else NULL */
+    PyObject *written;   /* uncommitted content, or NULL */
     bool has_changed;    /* by a commit of this run */
 } Page;
 
@@ -63,8 +63,8 @@ struct Run {
 
 static u8 *data_of(PyObject *page) { return (u8 *)PyBytes_AsString(page); }
 
-/* Packing. A change is an lz4 block of up to three parts: an unchanged beginning, new bytes, and an end that is unchanged
- * or zeros. https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md */
+/* Delta encoding. A change is an lz4 block of up to three parts: an unchanged prefix, new bytes, and a suffix that
+ * is unchanged or zeros. https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md */
 
 enum { MATCH_MIN = 4, LAST_LITERALS = 5, LAST_MATCH_START = PAGE - 16 };
 
@@ -86,7 +86,7 @@ static u8 *put_sequence(u8 *to, const u8 *literals, size_t count, unsigned dista
     return more >= 15 ? put_length(to, more - 15) : to;
 }
 
-/* `before` may be NULL. `is_whole` tells whether the result does without it. */
+/* Encodes a page's change. `before` may be NULL. `is_whole` is set if the result does not depend on it. */
 static u8 *put_change(u8 *to, const u8 *before, const u8 *after, bool *is_whole) {
     size_t from = 0, zeros_from = PAGE, same_from = PAGE;
     while (zeros_from && !get64(after + zeros_from - 8)) zeros_from -= 8;
@@ -159,7 +159,7 @@ static bool send_frame(Run *run, const u8 *frame) {
 
 static bool is_waiting(Run *run) { return run->durable_bytes < run->log.size; }
 
-/* The pages that a commit of this window and those before it needs. */
+/* Collects the pages that a commit of this window and those before it needs. Returns their number. */
 static int pages_to_commit(Run *run, Window *last, Page **pages) {
     int count = 0;
     for (Window *window = run->windows; window <= last; window++) {
@@ -182,7 +182,7 @@ static bool write_new_size(Window *window) {
 
 typedef enum { REFUSED, DONE, DONE_AND_STOP } Outcome;
 
-/* Sends what was written to this window and those before it. Only one commit is under way at a time. */
+/* Sends what was written to this window and those before it. Only one commit is in flight at a time. */
 static Outcome commit(Run *run, Window *last) {
     Page *pages[WINDOWS_MAX * (WINDOW_PAGES_MAX + 1)];
     int count = pages_to_commit(run, last, pages);
@@ -195,7 +195,7 @@ static Outcome commit(Run *run, Window *last) {
     return frame && send_frame(run, frame) ? DONE : DONE_AND_STOP;
 }
 
-/* A repeated field with exactly one number. */
+/* Parses a repeated field with exactly one number. */
 static bool take_single(Input *input, u8 key, u64 *value) {
     Input field;
     return take_bytes(input, key, &field) && take_varint(&field, value) && !field.left;
@@ -212,7 +212,7 @@ static bool accept_acknowledgement(void *context, Input message) {
 
 /* Answering the kernel */
 
-/* Room for the payload of an answer. */
+/* Returns a buffer for the payload of an answer. */
 static u8 *begin_answer(Run *run, size_t size) {
     u8 *header = reserve(&run->scratch, ANSWER_HEADER + size);
     return header ? header + ANSWER_HEADER : NULL;
@@ -224,7 +224,7 @@ static void send_answer(Run *run, u64 unique, size_t size) {
     while (write(run->device, run->scratch.data, ANSWER_HEADER + size) < 0 && errno == EINTR) {}
 }
 
-/* The content of a page as programs see it; NULL if it is unknown. */
+/* Returns the content of a page as programs see it; NULL if it is unknown. */
 static const u8 *content_of(Window *window, u64 index) {
     static const u8 zeros[PAGE];
     Page *page = &window->pages[index];
@@ -323,14 +323,14 @@ static Outcome serve_request(Run *run) {
 
 /* The loop */
 
-/* The last node that has not acknowledged the commit under way; -1 if there is none. */
+/* Returns the last node that has not acknowledged the commit in flight; -1 if there is none. */
 static int awaited_node(Run *run) {
     int index = is_waiting(run) ? NODES - 1 : -1;
     while (index >= 0 && run->nodes[index].scl >= run->last_lsn) index--;
     return index;
 }
 
-/* Call this only when all four nodes have acknowledged. */
+/* Answers the waiting sync, and advances the VDL. Call this only when all four nodes have acknowledged. */
 static bool on_durable(Run *run) {
     if (run->waiting_sync) {
         if (!begin_answer(run, 0)) return false;
@@ -350,7 +350,7 @@ static bool receive_acknowledgements(Run *run) {
     return true;
 }
 
-/* The general path would need longer to complete a commit, so the event loop's work waits a moment for it. */
+/* The general path would take longer to complete a commit, so the event loop's work is delayed briefly for it. */
 static bool wait_for_commit(Run *run) {
     return wait_for_input(&run->loop, run->sent_us + run->hedge_us, run->sent_us + run->blocking_us);
 }
@@ -387,7 +387,7 @@ static bool is_bytes_or_none(PyObject *object, Py_ssize_t size) {
            PyErr_Format(PyExc_ValueError, "expected None or %zd bytes", size);
 }
 
-/* fast_commit.KnownPage */
+/* Parses a fast_commit.KnownPage. */
 static bool parse_known_page(Window *window, PyObject *tuple) {
     u64 number, lsn;
     PyObject *committed, *written;
@@ -403,7 +403,7 @@ static bool parse_known_page(Window *window, PyObject *tuple) {
     return written == Py_None || (page->written = PyBytes_FromStringAndSize(PyBytes_AsString(written), PAGE));
 }
 
-/* fast_commit.Window */
+/* Parses a fast_commit.Window. */
 static bool parse_window(Run *run, PyObject *tuple) {
     if (run->window_count == WINDOWS_MAX) return PyErr_Format(PyExc_ValueError, "too many windows");
     Window *window = &run->windows[run->window_count++];
@@ -429,7 +429,7 @@ static bool report_page(Page *page, PyObject *committed, PyObject *written) {
            (!page->written || append_new(written, Py_BuildValue("(KO)", page->number, page->written)));
 }
 
-/* fast_commit.WindowReport. Adds the window's committed pages to `committed`. */
+/* Builds a fast_commit.WindowReport, and adds the window's committed pages to `committed`. */
 static PyObject *report_window(Window *window, PyObject *committed) {
     PyObject *written = PyList_New(0), *found = NULL;
     bool is_complete = written && report_page(&window->inode, committed, written);
@@ -439,7 +439,7 @@ static PyObject *report_window(Window *window, PyObject *committed) {
     return found;
 }
 
-/* (LogReport, windows, waiting_sync, request_size, leftovers) */
+/* Builds the result: (LogReport, windows, waiting_sync, request_size, leftovers). */
 static PyObject *report(Run *run) {
     PyObject *pages = PyList_New(0), *windows = PyList_New(0), *scls = PyList_New(0), *leftovers = PyList_New(0), *found = NULL;
     bool is_complete = pages && windows && scls && leftovers;

@@ -1,1 +1,1 @@
-"""The volume's files as a directory of this machine: the kernel's FUSE protocol, spoken on /dev/fuse."""
+"""The FUSE server: presents the volume's files as a directory, by speaking the kernel's protocol on /dev/fuse."""

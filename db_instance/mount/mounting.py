@@ -1,9 +1,10 @@
-"""Mounting and unmounting: how the kernel learns that this process serves a folder.
+"""Mounts and unmounts a FUSE file system that this process serves.
 
-Call `enter_own_namespace` first, while the process has one thread. Then only this process and its children see its mounts,
-and the mounts disappear with them, however they end. Only root may mount, and the owner of a user namespace.
+Call `enter_own_namespace` first, while the process has one thread. Then only this process and its children see its
+mounts, and the mounts disappear with them, however they exit. Only root and the owner of a user namespace may
+mount.
 
-The thread that answers the kernel must never look into the folder that it serves: it would wait for itself.
+The thread that answers the kernel must never access the directory that it serves, or it would deadlock.
 """
 
 import errno
@@ -36,7 +37,7 @@ class CannotMount(Exception):
 
 
 def enter_own_namespace() -> None:
-    """Keep this process's mounts to itself and its children. It must not have started a thread yet."""
+    """Enter a private mount namespace. The process must not have started a thread yet."""
     try:
         _leave_host()
     except PermissionError:
@@ -53,9 +54,10 @@ def _leave_host() -> None:
 
 
 def mount(folder: Path) -> int:
-    """Mount an empty file system on the folder. Returns the open device, through which the kernel sends its requests.
+    """Mount a FUSE file system on the directory. Return the open device, through which the kernel sends its
+    requests.
 
-    Replaces the mount that a killed process has left there. Closing the device ends the file system.
+    This replaces a mount that a killed process has left there. Closing the device aborts the file system.
     """
     device = _open_device()
     # `default_permissions`: the kernel checks owners and modes. `allow_other`: the engine has a user of its own.
@@ -72,7 +74,7 @@ def mount(folder: Path) -> int:
 
 
 def raise_read_ahead(folder: Path, size_bytes: int) -> None:
-    """Let the kernel read this far ahead in the mount's files, if it allows that: only for root, and with a writable /sys.
+    """Raise the kernel's read-ahead for the mount, if that is allowed: only for root, and with a writable /sys.
 
     Call this after the answer to INIT, which can only lower the limit.
     """
@@ -85,14 +87,14 @@ def raise_read_ahead(folder: Path, size_bytes: int) -> None:
 
 
 def unmount(folder: Path) -> None:
-    """Take the mount off the folder, if there is one. Programs that have files open there keep them.
+    """Detach the mount from the directory, if there is one. Programs keep the files that they have open there.
 
     The kernel may send a last request, so the thread that answers must not call this.
     """
     try:
         linux.unmount(str(folder))
     except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOENT):  # no mount, or no folder
+        if error.errno not in (errno.EINVAL, errno.ENOENT):  # no mount, or no directory
             raise
 
 

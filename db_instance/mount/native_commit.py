@@ -22,23 +22,29 @@ except ImportError:
 HAS_FAST_PATH: Final = run_commits is not None
 
 _DURING_A_RUN: Final = frozenset({Operation.READ, Operation.WRITE, Operation.GETATTR, Operation.LSEEK})
-"""For a file that is no log, these requests commit nothing and do not look at a log. So they need not end a run."""
+"""For a file that is not a log, these requests commit nothing and do not access a log, so they need not stop a run."""
 
 
 class _Outcome(IntEnum):
+    """The result of serving a request during a run. It mirrors `Outcome` in _fast_commit.c."""
+
     REFUSED = 0
     DONE = 1
     DONE_AND_STOP = 2
 
 
 class RunEnd(NamedTuple):
+    """What is left for the general path when a run of the fast path stops."""
+
     waiting_sync: int
     """The `unique` of an fdatasync that must be answered `when_durable`; else 0."""
     unserved: Header | None
-    """The request that has ended the run. It is in the buffer."""
+    """The request that has stopped the run. It is in the buffer."""
 
 
 class NativeCommit:
+    """Lends the FUSE device and the storage nodes' sockets to the C loop for a run, and takes them back afterwards."""
+
     def __init__(self, tree: FileSystem, volume: Volume, loop: LoopMonitor) -> None:
         self._tree = tree
         self._volume = volume
@@ -47,7 +53,7 @@ class NativeCommit:
 
     @classmethod
     def of(cls, files: VolumeFiles) -> "NativeCommit | None":
-        """None on a reader, and if the installation has no C extension."""
+        """Return the fast path for these files; None on a reader, or if the installation has no C extension."""
         if not HAS_FAST_PATH or not isinstance(files.volume, Volume):
             return None
         if (loop := LoopMonitor.of_running_loop()) is None:

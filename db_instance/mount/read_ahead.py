@@ -1,11 +1,13 @@
-"""Guesses which part of a file a program will read next, so that storage is asked before the kernel asks us. Pure.
+"""Predicts which part of a file a program will read next, so that it is fetched before the kernel asks for it.
+Pure.
 
-Unless the mount could raise that limit, the kernel reads 128 KiB ahead, and waits for storage each time.
-We then read as far ahead as the program has already read in
-sequence, up to 4 MiB in several requests, which different nodes answer at the same time. All files together use a quarter
-of the page cache, so that the pages are still there when the program needs them.
-A scan begins with three reads that follow each other closely: reads by key rarely do that by chance. After that, a read
-that is only near the last one also counts as in sequence, because several programs may scan one file together.
+Unless the mount could raise that limit, the kernel reads 128 KiB ahead, and waits for storage each time. The mount
+then reads as far ahead as the program has already read sequentially, up to 4 MiB in several requests, which
+different nodes answer in parallel. All files together use a quarter of the page cache, so that the pages are still
+there when the program needs them.
+
+A scan begins with three reads that follow each other closely; index lookups rarely do that by chance. After that, a
+read that is only near the last one also counts as sequential, because several programs may scan one file together.
 """
 
 from collections import OrderedDict
@@ -28,17 +30,21 @@ _STREAMS_MAX: Final = 64
 
 
 class FilePart(NamedTuple):
+    """A range of bytes in a file."""
+
     offset: int
     size: int
 
 
 @dataclass(slots=True)
 class _Stream:
+    """A sequence of reads in one file that may be a scan."""
+
     began: int
     read: int
     """Programs have read up to here."""
     fetched: int
-    """We have asked storage for everything up to here."""
+    """Everything up to here was requested from storage."""
     last_read_at: int
     """The value of `ReadAhead._total` when a program last read from this file in sequence."""
     close_reads: int = 0
@@ -48,6 +54,8 @@ class _Stream:
 
 
 class ReadAhead:
+    """Detects sequential scans in a mount's reads, and decides what to prefetch."""
+
     def __init__(self, cache_bytes: int) -> None:
         self.log_bytes = min(AHEAD_BYTES_MAX, cache_bytes // 4)
         """How much of an engine's log is fetched as soon as a read misses."""
@@ -59,7 +67,7 @@ class ReadAhead:
         """How much of the cache each file gets, as of the last fetch."""
 
     def on_read(self, node: int, offset: int, size: int, *, missed: bool) -> FilePart | None:
-        """A program reads a part of a file; `missed`: the part was not in memory. Returns the part to fetch now."""
+        """Record a read, and return the part to prefetch now, if any. `missed` is true if the data was not in memory."""
         if size > _CLOSE_BYTES:
             return None  # the kernel reads far ahead itself
         stream = self._streams.get(node)
@@ -84,7 +92,8 @@ class ReadAhead:
         return part
 
     def _count_active(self) -> int:
-        """How many files are read ahead now. A file no longer counts when programs have read a whole cache of other data."""
+        """Count the files that are being read ahead. A file no longer counts when programs have read a whole cache
+        of other data."""
         since = self._total - self._cache_bytes
         return sum(
             stream.fetched > stream.began and stream.last_read_at >= since
