@@ -1,14 +1,13 @@
 """The API process's client for the control plane."""
 
 from dataclasses import dataclass, replace
-from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
 from clients.access import RIGHTS, AccessClient
-from clients.service import Reply, Service
+from clients.service import Reply, service_of
 from cluster.roles import KEY_HOLDER, Action, Principal, may, why_not
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
 from runtime.rpc.transport import Transport
@@ -16,8 +15,6 @@ from volume.errors import NotAllowed
 
 ASK_S_MAX: Final = 55.0
 """Stopping a cluster may take almost this long. AWS's clients time out after a minute."""
-
-_service_of: Final = cache(Service)
 
 
 class Caller(NamedTuple):
@@ -65,7 +62,7 @@ class ControlClient:
 
     async def ask(self, request: Message, reply: type[Reply], timeout_s: float = ASK_S_MAX) -> Reply:
         """Send the request to its gRPC service. Raises VolumeError, which app.py turns into a response."""
-        service = _service_of(request.DESCRIPTOR.file)
+        service = service_of(request)
         if self.caller is None:
             return await service.ask(self.transport, self.address, request, reply, timeout_s)
         who, address, via, what = self.caller

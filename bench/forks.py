@@ -29,10 +29,10 @@ from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from cluster.engine import Login
 from control_plane.state.model import WINDOW_S
+from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.local.layout import parse_size
-from volume.ids import MAIN_VOLUME
 
 CLIENTS: Final = 50
 COMMITS_S_MAX: Final = 3600.0
@@ -130,9 +130,9 @@ class Forks:
                 if number in timed:
                     self._add(f"clone number {number}", str(self._took(partial(self._clone, f"n{number}"))))
                 else:
-                    control.fork(MAIN_VOLUME, f"n{number}", 0)
+                    control.change(pb.ForkVolumeRequest(name=f"n{number}"))
             for number in range(1, timed[-1] + 1):
-                control.delete_cluster(f"n{number}")
+                control.change(pb.DeleteClusterRequest(name=f"n{number}"))
 
     def backtracks(self, counts: list[int]) -> None:
         for count in counts:
@@ -160,14 +160,14 @@ class Forks:
         without, beside = [], []
         with ControlClient(self._control) as control:
             for _ in range(rounds):
-                control.set_window(MAIN_VOLUME, 0)
+                control.change(pb.SetWindowRequest(window_s=0))
                 without.append(pgbench.measure(self._ours, pgbench.TPCB_16, run_s))
-                control.set_window(MAIN_VOLUME, WINDOW_S)
+                control.change(pb.SetWindowRequest(window_s=WINDOW_S))
                 for number in range(FORKS_BESIDE):
-                    control.fork(MAIN_VOLUME, f"b{number}", 0)
+                    control.change(pb.ForkVolumeRequest(name=f"b{number}"))
                 beside.append(pgbench.measure(self._ours, pgbench.TPCB_16, run_s))
                 for number in range(FORKS_BESIDE):
-                    control.delete_cluster(f"b{number}")
+                    control.change(pb.DeleteClusterRequest(name=f"b{number}"))
         tps = [median(each.tps for each in runs) for runs in (beside, without)]
         cpu_ms = [median(each.cpu_ms for each in runs) for runs in (beside, without)]
         what = f"TPC-B throughput with 24 h of retention and {FORKS_BESIDE} clones, ratio to neither"

@@ -26,7 +26,6 @@ from bench.script import parser_of, report, say
 from bench.side import HOST, PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
-from clients.clusters import CLUSTERS
 from cluster.engine import Login
 from cluster.processes import DesiredState
 from control_plane.failover.rules import STEADY_S
@@ -61,7 +60,7 @@ class Bench:
     settings: Namespace
 
     def described(self) -> pb.Cluster:
-        return self.control.ask(CLUSTERS, pb.DescribeRequest(), pb.DescribeReply).cluster[0]
+        return self.control.ask(pb.DescribeRequest(), pb.DescribeReply).cluster[0]
 
     def writer(self) -> pb.Instance:
         return next((it for it in self.described().instance if it.writes and it.serves), pb.Instance())

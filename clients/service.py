@@ -5,7 +5,8 @@ A method is identified by its request type: `Status` takes a `StatusRequest`.
 
 import re
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from functools import cache
+from typing import Any, Final, TypeVar
 
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -61,6 +62,14 @@ class Service:
             else:
                 unary[name] = _with_bytes(GetMessageClass(method.input_type), function)
         return Handlers(unary, streams)
+
+
+def service_of(request: Message) -> Service:
+    """Return the service that has a method for this request."""
+    return _service_in(request.DESCRIPTOR.file)
+
+
+_service_in: Final = cache(Service)
 
 
 def _with_bytes(kind: type[Message], answer: Callable[[Any], Awaitable[Message | None]]) -> Unary:

@@ -84,7 +84,7 @@ def apply(
     """Change the capacity, and wait until clients can connect again. `is_here` means that the cluster runs on
     this machine.
     """
-    client.change_capacity(SetCapacityRequest(cluster=cluster, capacity=spec, restart=restart))
+    client.change(SetCapacityRequest(cluster=cluster, capacity=spec, restart=restart))
     give_up_at = time.monotonic() + READY_S_MAX
     while not _is_settled(client, cluster, is_here=is_here):
         if time.monotonic() > give_up_at:

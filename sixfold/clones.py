@@ -7,9 +7,11 @@ from pathlib import Path
 
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
+from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
+from proto.control_pb2 import Moment
 from proto.status_pb2 import ClusterStatus
 from sixfold.catch_up import catch_up
-from sixfold.control_client import ControlClient
+from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_disabled, print_json, text_output
 from sixfold.display.output import console
@@ -19,6 +21,15 @@ from sixfold.local.readiness import wait_until_ready
 from sixfold.options import control_address
 from sixfold.parsing.times import moment_us, to_millisecond, to_second
 from volume.errors import LsnCollected
+from volume.ids import MAIN_VOLUME
+
+
+def make_cluster(client: ControlClient, request: MakeClusterRequest) -> MakeClusterReply:
+    """Create a cluster with a writer: a clone, or an empty one if the request has no source."""
+    client.status()  # raises if the control plane is too old for this
+    request.with_writer = True
+    with explaining_early_times(client, request.source):
+        return client.ask(request, MakeClusterReply, SLOW_S_MAX)
 
 
 def wait_for_new_cluster(
@@ -44,11 +55,13 @@ def clone_and_report(
     as_json: bool,
 ) -> None:
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
-    began_s = time.monotonic()
+    began_s, source = time.monotonic(), source or MAIN_VOLUME
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
         catch_up(client, source, at)
-        with explaining_early_times(client, source):
-            made = client.create_cluster(source, new, moment_us(at), ttl_s, capacity)
+        request = MakeClusterRequest(
+            name=new, source=source, at=Moment(time_us=moment_us(at)), ttl_s=ttl_s, capacity=capacity
+        )
+        made = make_cluster(client, request)
         ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         found = wait_for_new_cluster(client, made.instance, new, dir, control)
         landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s

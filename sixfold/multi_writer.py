@@ -1,6 +1,7 @@
 """Multi-writer clusters on the command line: the checks of `up --writers`, and the lines in `status`."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from rich import box
 from rich.table import Table
@@ -10,10 +11,14 @@ from cluster.engine import EngineName
 from cluster.writer_group import INCOMPATIBLE_TABLES_MAX, MEMBERS_MAX, MEMBERS_MIN, MemberState
 from launcher.data_directory import DeploymentSpec
 from proto import status_pb2 as pb
+from proto.instance_pb2 import CheckTablesReply, CheckTablesRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
+
+CHECK_TABLES_S_MAX: Final = 600.0
+"""MySQL reads the definition of every column."""
 
 
 def writers_of(spec: DeploymentSpec) -> int:
@@ -65,7 +70,9 @@ def check_tables(client: ControlClient) -> None:
                 "Cannot check the tables for multi-writer mode: main is stopped or paused. Run `sixfold"
                 " up`, then `sixfold start-cluster main` or `sixfold up --no-gateway`, and try again."
             )
-        problems = client.incompatible_tables(writer.address)
+        problems = client.ask(
+            CheckTablesRequest(), CheckTablesReply, CHECK_TABLES_S_MAX, address=writer.address
+        ).problem
     except VolumeError as error:
         raise CommandFailed(f"Cannot check the tables for multi-writer mode: {error}") from error
     if problems:

@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from launcher.data_directory import DataDirectory
-from proto.clusters_pb2 import ChangeClusterRequest
+from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
+from proto.control_pb2 import DeleteClusterRequest, Moment
 from sixfold.catch_up import catch_up
-from sixfold.clones import explaining_early_times
+from sixfold.clones import make_cluster
 from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.local.readiness import wait_until_ready
@@ -50,14 +51,14 @@ def _deleted_at_exit(client: ControlClient, name: str, dir: Path, control: str |
     finally:
         done.set()
         with suppress(VolumeError):  # it was not created, or its time to live will expire
-            client.delete_cluster(name)
+            client.change(DeleteClusterRequest(name=name))
         cleaner.communicate(b"\n")
 
 
 def _renew(control: ControlTarget, name: str, done: threading.Event) -> None:
     while not done.wait(_RENEW_S):
         with suppress(VolumeError), ControlClient(control) as client:
-            client.change_cluster(ChangeClusterRequest(name=name, ttl_s=TTL_S))
+            client.change(ChangeClusterRequest(name=name, ttl_s=TTL_S))
 
 
 @contextmanager
@@ -66,8 +67,8 @@ def temporary_clone(source: str, at: str, dir: Path, control: str | None) -> Ite
     name = f"{source}-at-{secrets.token_hex(6)}"
     with ControlClient(control_address(dir, control)) as client, _deleted_at_exit(client, name, dir, control):
         catch_up(client, source, at)
-        with explaining_early_times(client, source):
-            made = client.create_cluster(source, name, moment_us(at), TTL_S)
+        request = MakeClusterRequest(name=name, source=source, at=Moment(time_us=moment_us(at)), ttl_s=TTL_S)
+        made = make_cluster(client, request)
         with redirect_stdout(sys.stderr):
             wait_until_ready(DataDirectory(dir), made.instance, client, name)
             if console.is_terminal:

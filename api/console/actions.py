@@ -58,8 +58,8 @@ async def _find_moment(plane: ControlClient, *, cluster: str, time_s: float) -> 
 
 
 async def _clone(plane: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
-    fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
-    await plane.ask(pb.CreateClusterRequest(fork=fork), pb.CreateClusterReply, SLOW_S_MAX)
+    request = clusters_pb2.MakeClusterRequest(name=name, source=cluster, at=_moment(time_s), with_writer=True)
+    await plane.ask(request, clusters_pb2.MakeClusterReply, SLOW_S_MAX)
     return {}
 
 

@@ -18,6 +18,8 @@ from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_sna
 from backup.store import BackupStore
 from control_plane.state.rules import check_name
 from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpec
+from proto.archive_pb2 import ObjectAccess
+from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
@@ -83,7 +85,8 @@ def restore_from(
     watch = command("status", dir=dir, control=control, cluster=cluster)
     with ControlClient(control_address(dir, control)) as client:
         status_with_retry(client)  # raises if the control plane is too old for this
-        client.restore(access, cluster, time_us, snapshot)
+        location = ObjectAccess(url=access.url, keys=access.keys)
+        client.change(RestoreRequest(access=location, name=cluster, time_us=time_us, snapshot=snapshot))
         try:
             return _until_it_answers(client, folder, cluster, watch)
         except KeyboardInterrupt:

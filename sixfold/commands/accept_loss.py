@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from proto.control_pb2 import AcceptLossReply, AcceptLossRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.status_warnings import offer_of_restore, without_read_quorum
@@ -55,7 +56,7 @@ def accept_loss(
             typed = typer.prompt(f"Type {name} to confirm", default="", show_default=False)
             if typed.strip() != name:
                 raise CommandFailed("cancelled; nothing was changed")
-        client.accept_loss(cluster, number)
+        client.ask(AcceptLossRequest(volume=cluster, group=number), AcceptLossReply)
     console.out(f"Rebuilding {name} from the remaining copies. `sixfold status` shows the progress.")
 
 

@@ -6,7 +6,6 @@ from typing import Annotated
 
 import typer
 
-from clients.access import RIGHTS
 from clients.as_json import json_object
 from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
@@ -30,7 +29,7 @@ def audit(
     """Show the audit log: the time, caller, source and result of each change and each denied request."""
     request = pb.GetAuditRequest(since_s=_since_s(since) if since else 0)
     with ControlClient(control_address(dir, control)) as client:
-        lines = client.ask(RIGHTS, request, pb.GetAuditReply).line
+        lines = client.ask(request, pb.GetAuditReply).line
     if as_json:
         print(json.dumps([json_object(each) for each in lines], indent=2))
     else:

@@ -7,12 +7,10 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from clients.capacity import CAPACITIES, scaling_from, scaling_message
-from clients.clusters import CLUSTERS
+from clients.capacity import scaling_from, scaling_message
 from cluster.capacity import Load, Scaling
 from control_plane.capacity.scaling_rules import COOLDOWN_S_MAX, READERS_MAX
 from proto.capacity_pb2 import CapacityReply, SetScalingRequest
-from proto.clusters_pb2 import DescribeReply, DescribeRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
@@ -94,7 +92,7 @@ def autoscale(
             "`autoscale off` takes no options: use either `off` or options such as --max-readers 4"
         )
     with ControlClient(control_address(dir, control)) as client:
-        clusters = client.ask(CLUSTERS, DescribeRequest(), DescribeReply).cluster
+        clusters = client.describe()
         found = next((each for each in clusters if each.name == cluster and not each.is_snapshot), None)
         if found is None:
             raise CommandFailed(no_such_cluster(cluster))
@@ -106,7 +104,7 @@ def autoscale(
             request = SetScalingRequest(
                 cluster=cluster, scaling=scaling_message(scaling) if scaling else None
             )
-            client.ask(CAPACITIES, request, CapacityReply)
+            client.ask(request, CapacityReply)
     added = [each.name for each in found.instance if each.scaled]
     if as_json:
         typer.echo(json.dumps({"cluster": cluster, "scaling": scaling and asdict(scaling), "added": added}))

@@ -151,9 +151,9 @@ def backup(
         if not before.HasField("volume"):
             raise CommandFailed(no_such_cluster(cluster))
         if where == "off":
-            client.set_backup(pb.SetBackupRequest(cluster=cluster, off=True))
+            client.change(pb.SetBackupRequest(cluster=cluster, off=True))
         elif where is not None:
-            client.set_backup(
+            client.change(
                 pb.SetBackupRequest(
                     cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0, keep_s=keep or 0
                 )

@@ -13,11 +13,11 @@ from rich.text import Text
 
 from cluster.usage import SCALED
 from launcher.data_directory import DataDirectory
-from proto.meter_pb2 import GetUsageReply, Usage
+from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.billing.charges import Quantities, charges, totals
 from sixfold.billing.metered import SERVERLESS, quantities
 from sixfold.billing.prices import OWN_PRICES, BadPrices, Prices, read_prices
-from sixfold.control_client import ControlClient
+from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
@@ -69,7 +69,7 @@ def bill(
         raise CommandFailed(f"--acus must be between 0 and {_ACUS_MAX}")
     month = _month(month)
     with ControlClient(control_address(dir, control)) as client:
-        reply = client.usage(month)
+        reply = client.ask(GetUsageRequest(month=month), GetUsageReply, SLOW_S_MAX)
     found = _bill(reply, _chosen(reply, cluster, dir, control), rates, size, Decimal(str(acus)))
     if as_json:
         print(json.dumps(found, indent=2, default=lambda number: f"{number:f}"))

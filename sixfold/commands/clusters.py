@@ -13,6 +13,8 @@ import typer
 
 from cluster.engine import EngineName, engine_called
 from launcher.data_directory import DataDirectory
+from proto import control_pb2 as pb
+from proto.clusters_pb2 import MakeClusterRequest
 from sixfold.capacity import (
     Gateway,
     MaxAcu,
@@ -23,8 +25,8 @@ from sixfold.capacity import (
     check_new_capacity,
 )
 from sixfold.catch_up import catch_up
-from sixfold.clones import clone_and_report, explaining_early_times, wait_for_new_cluster
-from sixfold.control_client import ControlClient
+from sixfold.clones import clone_and_report, explaining_early_times, make_cluster, wait_for_new_cluster
+from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console
@@ -62,7 +64,7 @@ def create(
         chosen = engine or engine_called(client.status().engine)
         if control is None:
             fetch_for(DataDirectory(dir), chosen)
-        made = client.create_empty_cluster(new, chosen, spec)
+        made = make_cluster(client, MakeClusterRequest(name=new, engine=chosen, capacity=spec))
         found = wait_for_new_cluster(client, made.instance, new, dir, control)
     console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
     for line in how_to_reach(found, DataDirectory(dir)):
@@ -112,7 +114,9 @@ def snapshot(
     """Create a snapshot of a cluster's current or past state. It is kept until you delete it."""
     with ControlClient(control_address(dir, control)) as client, explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
-        landed = client.fork(cluster, name, moment_us(at))
+        # MakeSnapshot has no point in time. An older control plane would ignore a new field for it.
+        request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=moment_us(at)))
+        landed = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
     console.out(f"Created snapshot {name} of {cluster} as of {to_millisecond(landed)}.")
 
 
@@ -126,7 +130,7 @@ def delete(
     `main` and clusters with deletion protection cannot be deleted.
     """
     with ControlClient(control_address(dir, control)) as client:
-        client.delete_cluster(name)
+        client.change(pb.DeleteClusterRequest(name=name))
     console.out(f"Deleted {name}.")
 
 
@@ -159,10 +163,13 @@ def backtrack(
         console.out(f"Requested time: {_with_offset(time_us / 1000000.0)}.")
         with explaining_early_times(client, cluster):
             if dry_run:
-                landed = client.find_point(cluster, time_us)
+                request = pb.FindPointRequest(volume=cluster, at=pb.Moment(time_us=time_us))
+                landed = client.ask(request, pb.FindPointReply, SLOW_S_MAX).landed.time_us
                 console.out(f"Would backtrack {cluster} to {to_millisecond(landed)}.")
                 return
-            done = client.backtrack(cluster, time_us)
+            done = client.ask(
+                pb.BacktrackRequest(cluster=cluster, time_us=time_us), pb.BacktrackReply, SLOW_S_MAX
+            )
         until_writer_serves(client, done.term, cluster)
         found, took_s = status_with_retry(client, cluster), time.monotonic() - began_s
         back = command("backtrack", _with_offset(int(done.left_s)), dir=dir, control=control, cluster=cluster)
@@ -191,7 +198,8 @@ def window(
     """
     with ControlClient(control_address(dir, control)) as client:
         if length is not None:
-            client.set_window(cluster, int(parse_duration(length).total_seconds()))
+            window_s = int(parse_duration(length).total_seconds())
+            client.ask(pb.SetWindowRequest(volume=cluster, window_s=window_s), pb.SetWindowReply)
         found = next((each.volume for each in client.clusters() if each.volume.name == cluster), None)
     if found is None:
         raise CommandFailed(no_such_cluster(cluster))

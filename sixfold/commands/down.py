@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
+from proto.control_pb2 import ShutdownRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.local.stop import running, stop
@@ -36,7 +37,7 @@ def down(
 def _stop_all_machines(folder: DataDirectory) -> None:
     with ControlClient(control_address(folder.path)) as client:
         machines = client.status().machines
-        client.shutdown()
+        client.change(ShutdownRequest())
     for each in machines:
         told = (
             "is unreachable: if it is running, stop it on that machine" if each.state == "silent" else "stops"

@@ -17,6 +17,7 @@ from cluster.endpoint import (
     Endpoint,
 )
 from endpoints.balancing import rank_targets, readers_or_writer
+from proto import control_pb2 as pb
 from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
@@ -60,10 +61,7 @@ def endpoints(
             spec = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
             console.out(f"Endpoint {add} is listening on {_put(client, spec)}.")
         elif remove is not None:
-            if cluster == MAIN_VOLUME:
-                client.remove_endpoint(remove)
-            else:
-                client.change_cluster(DropEndpointRequest(cluster=cluster, name=remove))
+            client.change(DropEndpointRequest(cluster=cluster, name=remove))
             console.out(f"Removed endpoint {remove}. Its existing connections stay open.")
         else:
             console.print(_table(cluster, client))
@@ -77,10 +75,14 @@ def _put(client: ControlClient, spec: Endpoint) -> str:
     spec = replace(known.get(spec.name, spec), only=spec.only, besides=spec.besides)
     if spec.cluster == MAIN_VOLUME:
         address = spec.address or _free_address({name: each.address for name, each in known.items()})
-        client.set_endpoint(replace(spec, address=address))
+        # Only SetEndpoint takes an address.
+        endpoint = pb.Endpoint(
+            name=spec.name, address=address, only=spec.only, besides=spec.besides, spread=spec.spread
+        )
+        client.ask(pb.SetEndpointRequest(endpoint=endpoint), pb.SetEndpointReply)
         return address
     told = CustomEndpoint(name=spec.name, only=spec.only, besides=spec.besides, spread=spec.spread)
-    client.change_cluster(PutEndpointRequest(cluster=spec.cluster, endpoint=told))
+    client.change(PutEndpointRequest(cluster=spec.cluster, endpoint=told))
     return _endpoints_of(client, spec.cluster)[spec.name].address
 
 

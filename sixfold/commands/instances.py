@@ -6,7 +6,9 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
-from sixfold.control_client import ControlClient
+from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
+from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
+from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import changes_of_primary
 from sixfold.local.readiness import until_writer_serves, wait_until_ready
@@ -38,7 +40,10 @@ def add_reader(
     """
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
-        added = client.start_instance(cluster, az, tier)
+        client.status()  # raises if the control plane is too old for this
+        # Unlike MakeInstance, AddInstance returns the name that the control plane chooses.
+        request = AddInstanceRequest(cluster=cluster, az=az or "", tier=tier)
+        added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
         found = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
     role = "writer" if found.writer == added.instance else "reader"
     console.out(
@@ -53,7 +58,7 @@ def remove_reader(
 ) -> None:
     """Stop a reader, and remove it from its cluster."""
     with ControlClient(control_address(dir, control)) as client:
-        client.remove_instance(reader)
+        client.change(RemoveInstanceRequest(instance=reader))  # unlike DropInstance, it refuses the writer
     console.out(f"Removed {reader}.")
 
 
@@ -84,7 +89,8 @@ def events(
     """List each change of writer or primary region, with its time, reason and downtime."""
     with ControlClient(control_address(dir, control)) as client:
         if everything:
-            lines = [(each.time_s, f"{each.subject}: {each.message}") for each in client.events()]
+            found = client.ask(GetEventsRequest(), GetEventsReply).event
+            lines = [(each.time_s, f"{each.subject}: {each.message}") for each in found]
         else:
             lines = _changes_of_writer(client, cluster)
     for time_s, line in sorted(lines, key=lambda each: each[0]):

@@ -18,7 +18,7 @@ from runtime.encryption.master_key import KeySource
 from runtime.objects.opening import write_privately
 from runtime.password_file import write_password
 from runtime.user_files import UserFile, chunks_of, decode_text
-from sixfold.control_client import ControlClient, ControlTarget
+from sixfold.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
@@ -48,7 +48,7 @@ def invite(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
             "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
         )
     with ControlClient(control_address(dir, control)) as client:
-        typer.echo(client.make_join_token())
+        typer.echo(client.ask(pb.MakeJoinTokenRequest(), pb.MakeJoinTokenReply).token)
 
 
 def join(
@@ -178,7 +178,7 @@ def _join(
         other_master_keys=key_ids[1:],
     )
     with ControlClient(control) as client:
-        reply = client.join(request)
+        reply = client.ask(request, pb.JoinReply, SLOW_S_MAX)
     store_data_key(folder, master, reply.wrapped_key)
     write_identity(folder.tls_dir, reply.authority.decode(), reply.certificate.decode(), key)
     write_password(folder.password_file, reply.password)

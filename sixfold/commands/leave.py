@@ -8,7 +8,7 @@ import typer
 from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
-from sixfold.control_client import ControlClient
+from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.machine_status import how_to_replace
 from sixfold.display.output import console, counted
 from sixfold.display.region_status import follows
@@ -122,7 +122,7 @@ def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStat
 def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
     """Wait until the machine is removed, and print a line whenever the remaining work changes."""
     with console.status(f"checking whether {request.machine} is reachable"):
-        reply, shown, heard_s = client.leave(request), "", time.monotonic()
+        reply, shown, heard_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), "", time.monotonic()
     with console.status(f"removing {request.machine}"):
         while not reply.removed:
             left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
@@ -130,7 +130,7 @@ def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> 
                 console.out(f"  {left} left on {request.machine}")
             time.sleep(LOOK_EVERY_S)
             try:
-                reply, heard_s = client.leave(request), time.monotonic()
+                reply, heard_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), time.monotonic()
             except PeerUnavailable as error:
                 if is_own and isinstance(error, MachineRemoved):
                     return

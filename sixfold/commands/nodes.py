@@ -9,6 +9,7 @@ from rich.status import Status
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
+from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest, RemoveNodeRequest
 from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.display.output import console, counted
 from sixfold.display.status_tables import copied, segment_name
@@ -56,12 +57,12 @@ def add_node(
         console.out(f"Added storage node {added.id} in {added.az} at {added.address}.")
     elif (id, address) == (None, None) and _has_machines(control_address(dir, control)):
         with ControlClient(control_address(dir, control)) as client:
-            placed = client.add_node("", az or "", "")
+            placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
             wait_until_ready(folder, placed.node, client)
         console.out(f"Added storage node {placed.node} in {placed.az} at {placed.address}.")
     elif id and az and address and control:
         with ControlClient(control_address(dir, control)) as client:
-            client.add_node(id, az, address)
+            client.ask(AddNodeRequest(node=id, az=az, address=address), AddNodeReply)
         console.out(f"Added storage node {id} in {az}.")
     else:
         raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
@@ -84,7 +85,7 @@ def _start_node(folder: DataDirectory, az: str | None) -> ProcessSpec:
     with ControlClient(control_address(folder.path)) as control:
         control.status()  # raises if no control plane would start the process
         added = folder.change(add).of_role("storage")[-1]
-        control.add_node(added.id, added.az, added.address)
+        control.ask(AddNodeRequest(node=added.id, az=added.az, address=added.address), AddNodeReply)
         wait_until_ready(folder, added.id, control)
     return added
 
@@ -104,7 +105,7 @@ def drain(
     other node has room.
     """
     with ControlClient(control_address(dir, control)) as client:
-        left = client.drain(node, undo=undo)
+        left = client.ask(DrainRequest(node=node, undo=undo), DrainReply).segments
         if undo:
             console.out(f"{node} accepts segments again.")
             return
@@ -132,7 +133,7 @@ def remove_node(
     directory; otherwise, stop it yourself.
     """
     with ControlClient(control_address(dir, control)) as client:
-        client.remove_node(node)
+        client.change(RemoveNodeRequest(node=node))
     console.out(f"Removed {node}.")
 
 

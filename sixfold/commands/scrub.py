@@ -7,13 +7,15 @@ from typing import Annotated, Final
 import typer
 from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
-from proto.control_pb2 import NodeScrub
+from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted, size_text
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
 from volume.errors import VolumeError
 
+SCRUB_S_MAX: Final = 8.0
+"""The control plane waits up to 5 s for a storage node."""
 LOOK_EVERY_S: Final = 0.25
 SILENCE_S_MAX: Final = 15.0
 """The command stops waiting for a node, or for the control plane, that has not responded for this long."""
@@ -43,7 +45,7 @@ def scrub(
     bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
     try:
         with ControlClient(control_address(dir, control)) as client, bars:
-            begun = client.scrub(node or [], start=True)
+            begun = _request_scrub(client, node or [], start=True)
             if not begun:
                 raise CommandFailed("there are no storage nodes")
             replies = _until_done(begun, client, bars)
@@ -54,6 +56,14 @@ def scrub(
         console.out(line)
     if not is_intact(replies):
         raise typer.Exit(1)
+
+
+def _request_scrub(client: ControlClient, nodes: Sequence[str], *, start: bool) -> Replies:
+    """Start or poll the scrub. An empty `nodes` means all nodes."""
+    reply = client.ask(ScrubRequest(start=start, node=nodes), ScrubReply, SCRUB_S_MAX)
+    if not reply.node:
+        client.status()  # raises if the reason is an older control plane
+    return dict(reply.node)
 
 
 def _until_done(begun: Replies, control: ControlClient, bars: Progress) -> Replies:
@@ -82,7 +92,7 @@ def _until_done(begun: Replies, control: ControlClient, bars: Progress) -> Repli
 
 def _ask(control: ControlClient, nodes: Sequence[str]) -> Replies:
     try:
-        return control.scrub(nodes, start=False)
+        return _request_scrub(control, nodes, start=False)
     except VolumeError as error:
         return {node: NodeScrub(error=str(error)) for node in nodes}
 

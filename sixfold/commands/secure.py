@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from clients.pki import CONTROL_FILE, TRUST, policy_from
+from clients.pki import CONTROL_FILE, policy_from
 from proto import trust_pb2 as pb
 from runtime.tls.directory import AUTHORITY_FILE, KEY_FILE, ca_hash, write_identity, write_policy, write_whole
 from runtime.user_files import chunks_of, decode_text
@@ -41,7 +41,7 @@ def certificate(
     where = control_address(dir, control)
     with ControlClient(where) as client:
         if folder is None:
-            client.ask(TRUST, pb.RevokeRequest(name=name), pb.RevokeReply)
+            client.ask(pb.RevokeRequest(name=name), pb.RevokeReply)
             console.out(f"Revoked {name}. Every process rejects it within a few seconds.")
             return
         reply = _certify(client, pb.CertifyRequest(name=name, hosts=host), folder)
@@ -62,7 +62,7 @@ def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) ->
         request.certificate_request = make_request(key)
     except ValueError:
         raise CommandFailed(f"{folder / KEY_FILE} is corrupt: delete it, and try again") from None
-    reply = client.ask(TRUST, request, pb.CertifyReply)
+    reply = client.ask(request, pb.CertifyReply)
     if (folder / AUTHORITY_FILE).exists() and (folder / AUTHORITY_FILE).read_text() != reply.authority:
         raise CommandFailed(
             f"{folder} contains the certificates of another deployment: choose an empty directory"
@@ -75,7 +75,7 @@ def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) ->
 def secure(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Require TLS for all connections. Every process needs a certificate first."""
     with ControlClient(control_address(dir, control)) as client:
-        reply = client.ask(TRUST, pb.SecureRequest(), pb.SecureReply)
+        reply = client.ask(pb.SecureRequest(), pb.SecureReply)
     console.out(f"The deployment now requires TLS. Certificates were issued to: {', '.join(reply.names)}.")
 
 
@@ -101,7 +101,7 @@ def region_token(
         if not token:
             raise CommandFailed(f"no token was given: create one with `sixfold token make` in {region}")
     with ControlClient(control_address(dir, control)) as client:
-        client.ask(TRUST, pb.SetRegionTokenRequest(region=region, token=token), pb.SetRegionTokenReply)
+        client.ask(pb.SetRegionTokenRequest(region=region, token=token), pb.SetRegionTokenReply)
     console.out(
         f"Now connecting to {region} {'with this token' if token else 'without TLS'}. `sixfold regions`"
         " shows whether it is reachable."

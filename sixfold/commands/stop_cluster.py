@@ -22,7 +22,7 @@ def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) ->
     It stays stopped until `start-cluster`, even after `down` and `up`.
     """
     with ControlClient(control_address(dir, control)) as client:
-        client.change_cluster(ChangeClusterRequest(name=name, stopped=True))
+        client.change(ChangeClusterRequest(name=name, stopped=True))
     console.out(
         f"Stopped {name}. Start it with `{command('start-cluster', name, dir=dir, control=control)}`."
     )
@@ -32,7 +32,7 @@ def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -
     """Start the instances of a stopped cluster."""
     began_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
-        client.change_cluster(ChangeClusterRequest(name=name, stopped=False))
+        client.change(ChangeClusterRequest(name=name, stopped=False))
         found = client.status(name)
         if not found.instances:
             console.out(f"{found.trouble}.")

@@ -78,9 +78,9 @@ def _start_alone(folder: DataDirectory, etcd: EtcdFiles, client: ControlClient) 
 def _remove(client: ControlClient, name: str) -> None:
     """Remove a lost machine, with retries, because the new leader first waits for the machine's report."""
     request = LeaveRequest(machine=name, lost=True, stand_ins=True)
-    if not _succeeds(lambda: client.leave(request), 2 * ELECTION_S_MAX):
+    if not _succeeds(lambda: client.change(request), 2 * ELECTION_S_MAX):
         try:
-            client.leave(request)
+            client.change(request)
         except VolumeError as error:
             raise CommandFailed(
                 f"{error}. Remove each lost machine with `sixfold leave NAME --lost`"

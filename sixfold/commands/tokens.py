@@ -7,7 +7,6 @@ import typer
 from rich.table import Table
 from rich.text import Text
 
-from clients.access import RIGHTS
 from clients.as_json import json_object
 from cluster.roles import TOKEN, aws_secret_of, key_id_of, right_called
 from proto import rights_pb2 as pb
@@ -53,11 +52,11 @@ def token(
         if action == "make":
             seconds = min(round(parse_duration(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
             spec = pb.MakeTokenRequest(name=name, right=right_called(right or "look"), lifetime_s=seconds)
-            _show_new(client.ask(RIGHTS, spec, pb.MakeTokenReply), as_json)
+            _show_new(client.ask(spec, pb.MakeTokenReply), as_json)
             return
         name = key_id_of(name) if TOKEN.fullmatch(name) else name
         request = pb.RevokeTokenRequest(name=name) if name else pb.ListTokensRequest()
-        found = client.ask(RIGHTS, request, pb.TokensReply)
+        found = client.ask(request, pb.TokensReply)
     if as_json:
         print(json.dumps(json_object(found)["token"], indent=2))
     elif name:

@@ -10,6 +10,8 @@ from cluster.processes import DesiredState
 from launcher import pids
 from launcher.data_directory import CONTROL_PORTS, MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import status_pb2 as pb
+from proto.control_pb2 import AddInstanceRequest
+from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
 from runtime.addresses import address_at
 from runtime.password_file import password_in_environment, read_password, write_password
 from sixfold.control_client import ControlClient
@@ -215,7 +217,7 @@ def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) 
     """Add the missing readers. Return False if none were missing."""
     missing = readers + 1 - len(status.instances) if readers else 0
     for _ in range(missing):
-        client.start_instance(MAIN_VOLUME, None, TIER_USUAL)
+        client.change(AddInstanceRequest(cluster=MAIN_VOLUME, tier=TIER_USUAL))
     return missing > 0
 
 
@@ -240,5 +242,5 @@ def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDire
     )
     if console.is_terminal:
         with ControlClient(control_address(folder.path)) as client:
-            lines.append(f"First join token: {client.make_join_token()}")
+            lines.append(f"First join token: {client.ask(MakeJoinTokenRequest(), MakeJoinTokenReply).token}")
     return lines

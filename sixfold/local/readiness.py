@@ -135,7 +135,7 @@ def resume_and_wait(
     """Resume a paused cluster, and return its status once the writer serves or the deadline passes."""
     deadline = StartDeadline(OTHERS_S_MAX)
     while True:
-        control.change_capacity(WakeRequest(cluster=cluster, who=who))
+        control.change(WakeRequest(cluster=cluster, who=who))
         found = status_with_retry(control, cluster)
         serving = {each.id for each in found.instances if each.report.serves or each.report.stands_by}
         needed = {each.id for each in found.instances if with_readers or each.id == found.writer}

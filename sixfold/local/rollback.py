@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from proto.control_pb2 import RemoveInstanceRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import moved, with_api
@@ -70,7 +71,7 @@ class OptionRollback:
             elif self._settings.readers and not spec.is_group:
                 for each in spec.instances_of(MAIN_VOLUME):
                     if each.id not in self._earlier.ids:
-                        client.remove_instance(each.id)
+                        client.change(RemoveInstanceRequest(instance=each.id))
 
     def undo(self) -> str:
         """Roll back, and return a sentence for the user, or "" if there was nothing to undo."""

@@ -12,6 +12,7 @@ from typing import Final
 
 from launcher import pids
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
+from proto.control_pb2 import ShutdownRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
@@ -37,7 +38,7 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     if control is not None and not control.paused and not spec.machine:
         try:
             with ControlClient(control_address(folder.path)) as client:
-                client.shutdown()
+                client.change(ShutdownRequest())
         except NotAllowed:
             raise
         except VolumeError:

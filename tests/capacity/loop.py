@@ -19,8 +19,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Final
 
-from clients.capacity import CAPACITIES, scaling_message
-from clients.clusters import CLUSTERS
+from clients.capacity import scaling_message
 from cluster.capacity import Load, Scaling
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
@@ -143,7 +142,7 @@ class Stage:
     def _want_readers(self, count: int) -> None:
         scaling = scaling_message(Scaling(count, count, Load.CONNECTIONS, 1000))
         request = capacity_pb2.SetScalingRequest(cluster=self._name, scaling=scaling)
-        self._control.ask(CAPACITIES, request, capacity_pb2.CapacityReply)
+        self._control.ask(request, capacity_pb2.CapacityReply)
 
     def _added(self) -> clusters_pb2.Instance | None:
         return next((each for each in self._described().instance if each.scaled), None)
@@ -155,13 +154,13 @@ class Stage:
 
     def _set_capacity(self, **changes: float) -> None:
         request = capacity_pb2.SetCapacityRequest(cluster=self._name, capacity=changes)
-        self._control.ask(CAPACITIES, request, capacity_pb2.CapacityReply)
+        self._control.ask(request, capacity_pb2.CapacityReply)
 
     def _connect(self, address: str = ""):
         return DIALECTS[self.engine].connect(*host_and_port(address or self._address), round(_WAIT_S_MAX))
 
     def _described(self) -> clusters_pb2.Cluster:
-        found = self._control.ask(CLUSTERS, clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)
+        found = self._control.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)
         return next(each for each in found.cluster if each.name == self._name)
 
     def _writer(self) -> str:

@@ -87,7 +87,7 @@ def test_a_failover_waits_for_the_readers_of_a_cluster_that_a_client_has_just_wo
     until_paused(cluster)
     before = cluster.status()["writer"]
     with ControlClient(control_address(cluster.folder)) as client:
-        client.change_capacity(WakeRequest(cluster="main", who="a client"))
+        client.change(WakeRequest(cluster="main", who="a client"))
         assert client.fail_over("", "main")[0] != before
 
 
@@ -193,7 +193,7 @@ def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(cluster)
 
 def change(cluster, request):
     with ControlClient(control_address(cluster.folder)) as client:
-        client.change_cluster(request)
+        client.change(request)
         wait_until(lambda: _writer_serves(client), "the writer")
 
 

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import time
-from dataclasses import replace
 from datetime import datetime
 from signal import SIGKILL
 from subprocess import PIPE
@@ -12,6 +11,7 @@ import psycopg
 import pytest
 
 from control_plane.config import instance_of
+from proto.control_pb2 import AddInstanceRequest, BacktrackRequest
 from sixfold.control_client import ControlClient
 from sixfold.parsing.times import moment_us
 from sixfold.testing.commands import SIXFOLD
@@ -146,7 +146,7 @@ def test_a_time_that_cannot_be_had_is_refused_in_one_line(cluster: Cluster) -> N
         ControlClient(cluster.spec().control.address) as control,
         pytest.raises(InvalidRequest, match="in the future"),
     ):
-        control.backtrack("main", int(1e6 * time.time()) + 60_000_000)
+        control.change(BacktrackRequest(time_us=int(1e6 * time.time()) + 60_000_000))
 
 
 def test_a_backtrack_ends_the_old_writer_even_if_the_control_plane_cannot_reach_it(cluster: Cluster) -> None:
@@ -156,12 +156,18 @@ def test_a_backtrack_ends_the_old_writer_even_if_the_control_plane_cannot_reach_
     _change(cluster.dsn, "DELETE FROM t")
     old_writer = instance_of(cluster.spec().process("db1"))
     with ControlClient(cluster.spec().control.address) as control, cluster.connect() as left_behind:
-        control.add_instance(replace(old_writer, address="127.0.0.11:1"))
-        control.backtrack("main", moment_us(full))
+        control.change(_registration(old_writer, "127.0.0.11:1"))
+        control.change(BacktrackRequest(time_us=moment_us(full)))
         cluster.must("add-reader")
         assert _ids(cluster.dsn) == [1, 2, 3]
         with pytest.raises(psycopg.OperationalError):
             left_behind.execute("SELECT count(*) FROM t")
-        control.add_instance(old_writer)
+        control.change(_registration(old_writer, old_writer.address))
     _change(cluster.dsn, "INSERT INTO t VALUES (4)")
     cluster.until(lambda: _reads(cluster.dsn.replace("127.0.0.1 ", "127.0.0.11 "), [1, 2, 3, 4]))
+
+
+def _registration(instance, address):
+    return AddInstanceRequest(
+        instance=instance.id, az=instance.az, address=address, sql=instance.sql, tier=instance.tier
+    )

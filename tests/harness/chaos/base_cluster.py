@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from clients.as_json import json_object
 from cluster.engine import EngineName
+from proto.control_pb2 import ScrubReply, ScrubRequest
 from sixfold.control_client import ControlClient
 from tests.harness.chaos.machine import Exit
 from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
@@ -110,7 +111,9 @@ class AnyCluster(ABC):
 
     def scrub(self, node: str, *, start: bool) -> dict[str, Any]:
         """How far it is; empty if nobody says."""
-        told = self._ask(lambda client: client.scrub([node], start=start))
+        told = self._ask(
+            lambda client: client.ask(ScrubRequest(start=start, node=[node]), ScrubReply, 8.0).node
+        )
         found = told.get(node) if told is not None else None
         return {} if found is None or found.error else json_object(found.report)
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from cluster.engine import EngineName
 from control_plane.state.model import Instance
+from proto import control_pb2
 from sixfold.control_client import ControlClient
 from tests.harness.chaos.network import command, undo_later
 from tests.harness.chaos.processes import (
@@ -73,7 +74,9 @@ class Cluster(Processes):
     def backtrack(self, time_us: int) -> bool:
         """Let the cluster go on as it was at that time. False: it does not."""
         before = self._pasts()
-        self._order(lambda client: client.backtrack(MAIN_VOLUME, time_us))  # an answer may be lost
+        self._order(
+            lambda client: client.change(control_pb2.BacktrackRequest(time_us=time_us))
+        )  # an answer may be lost
         return self._pasts() > before
 
     def _pasts(self) -> int:
@@ -88,20 +91,36 @@ class Cluster(Processes):
         """Let COPY begin as the cluster is now."""
         addresses = self.at(COPY, INSTANCE_PORT), self.at(COPY, SQL_PORT)
         instance = Instance(COPY, self.machines[COPY].zone, *addresses, cluster=COPY)
-        return self._order(lambda client: client.fork(MAIN_VOLUME, COPY, 0)) and self._order(
-            lambda client: client.add_instance(instance)
+        return self._order(
+            lambda client: client.change(control_pb2.ForkVolumeRequest(name=COPY))
+        ) and self._order(
+            lambda client: client.change(
+                control_pb2.AddInstanceRequest(
+                    instance=instance.id,
+                    az=instance.az,
+                    address=instance.address,
+                    sql=instance.sql,
+                    tier=instance.tier,
+                    cluster=instance.cluster,
+                )
+            )
         )
 
     def delete_clone(self) -> bool:
         """Is it gone?"""
         found = self._ask(lambda client: [each.volume.name for each in client.clusters()])
         return found is not None and (
-            COPY not in found or self._order(lambda client: client.delete_cluster(COPY))
+            COPY not in found
+            or self._order(lambda client: client.change(control_pb2.DeleteClusterRequest(name=COPY)))
         )
 
     def drain(self, node: str, *, undo: bool = False) -> int | None:
         """How many segments are left there; None if the control plane does not answer."""
-        left: int | None = self._ask(lambda client: client.drain(node, undo=undo))
+        left: int | None = self._ask(
+            lambda client: (
+                client.ask(control_pb2.DrainRequest(node=node, undo=undo), control_pb2.DrainReply).segments
+            )
+        )
         return left
 
     def _order(self, order: Callable[[ControlClient], object]) -> bool:

@@ -4,8 +4,11 @@ from collections.abc import Iterable
 from types import TracebackType
 from typing import Any, Self
 
+from google.protobuf.message import Message
+
 from clients.control import Routes
 from cluster.endpoint import Endpoint
+from proto.control_pb2 import DrainReply, ScrubReply
 from proto.status_pb2 import ClusterStatus
 from volume.errors import VolumeError
 
@@ -16,7 +19,7 @@ class FakeControl:
     def __init__(self, statuses: Iterable[Any] = (), scrubs: Iterable[Any] = ()) -> None:
         self.statuses = list(statuses)
         self.scrubs = list(scrubs)
-        self.told: list[tuple[Any, ...]] = []
+        self.told: list[Message] = []
         self.cluster = ""
         """The one whose status was asked for last."""
         self.known_endpoints: list[Endpoint] = []
@@ -42,25 +45,14 @@ class FakeControl:
     def endpoints(self) -> Routes:
         return Routes(1, self.known_endpoints, [])
 
-    def set_endpoint(self, endpoint: Endpoint) -> None:
-        self.told.append(("set_endpoint", endpoint))
+    def ask(self, request: Message, reply: type[Message], timeout_s: float = 0.0) -> Any:
+        self.told.append(request)
+        if reply is ScrubReply:
+            return ScrubReply(node=_next(self.scrubs))
+        return DrainReply(segments=1) if reply is DrainReply else reply()
 
-    def scrub(self, nodes: Iterable[str], *, start: bool) -> Any:
-        self.told.append(("scrub", *nodes, start))
-        return _next(self.scrubs)
-
-    def drain(self, node: str, *, undo: bool = False) -> int:
-        self.told.append(("drain", node, undo))
-        return 1
-
-    def remove_node(self, node: str) -> None:
-        self.told.append(("remove_node", node))
-
-    def add_node(self, node: str, az: str, address: str) -> None:
-        self.told.append(("add_node", node, az, address))
-
-    def accept_loss(self, cluster: str, group: int) -> None:
-        self.told.append(("accept_loss", cluster, group))
+    def change(self, request: Message) -> None:
+        self.told.append(request)
 
 
 def _next(script: list[Any]) -> Any:

@@ -62,7 +62,7 @@ async def control_port(folder, *, is_older=False):
 async def delete_monday(path, control=None):
     def ask():
         with ControlClient(control_address(path, control)) as client:
-            client.delete_cluster("monday")
+            client.change(DeleteClusterRequest(name="monday"))
 
     await asyncio.to_thread(ask)
 

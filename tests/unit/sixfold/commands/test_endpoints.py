@@ -24,4 +24,6 @@ def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
     with pytest.raises(CommandFailed, match="at most 8 custom"):
         endpoints.endpoints(folder.path, add="new", only=["db1"])
     endpoints.endpoints(folder.path, add="e2", only=["db1"])
-    assert control.told == [("set_endpoint", Endpoint("e2", f"{HOST}:60002", ("db1",)))]
+    (request,) = control.told
+    assert (request.endpoint.name, request.endpoint.address) == ("e2", f"{HOST}:60002")
+    assert request.endpoint.only == ["db1"]

@@ -12,6 +12,7 @@ from control_plane.state import rules
 from control_plane.state.model import Node, NodeId
 from launcher.data_directory import DataDirectory
 from launcher.local_instances import emptiest_zone
+from proto import control_pb2
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands import accept_loss, nodes
 from sixfold.commands.accept_loss import group_of
@@ -69,7 +70,7 @@ def test_a_node_is_written_down_told_and_waited_for(
     control.statuses = [{}, {"processes": []}, starting, {"processes": [process("s7", "running")]}]
     nodes.add_node(folder.path, "az2")
     added = folder.load().process("s7")
-    assert control.told == [("add_node", "s7", "az2", added.address)]
+    assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az2", address=added.address)]
     assert capsys.readouterr().out == f"Added storage node s7 in az2 at {added.address}.\n"
     order = [each.id for each in folder.load().processes]
     assert order == ["control", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "endpoints", "api", "db1"]
@@ -98,7 +99,7 @@ def test_the_zone_with_fewest_nodes_gets_the_next() -> None:
 
 def test_a_node_elsewhere_is_only_told(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
     nodes.add_node(az="az1", id="s7", address="host:1", control="control:1")
-    assert control.told == [("add_node", "s7", "az1", "host:1")]
+    assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az1", address="host:1")]
     assert "Added storage node s7" in capsys.readouterr().out
 
 
@@ -123,7 +124,7 @@ def test_a_drain_is_over_when_no_segment_is_left(
 ) -> None:
     control.statuses = [found(1), found(1, to="s7"), found(1, to="s7"), found(0)]
     nodes.drain("s3", control="h:1")
-    assert control.told == [("drain", "s3", False)]
+    assert control.told == [control_pb2.DrainRequest(node="s3", undo=False)]
     assert capsys.readouterr().out.splitlines() == [
         "Moving 1 segment of s3 to other nodes. The drain continues after Ctrl-C.",
         "  pg0/c  s3 -> s7",
@@ -133,7 +134,7 @@ def test_a_drain_is_over_when_no_segment_is_left(
 
 def test_a_node_is_removed(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
     nodes.remove_node("s7", control="h:1")
-    assert control.told == [("remove_node", "s7")]
+    assert control.told == [control_pb2.RemoveNodeRequest(node="s7")]
     assert capsys.readouterr().out == "Removed s7.\n"
 
 
@@ -169,14 +170,14 @@ def test_a_drain_that_is_refused_says_why(control: FakeControl, monkeypatch: pyt
     def refuse(*_: Any, **__: Any) -> int:
         raise InvalidRequest("drain s9: there is no storage node of that name")
 
-    monkeypatch.setattr(control, "drain", refuse)
+    monkeypatch.setattr(control, "ask", refuse)
     with pytest.raises(InvalidRequest, match="drain s9: there is no"):
         nodes.drain("s9", control="h:1")
 
 
 def test_a_drain_is_undone(control: FakeControl) -> None:
     nodes.drain("s3", undo=True, control="h:1")
-    assert control.told == [("drain", "s3", True)]
+    assert control.told == [control_pb2.DrainRequest(node="s3", undo=True)]
 
 
 def test_what_a_drain_is_doing_or_waiting_for() -> None:
@@ -217,7 +218,7 @@ def test_the_groups_name_has_to_be_typed(
     assert control.told == []
     capsys.readouterr()
     accept_loss.accept_loss("pg3", control="h:1")
-    assert control.told == [("accept_loss", "main", 3)]
+    assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]
     told = capsys.readouterr().out.splitlines()
     assert "pg3 has no read quorum: 2 of its 6 copies are available, 3 are needed." in told[0]
     assert "will be lost" in told[1]
@@ -227,7 +228,7 @@ def test_the_groups_name_has_to_be_typed(
 def test_it_is_not_asked_for_with_yes(control: FakeControl) -> None:
     control.statuses = [{"without_read_quorum": [LOST]}]
     accept_loss.accept_loss("pg3", yes=True, control="h:1")
-    assert control.told == [("accept_loss", "main", 3)]
+    assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]
 
 
 @pytest.mark.parametrize(

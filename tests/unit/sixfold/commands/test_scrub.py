@@ -4,7 +4,7 @@ import pytest
 import typer
 from rich.console import Console
 
-from proto.control_pb2 import NodeScrub
+from proto.control_pb2 import NodeScrub, ScrubRequest
 from sixfold.commands import scrub as module
 from sixfold.commands.scrub import is_intact, lines, scrub, summary
 from sixfold.errors import CommandFailed
@@ -50,10 +50,10 @@ def test_it_waits_until_all_are_done(run: Any) -> None:
     assert sound
     assert out == "scrubbed 4 layers, 20 frames, 2.0 KiB on 2 nodes: no corruption found\n"
     assert control.told == [
-        ("scrub", True),
-        ("scrub", "s1", "s2", False),
-        ("scrub", "s2", False),
-        ("scrub", "s2", False),
+        ScrubRequest(node=[], start=True),
+        ScrubRequest(node=["s1", "s2"], start=False),
+        ScrubRequest(node=["s2"], start=False),
+        ScrubRequest(node=["s2"], start=False),
     ]
 
 
