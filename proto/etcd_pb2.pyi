@@ -127,7 +127,7 @@ class RangeResponse(_message.Message):
     KVS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
-    """the limit has cut the answer short"""
+    """the limit has truncated the result"""
     @_builtins.property
     def header(self) -> Global___Header: ...
     @_builtins.property
@@ -427,7 +427,7 @@ Global___LeaseGrantRequest: _TypeAlias = LeaseGrantRequest  # noqa: Y015
 
 @_typing.final
 class LeaseId(_message.Message):
-    """to prolong or to revoke"""
+    """to renew or to revoke"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -454,7 +454,7 @@ class LeaseResponse(_message.Message):
     TTL_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     ttl: _builtins.int
-    """0: it is over"""
+    """0: it has expired"""
     def __init__(
         self,
         *,

@@ -61,11 +61,11 @@ class ClusterStatus(_message.Message):
     engine: _builtins.str
     """"postgres" or "mysql" """
     writer: _builtins.str
-    """not set in a writer group"""
+    """not set in a multi-writer cluster"""
     epoch: _builtins.int
     vdl: _builtins.int
     trouble: _builtins.str
-    """why no instance writes, while nothing can be done about it"""
+    """why there is no writer, while the control plane can do nothing about it"""
     idle: _builtins.bool
     """it is stopped or has no instance; `trouble` says which"""
     control_plane: _builtins.str
@@ -77,14 +77,14 @@ class ClusterStatus(_message.Message):
     master_key: _builtins.str
     """then the id of the master key on the machine that answers"""
     accepts_plain: _builtins.bool
-    """it listens beyond loopback, and lets callers in without a certificate or token"""
+    """it listens beyond loopback, and admits callers without a certificate or token"""
     paused: _builtins.bool
-    """its instances do not run until a client comes"""
+    """auto-paused: its instances do not run until a client connects"""
     deployment: _builtins.str
     """the deployment ID; empty for processes without a data directory or certificates"""
     @_builtins.property
     def writer_group(self) -> Global___WriterGroupStatus:
-        """only with several writers"""
+        """only in a multi-writer cluster"""
 
     @_builtins.property
     def volume(self) -> Global___VolumeSize: ...
@@ -104,7 +104,7 @@ class ClusterStatus(_message.Message):
 
     @_builtins.property
     def restore(self) -> Global___RestoreStatus:
-        """if the cluster comes from a backup"""
+        """only if the cluster was restored from a backup"""
 
     @_builtins.property
     def without_read_quorum(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostGroup]: ...
@@ -114,7 +114,7 @@ class ClusterStatus(_message.Message):
 
     @_builtins.property
     def machines(self) -> _containers.RepeatedCompositeFieldContainer[Global___Machine]:
-        """only of a cluster that listens beyond loopback. Each has the endpoints' ports"""
+        """only in a deployment that listens beyond loopback. Each has the endpoints' ports"""
 
     @_builtins.property
     def metadata(self) -> Global___MetadataStatus:
@@ -122,7 +122,7 @@ class ClusterStatus(_message.Message):
 
     @_builtins.property
     def capacity(self) -> Global___CapacityStatus:
-        """only with a maximum, or if it may pause"""
+        """only with a maximum, or with auto-pause"""
 
     @_builtins.property
     def gateway(self) -> Global___GatewayStatus:
@@ -283,11 +283,11 @@ class CapacityStatus(_message.Message):
     min_acu: _builtins.float
     max_acu: _builtins.float
     pause_after_s: _builtins.int
-    """this and all further fields only if it may pause"""
+    """this and all further fields only with auto-pause"""
     awake_because: _builtins.str
-    """what has last put off its pause"""
+    """what has last postponed its auto-pause"""
     paused_s: _builtins.float
-    """when it last paused, in seconds since 1970"""
+    """when it was last auto-paused, in seconds since 1970"""
     woken_s: _builtins.float
     woken_by: _builtins.str
     @_builtins.property
@@ -329,7 +329,7 @@ Global___CapacityStatus: _TypeAlias = CapacityStatus  # noqa: Y015
 
 @_typing.final
 class GatewayStatus(_message.Message):
-    """The sum of all machines."""
+    """The sum over all machines."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -345,7 +345,7 @@ class GatewayStatus(_message.Message):
     moved: _builtins.int
     """since the gateways have started"""
     ended: _builtins.int
-    """the same: sessions that ended with their writer"""
+    """since then, too: sessions that were closed because their writer was lost"""
     def __init__(
         self,
         *,
@@ -374,14 +374,14 @@ class MetadataStatus(_message.Message):
     store: _builtins.str
     """"sqlite" or "etcd" """
     leader: _builtins.str
-    """the machine whose control plane leads"""
+    """the machine whose control plane is the leader"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """the machines that hold the metadata"""
+        """the etcd members, which hold the metadata"""
 
     @_builtins.property
     def joining(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """machines that are about to"""
+        """machines that are about to become members"""
 
     def __init__(
         self,
@@ -429,14 +429,14 @@ class Machine(_message.Message):
     copies_without: _builtins.int
     """if it were lost now: the fewest good copies that a group would have"""
     loss_costs: _builtins.str
-    """What its loss would cost now, the worst of: "nothing"; "control": no failover and no change until it is back;
-    "commits": fewer than four copies; "data": fewer than three, so the volume cannot be opened without it.
+    """The worst effect that its loss would have now: "nothing"; "control": no failover and no change until it is
+    back; "commits": fewer than four copies; "data": fewer than three, so the volume cannot be opened without it.
     """
     master_key: _builtins.str
-    """in an encrypted cluster: the id of the master key that its folder needs"""
+    """in an encrypted deployment: the id of the master key that its data directory needs"""
     @_builtins.property
     def stands_in_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """other zones whose storage nodes run here"""
+        """other zones for which temporary storage nodes run here"""
 
     def __init__(
         self,
@@ -470,12 +470,12 @@ class WriterGroupStatus(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     WRITING_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
-    """grows each time that the group begins anew"""
+    """increases each time the group is bootstrapped"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def writing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """the members that answer clients"""
+        """the members that serve clients"""
 
     def __init__(
         self,
@@ -511,14 +511,14 @@ class VolumeSize(_message.Message):
     groups: _builtins.int
     window_s: _builtins.int
     short_since_s: _builtins.float
-    """when the history begins, if it is shorter than the window"""
+    """the start of the history, if it is shorter than the retention window"""
     used_bytes: _builtins.int
     used_up_to: _builtins.int
     """the high-water mark"""
     disk_bytes: _builtins.int
     """of all copies"""
     live_bytes: _builtins.int
-    """of disk_bytes: what reads of the present search"""
+    """of disk_bytes: what reads of the current state search"""
     history_bytes: _builtins.int
     """the rest of disk_bytes"""
     def __init__(
@@ -584,7 +584,7 @@ class RestoreStatus(_message.Message):
     bytes_total: _builtins.int
     problem: _builtins.str
     damaged: _builtins.bool
-    """the problem is a damaged layer in the backup"""
+    """the problem is a corrupt layer in the backup"""
     lsn: _builtins.int
     """of the last commit that was restored"""
     def __init__(
@@ -634,7 +634,7 @@ class Process(_message.Message):
     last_exit: _builtins.str
     detail: _builtins.str
     machine: _builtins.str
-    """only on several machines. There `control`, `endpoints` and `api` are called as in api@m2"""
+    """only on several machines, where `control`, `endpoints` and `api` have ids like api@m2"""
     def __init__(
         self,
         *,
@@ -683,13 +683,13 @@ class Instance(_message.Message):
     address: _builtins.str
     tier: _builtins.int
     failure: _builtins.str
-    """from its last answer, however old"""
+    """from its last reply, however old"""
     state: _builtins.str
     """as in the report, or "no answer" """
     scaled: _builtins.bool
-    """scaling has added it"""
+    """autoscaling has added it"""
     leaving: _builtins.bool
-    """it gets no new connections, and ends when its sessions have left"""
+    """it is draining: it gets no new connections, and stops when its sessions have left"""
     @_builtins.property
     def report(self) -> _instance_pb2.StatusReply:
         """only while it answers"""
@@ -763,7 +763,7 @@ class Node(_message.Message):
     """its installation has no C extensions"""
     @_builtins.property
     def stuck(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node.Slot]:
-        """segments that must leave, and that no other node has room for"""
+        """segments that must move, and that no other node has space for"""
 
     def __init__(
         self,
