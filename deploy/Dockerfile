@@ -9,7 +9,7 @@ FROM ${BASE} AS libraries
 COPY pyproject.toml /
 RUN python3 -c "import tomllib; print(*tomllib.load(open('/pyproject.toml', 'rb'))['project']['dependencies'], sep='\n')" >/needed
 
-# The compiler stays out of the images. If it cannot be installed, Python functions do the work of the C functions.
+# The compiler stays out of the images. If it cannot be installed, Python fallbacks replace the C extensions.
 FROM ${BASE} AS code
 RUN command -v gcc || (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev) || echo "no C compiler"
 RUN python3 -m venv /opt/build && /opt/build/bin/python -m pip install --no-cache-dir 'setuptools>=80'

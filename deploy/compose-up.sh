@@ -1,5 +1,5 @@
 #!/bin/sh
-# Start the cluster in containers, wait until it serves, and say what to type next.
+# Start the deployment in containers, wait until it serves, and print what to type next.
 set -eu
 cd "$(dirname "$0")/.."
 compose=deploy/compose.sh

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Run Docker Compose on the cluster in containers, from any folder: deploy/compose.sh logs machine1
-# `deploy/compose.sh layout` says which of the two layouts that is (docs/operate/compose.md).
+# Run Docker Compose on the deployment in containers, from any directory: deploy/compose.sh logs machine1
+# `deploy/compose.sh layout` prints which of the two layouts is in use (docs/operate/compose.md).
 set -eu
 old_volume=${COMPOSE_PROJECT_NAME:-deploy}_control
 if [ "${SIXFOLD_COMPOSE:-}" ]; then

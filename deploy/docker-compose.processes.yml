@@ -12,7 +12,7 @@ x-process: &process
 
 x-instance: &instance
   image: sixfold-process
-  init: true  # the first process of a container cannot be killed from within, and an instance that hangs must be
+  init: true  # PID 1 cannot be killed from within its container, and an instance that hangs must be
   restart: unless-stopped
   # An instance mounts its volume through /dev/fuse, and keeps PostgreSQL in namespaces of its own.
   devices: ["/dev/fuse"]
@@ -51,7 +51,7 @@ services:
     networks: {region: {ipv4_address: 172.28.0.11}}
     command: endpoints --id endpoints --dir /data --control control:5450 --names 0.0.0.0:53
 
-  # AWS's tools and the console (docs/aws/rds-api.md). It writes its key pair to /data/credentials.
+  # AWS's tools and the console (docs/aws/rds-api.md). It writes its access key to /data/credentials.
   api:
     <<: *process
     volumes: ["api:/data"]
@@ -118,7 +118,7 @@ services:
       db_instance --id db3 --az az3 --dir /data --control control:5450 --listen 0.0.0.0:5460
       --metrics 0.0.0.0:5470 --sql 172.28.3.13:5440 --password-file /run/secrets/password --key-file /keys/credentials
 
-  # The control plane starts further readers, and the instances of clones, on these.
+  # The control plane starts additional readers, and the instances of clones, on these.
   machine1:
     <<: *instance
     volumes: ["machine1:/data", "api:/keys:ro"]

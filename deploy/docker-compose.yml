@@ -1,4 +1,5 @@
-# A cluster of three machines, one in each zone. `make compose-up` starts it; docs/operate/compose.md explains it.
+# A deployment of three machines, one in each zone. `make compose-up` starts it; docs/operate/compose.md explains
+# it.
 
 x-machine: &machine
   image: sixfold-machine
@@ -11,7 +12,7 @@ x-machine: &machine
   security_opt: ["apparmor:unconfined"]
   secrets: [password]
   environment:
-    SIXFOLD_MACHINES: 172.28.1.11,172.28.2.12,172.28.3.13  # the first one founds the cluster and invites the others
+    SIXFOLD_MACHINES: 172.28.1.11,172.28.2.12,172.28.3.13  # the first one creates the deployment and invites the others
 
 services:
   machine1:

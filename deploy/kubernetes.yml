@@ -1,9 +1,9 @@
-# A cluster of three machines: one pod in each zone. docs/operate/kubernetes.md explains it.
+# A deployment of three machines: one pod in each zone. docs/operate/kubernetes.md explains it.
 # It is one List, so that the three StatefulSets can share their parts (&name defines one, *name repeats it).
 apiVersion: v1
 kind: List
 items:
-  # Clients connect here. Every pod passes them on to the writer (5440) or to a reader (5441).
+  # Clients connect here. Every pod forwards them to the writer (5440) or to a reader (5441).
   - apiVersion: v1
     kind: Service
     metadata: {name: sixfold}
@@ -50,7 +50,7 @@ items:
         spec: &pod
           serviceAccountName: sixfold
           enableServiceLinks: false
-          shareProcessNamespace: true  # the pod's first process then collects ended processes
+          shareProcessNamespace: true  # the pod's init process then reaps exited processes
           terminationGracePeriodSeconds: 60
           affinity:
             podAntiAffinity:

@@ -1,7 +1,6 @@
 #!/bin/sh
-# Make the virtual environment that everything runs in. Works with a bare Debian python3 too, whose venv
+# Create the virtual environment that everything runs in. This also works with a bare Debian python3, whose venv
 # comes without pip until python3-venv is installed.
-#
 # Its Python is the one in PYTHON, else that of the existing environment, else an optimised build, else python3.
 set -eu
 venv=$1
@@ -20,7 +19,7 @@ sys.exit(sys.version_info < (3, 11) or not optimised)' 2>/dev/null && echo "$eac
     done
 }
 
-# Make room for a new environment. The old one comes back if this script fails.
+# Move the old environment aside. It is restored if this script fails.
 set_aside() {
     rm -rf "$venv.old"
     mv "$venv" "$venv.old"
@@ -63,7 +62,8 @@ rm -f ./*/_*.so # if the build of a C file fails, its older module must not stay
 install deploy/sixfold "$venv/bin"
 ls ./*/_*.so >/dev/null 2>&1 || echo "the C extensions were not built, so commits are slower: see docs/start/install.md"
 
-# The data needs the same PostgreSQL as before. Release 0.1.0 made a folder here, which works only at its first path.
+# The data needs the same PostgreSQL as before. Release 0.1.0 created a directory here, which works only at its
+# original path.
 if [ -L "$venv.old/postgresql" ] || { [ "$same_path" ] && [ -d "$venv.old/postgresql" ]; }; then
     cp -aT "$venv.old/postgresql" "$venv/postgresql"
 fi

@@ -1,4 +1,4 @@
-"""SQLAlchemy: the schema is made once, and each test really commits, in a clone of its own."""
+"""SQLAlchemy: the schema is created once, and each test really commits, in a clone of its own."""
 
 import pytest
 from sqlalchemy import create_engine, make_url, select

@@ -1,1 +1,2 @@
-"""The entry points of the containers: a whole cluster (docs/operate/container.md), or one machine (docs/operate/compose.md)."""
+"""The entry points of the images: a whole deployment (docs/operate/container.md), or one machine
+(docs/operate/compose.md)."""

@@ -1,7 +1,9 @@
-"""The container's first process: starts the cluster, prepares a new database, opens the gate, and stops all on a signal.
+"""The container's init process: starts the deployment, initialises a new database, runs the proxy, and stops all on
+a signal.
 
-/data/cluster/      the cluster's folder
-/data/unfinished    exists until the first start is complete. The gate has never been open, so the cluster may be deleted.
+- /data/cluster/ is the deployment's data directory.
+- /data/unfinished exists until the first start is complete. The proxy has never admitted a client by then, so the
+  deployment may be deleted.
 """
 
 import fcntl
@@ -57,7 +59,7 @@ def main(arguments: list[str]) -> int:
             os.fsync(data)
         _run([*_PYTHON, "container.gate"], cluster_environment(), "the ports for clients are closed")
     except _Stopped:
-        pass  # the usual end
+        pass  # the usual way to stop
     finally:
         _run(
             ["sixfold", "down"], cluster_environment(), "the deployment did not stop cleanly", stop_signals=()
@@ -93,7 +95,7 @@ def _may_mount() -> bool:
 
 
 def _lock_data() -> int:
-    """Return the open folder. The lock lasts as long as this process."""
+    """Lock /data for the lifetime of this process, and return its descriptor."""
     data = os.open(_DATA, os.O_RDONLY)
     try:
         fcntl.flock(data, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -124,7 +126,7 @@ def _run(
     quiet: bool = False,
     stop_signals: Collection[int] = _STOP_SIGNALS,
 ) -> None:
-    """Run a program to its end. Meanwhile collect ended orphans, as the first process must."""
+    """Run a program until it exits. Meanwhile reap orphans, as PID 1 must."""
     files = [(os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0)] if quiet else []
     child = os.posix_spawnp(words[0], words, environment, file_actions=files, setsid=True, setsigmask=())
     while signal.sigwait((*stop_signals, signal.SIGCHLD)) == signal.SIGCHLD:

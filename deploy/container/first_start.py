@@ -1,4 +1,4 @@
-"""Prepares a new database: the user, the password, the database's name, and the scripts of the user."""
+"""Initialises a new database: sets the user, the password and the database's name, and runs the user's scripts."""
 
 import codecs
 import os
@@ -59,7 +59,7 @@ def _create(connection: psycopg.Connection, account: Account) -> None:
 
 
 def _wait_for_commands() -> None:
-    """The `sixfold` command learns a database's new name from the writer, a moment later."""
+    """Wait until the `sixfold` command works again. It learns a database's new name from the writer, a moment later."""
     give_up_s = time.monotonic() + _NOTICE_S_MAX
     while subprocess.run(["sixfold", "sql", "SELECT"], capture_output=True).returncode != 0:
         if time.monotonic() > give_up_s:
@@ -81,7 +81,7 @@ def _environment(account: Account) -> dict[str, str]:
 
 
 def _run_script(script: Path, environment: Mapping[str, str]) -> int:
-    """Returns its exit status."""
+    """Run an initialisation script, and return its exit status."""
     if script.name.endswith(".sql.zst"):
         raise CannotStart(f"{script}: unpack it, or pack it with gzip or xz")
     if not script.name.endswith((".sh", ".sql", ".sql.gz", ".sql.xz")):
@@ -95,7 +95,7 @@ def _run_script(script: Path, environment: Mapping[str, str]) -> int:
 
 
 def _first_lines(script: Path) -> tuple[bytes, bytes]:
-    """The script's beginning as it is saved, and decoded."""
+    """Return the start of the script, both as stored and decoded."""
     with script.open("rb") as file:
         saved = file.readline(100)
         file.seek(0)
@@ -120,7 +120,7 @@ def _run_sql(script: Path, environment: Mapping[str, str]) -> int:
         return subprocess.call([*_PSQL, script], env=environment)
     psql = subprocess.Popen([*_PSQL, "-"], env=environment, stdin=subprocess.PIPE)
     assert psql.stdin is not None
-    # If the pipe breaks, psql has ended and has said why.
+    # If the pipe breaks, psql has exited and has printed why.
     with suppress(BrokenPipeError), psql.stdin, script.open("rb") as file:
         psql.stdin.writelines(decoded_script(chunks_of(file)))
     return psql.wait()

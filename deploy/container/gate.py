@@ -1,7 +1,9 @@
-"""The only process that listens beyond loopback. It joins each client to a writer, whichever instance that is.
+"""The container's proxy, and its only process that listens beyond loopback. It forwards each client to the current
+writer.
 
-PostgreSQL trusts loopback, except for one address (pg_hba.conf). The gate connects from that address, so PostgreSQL asks
-for a password. The gate must never lead to a relay such as the reader endpoint, which connects from a trusted address.
+PostgreSQL trusts loopback, except for one address (pg_hba.conf). The proxy connects from that address, so
+PostgreSQL asks for a password. The proxy must never forward to a relay such as the reader endpoint, which connects
+from a trusted address.
 """
 
 import asyncio
@@ -18,7 +20,7 @@ _PORT: Final = 5440
 _WRITERS: Final = {_PORT: "127.0.0.1", **{5500 + clone: f"127.0.{clone}.1" for clone in range(1, 9)}}
 _UNTRUSTED: Final = "127.255.255.254"
 _IP_BIND_ADDRESS_NO_PORT: Final = 24
-"""Without this option, each connection would block a local port for a minute after its end."""
+"""Without this option, each connection would block a local port for a minute after it is closed."""
 
 _TIMEOUT_S: Final = 10.0
 """How long a new client waits for a writer: a failover takes a few seconds."""
@@ -27,6 +29,8 @@ _AGAIN_S: Final = 0.1
 
 
 class _Client(PipeEnd):
+    """A client's connection, which is relayed to a writer as soon as one accepts it."""
+
     def __init__(self, writer: str, source: str) -> None:
         super().__init__()
         self._writer = writer

@@ -1,7 +1,7 @@
-"""`python -m container.invitations ADDRESS...`: lets these machines join, each with a token of its own.
+"""`python -m container.invitations ADDRESS...` issues a join token for each of these machines.
 
-A machine finds its token in /invitations/ADDRESS. In Compose that folder is a shared volume. In Kubernetes it shows a
-Secret, which only the API server can change.
+A machine finds its token in /invitations/ADDRESS. In Compose that directory is a shared volume. In Kubernetes it is
+a mounted Secret, which only the API server can change.
 """
 
 import json
@@ -23,12 +23,14 @@ _ANSWER_S: Final = 10.0
 
 
 def may_found(address: str, machines: Sequence[str], invited: Path, answers: Callable[[str], bool]) -> bool:
-    """Only the first machine, and only if nothing shows that a cluster exists."""
+    """Return True if this machine may create the deployment: only the first one may, and only if nothing shows that
+    one exists."""
     return address == machines[0] and not any(invited.glob("[!.]*")) and not any(map(answers, machines[1:]))
 
 
 def invite(addresses: Sequence[str]) -> None:
-    """Raises OSError, or CalledProcessError with the message of `sixfold invite`."""
+    """Issue and store a join token for each address. Raises OSError, or CalledProcessError with the message of
+    `sixfold invite`."""
     tokens = {
         each: subprocess.run(["sixfold", "invite"], capture_output=True, text=True, check=True).stdout
         for each in addresses
@@ -43,7 +45,7 @@ def invite(addresses: Sequence[str]) -> None:
 
 
 def add_to_secret(server: str, account: Path, secret: str, values: Mapping[str, str]) -> None:
-    """`account`: the folder in which a pod finds its service account. Raises OSError."""
+    """Add values to a Kubernetes Secret. `account` is the directory of the pod's service account. Raises OSError."""
     namespace, token = ((account / name).read_text().strip() for name in ("namespace", "token"))
     request = Request(
         f"https://{server}/api/v1/namespaces/{namespace}/secrets/{secret}",

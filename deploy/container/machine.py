@@ -1,7 +1,7 @@
-"""The entry point of a container that is one machine of several. It becomes `sixfold up` or `sixfold join`.
+"""The entry point of a container that is one machine of several. It executes `sixfold up` or `sixfold join`.
 
-The first of SIXFOLD_MACHINES founds the cluster and invites the others. It never founds a second cluster: after the loss
-of its volume, clients would find an empty database at its address.
+The first of SIXFOLD_MACHINES creates the deployment and invites the others. It never creates a second one: after
+the loss of its volume, clients would find an empty database at its address.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from sixfold.local.layout import BASE_PORT
 
 _PASSWORD_FILE: Final = Path("/run/secrets/password")
 _WAIT_S_MAX: Final = 600.0
-"""Then the container ends, and its runtime starts it again."""
+"""After a wait of this length the container exits, and its runtime restarts it."""
 
 _GIVE_WAY_S: Final = 20.0
 _CONNECT_S: Final = 1.0
@@ -50,7 +50,7 @@ def main() -> NoReturn:
 
 
 def _parser() -> argparse.ArgumentParser:
-    """The options that `up` and `join` both take."""
+    """Return the parser of the options that `up` and `join` both take."""
     parser = argparse.ArgumentParser(
         prog="sixfold-machine",
         description=__doc__,
@@ -84,14 +84,15 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
 
 
 def _give_way_to(machine: str) -> None:
-    """Machines and instances get their numbers as they arrive. So m2 and db2 are in az2, unless that one is late."""
+    """Let the previous machine join first. Numbers are assigned in the order of arrival, so m2 and db2 are in az2
+    unless it is late."""
     give_up_s = time.monotonic() + _GIVE_WAY_S
     while not _answers(machine, BASE_PORT) and time.monotonic() < give_up_s:
         time.sleep(_AGAIN_S)
 
 
 def _invite_others(machines: Sequence[str]) -> NoReturn:
-    """Runs beside `sixfold up`, until each other machine has had an invitation."""
+    """Issue a join token for each other machine that has none. This runs beside `sixfold up`."""
     missing, complaint = [each for each in machines[1:] if not (invitations.FOLDER / each).exists()], ""
     while missing:
         time.sleep(_AGAIN_S)
@@ -125,7 +126,7 @@ def _answers(machine: str, port: int = BASE_PORT + CONTROL_PORTS[0]) -> bool:
 
 
 def _is_own(address: str) -> bool:
-    """After a restart, a name may still lead to the container's former address."""
+    """Return True if the address is this container's. After a restart, a name may still resolve to its former address."""
     try:
         family, *_, place = socket.getaddrinfo(address, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family) as probe:

@@ -1,4 +1,4 @@
-"""What the user has told the container: its arguments, and the variables of the official `postgres` image."""
+"""The container's configuration: its arguments, and the environment variables of the official `postgres` image."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -10,17 +10,19 @@ from runtime.user_files import read_text
 from volume.errors import InvalidRequest
 
 INNER_PORT: Final = 6440
-"""The cluster's base port, on loopback. The gate needs 5440 on every address."""
+"""The deployment's base port, on loopback. The proxy needs 5440 on every address."""
 
 _NAME_BYTES_MAX: Final = 63
 
 
 class CannotStart(Exception):
-    """The message says what the user can do about it."""
+    """The container cannot start. The message says what the user can do about it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
+    """The user, database and password that the first start creates."""
+
     user: str
     database: str
     password: str = field(repr=False)
@@ -56,7 +58,7 @@ def _value(environment: Mapping[str, str], name: str) -> str:
 
 
 def up_command(arguments: Sequence[str]) -> list[str]:
-    """`arguments`: options of `sixfold up`, or PostgreSQL's `-c NAME=VALUE`."""
+    """Return the `sixfold up` command. `arguments` are its options, or PostgreSQL's `-c NAME=VALUE`."""
     for word in arguments:
         name = word.removeprefix("--set=").partition("=")[0].strip().lower()
         if name in ("--dir", "--base-port", "hba_file", "hba-file"):
@@ -69,5 +71,6 @@ def up_command(arguments: Sequence[str]) -> list[str]:
 
 
 def cluster_environment() -> dict[str, str]:
-    """The cluster's processes need neither the password nor the settings for clients."""
+    """Return the environment of the deployment's processes, which need neither the password nor the settings for
+    clients."""
     return {name: value for name, value in os.environ.items() if not name.startswith(("POSTGRES_", "PG"))}
