@@ -1,10 +1,11 @@
-/* Turns the pages of a commit into frames of log. writing/commit_framing.py names the Python twins, which give the same bytes. */
+/* Encodes the pages of a commit as log frames. writing/commit_framing.py names the Python fallback, which produces the
+ * same bytes. */
 #include "frames.h"
 #include "records.h"
 
 enum { PACKED_BYTES_MAX = PAGE_BYTES + 64, RECORD_BYTES_MAX = RECORD_HEADER + COMMIT_STAMP_BYTES + PACKED_BYTES_MAX };
 
-/* The streaming interface of the lz4 library that the twin uses */
+/* The streaming interface of the lz4 library that the Python fallback uses */
 static struct {
     void *stream;
     void (*reset)(void *stream);
@@ -14,10 +15,10 @@ static struct {
 
 static const u8 ZERO_PAGE[PAGE_BYTES];
 
-/* A page whose content is new. Its LSN is the commit's first one plus its index. */
+/* A changed page. Its LSN is the commit's first LSN plus its index. */
 typedef struct {
     u64 page, group, page_prev_lsn;
-    const u8 *before, *after; /* `before` is NULL if the record must hold the whole page */
+    const u8 *before, *after; /* `before` is NULL if the record must be a full-page image */
     bool is_framed;
 } Change;
 
@@ -27,7 +28,7 @@ typedef struct {
     Input stamp;
     Change *changes;
     Py_ssize_t count;
-    u8 *frame; /* room for one frame and one more record */
+    u8 *frame; /* space for one frame and one more record */
     PyObject *frames;
 } Commit;
 
@@ -37,7 +38,7 @@ static const u8 *content_of(PyObject *bytes) {
     return input.left == PAGE_BYTES ? input.at : (const u8 *)PyErr_Format(PyExc_ValueError, "%zu bytes are no page", input.left);
 }
 
-/* `version` is None or a Version. */
+/* Describes the change of one page. `version` is None or a Version. */
 static bool parse_change(PyObject *page, PyObject *content, PyObject *version, Change *change) {
     *change = (Change){.page = PyLong_AsUnsignedLongLong(page)};
     if (PyErr_Occurred() || !version || !(change->after = content_of(content))) return false;
@@ -61,14 +62,14 @@ static bool find_changes(Commit *commit, PyObject *pages, PyObject *versions, Py
     return true;
 }
 
-/* PACKED_BYTES_MAX is enough for any page, so this cannot fail. */
+/* Compresses a page, or its change from `before`. PACKED_BYTES_MAX is enough for any page, so this cannot fail. */
 static u32 pack(const u8 *before, const u8 *after, u8 *to) {
     lz4.reset(lz4.stream);
     if (before) lz4.load_dictionary(lz4.stream, before, PAGE_BYTES);
     return (u32)lz4.compress(lz4.stream, after, to, PAGE_BYTES, PACKED_BYTES_MAX, 1);
 }
 
-/* Returns the record's size. */
+/* Encodes one redo record, and returns its size. */
 static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u64 page_base, u8 *record) {
     const Change *change = &commit->changes[index];
     u32 crc = extend_checksum(0, change->after, PAGE_BYTES), flags = 0, stamp_size = 0, size = 0;
@@ -99,7 +100,7 @@ static bool finish_frame(Commit *commit, u64 group, u32 records, size_t body_siz
     return append_new(commit->frames, Py_BuildValue("(KKy#)", group, last_lsn, frame, (Py_ssize_t)(FRAME_HEADER + body_size)));
 }
 
-/* Makes the frames of the group whose first change has this index. */
+/* Builds the frames of the group whose first change has this index. */
 static bool frame_group(Commit *commit, Py_ssize_t index, PyObject *chain_of) {
     u64 group = commit->changes[index].group, last_lsn, page_base;
     PyObject *chain = PyObject_CallFunction(chain_of, "K", group);

@@ -1,13 +1,14 @@
-/* Unpacks and verifies the pages of a storage node's reply, and hashes and writes pages. native_pages.py names the Python twins.
+/* Decompresses and verifies the pages in a storage node's reply, and hashes and writes pages for the local cache.
+ * native_pages.py names the Python fallbacks.
  *
- * A reply that is damaged or unusual gives None. The twin then reads it, and reports what is wrong.
+ * A corrupt or unusual reply yields None. The fallback then decodes it, and reports any error.
  */
 #include "page_reply.h"
 
 #include <errno.h>
 #include <unistd.h>
 
-/* LZ4_decompress_safe_usingDict, from the library that the twin uses */
+/* LZ4_decompress_safe_usingDict, from the library that the Python fallback uses */
 static int (*lz4_decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
 static u64 (*xxh3)(const void *data, size_t size);
 
@@ -50,7 +51,7 @@ static bool unpack_block(Input block, Result *result) {
     const u8 *header = take(&block, BLOCK_HEADER);
     if (!header) return false;
     int indexes[BLOCK_PAGES], count = 0;
-    bool is_in_place = true; /* all pages of the block are wanted, and are neighbours in the result */
+    bool is_in_place = true; /* all pages of the block were requested, and are adjacent in the result */
     for (int place = 0; place < BLOCK_PAGES; place++) {
         u64 lsn = get64(header + BLOCK_LSNS + 8 * place);
         if (!lsn) continue;
@@ -78,7 +79,7 @@ static bool unpack_blocks(Reply reply, Result *result) {
     return !reply.block_crcs.left;
 }
 
-/* `page` has the earlier content if `has_content`. Otherwise the page was empty. */
+/* Applies the records to `page`, which holds the earlier content if `has_content`. Otherwise they apply to zeros. */
 static bool apply_records(Input records, u32 number, u8 *page, bool has_content) {
     const u8 *header = NULL;
     u8 before[PAGE_BYTES];
@@ -109,7 +110,8 @@ static bool unpack_single(Reply *reply, int index, Result *result) {
     return apply_records(records, result->pages.numbers[index], page, has_content);
 }
 
-/* With blocks, the reply names the pages that it describes. Without, it describes every page of the request. */
+/* A reply with blocks lists the pages that it sends individually. A reply without blocks sends every requested page
+ * that way. */
 static bool unpack_singles(Reply reply, Result *result) {
     bool is_described[READ_PAGES_MAX] = {false};
     for (int index = 0; !reply.blocks.left && index < result->pages.count; index++)
@@ -166,7 +168,7 @@ typedef struct {
     Py_ssize_t size;
 } Piece;
 
-/* Returns 0 or an errno. A short write is no error: the hashes of the local cache will notice it. */
+/* Returns 0 or an errno. A short write is not an error, because the local cache's hashes detect it. */
 static int write_all(int fd, const Piece *pieces, Py_ssize_t count) {
     for (const Piece *piece = pieces; piece < pieces + count; piece++)
         while (pwrite(fd, piece->pages, (size_t)piece->size, piece->offset) < 0)
@@ -199,7 +201,7 @@ static PyObject *bind_libraries(PyObject *Py_UNUSED(module), PyObject *args) {
     const char *lz4, *xxhash;
     if (!PyArg_ParseTuple(args, "yy", &lz4, &xxhash)) return NULL;
     lz4_decompress = function_of(lz4, "LZ4_decompress_safe_usingDict");
-    /* The first one exists only on x86-64, where it chooses the widest instructions of the processor. */
+    /* The first function exists only on x86-64, where it selects the widest SIMD instructions of the CPU. */
     xxh3 = function_of(xxhash, "XXH3_64bits_dispatch") ?: function_of(xxhash, "XXH3_64bits");
     return PyBool_FromLong(lz4_decompress && xxh3);
 }

@@ -1,4 +1,4 @@
-"""Asks the control plane for an epoch, for another protection group, and for the places of all segments."""
+"""A volume's client of the control plane: requests an epoch, a new protection group, or the current memberships."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -19,7 +19,7 @@ _TIMEOUT_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class VolumeLayout:
-    """A volume as the control plane knows it: its newest epoch, and where its segments are."""
+    """A volume as the control plane knows it: its newest epoch, and the members of each protection group."""
 
     volume: VolumeId
     name: str
@@ -27,38 +27,40 @@ class VolumeLayout:
     pages_per_group: int
     groups: dict[GroupId, QuorumSet]
     lease_left_s: float = 0.0
-    """How long an older writer may still answer reads, since the control plane has confirmed its epoch."""
+    """The remaining lease that the control plane has granted to an older writer, during which it may still serve reads."""
     first_opened_us: int = 0
-    """Tells this volume from another cluster's volume with the same number. 0 if it is not known."""
+    """Distinguishes this volume from another deployment's volume with the same ID. 0 if unknown."""
     clock_s: float = 0.0
-    """The deployment's time when the control plane answered. 0 if it is not known."""
+    """The deployment's time when the control plane responded. 0 if unknown."""
 
 
 class VolumeControl:
+    """The control plane RPCs that one instance makes for one volume."""
+
     def __init__(self, transport: Transport, address: str, instance: str, volume: str = MAIN_VOLUME) -> None:
         self.transport = transport
-        """Also leads to the storage nodes."""
+        """The transport, which also reaches the storage nodes."""
         self._address = address
         self.instance = instance
         self._volume = volume
 
     async def open_volume(self) -> VolumeLayout:
-        """Get a new epoch. Storage refuses every older writer once it has promised this epoch."""
+        """Obtain a new epoch. A segment that has promised this epoch rejects every older writer."""
         request = control_pb2.OpenVolumeRequest(instance=self.instance, volume=self._volume)
         return await self._ask(request)
 
     async def add_group(self, group: GroupId, epoch: Epoch) -> VolumeLayout:
-        """The volume with `group` in it: created now, or as it already is. Raises StaleEpoch."""
+        """Create `group` unless it exists, and return the layout. Raises StaleEpoch."""
         request = control_pb2.AddGroupRequest(volume=self._volume, group=group, epoch=epoch)
         return await self._ask(request)
 
     async def confirm(self, epoch: Epoch, timeout_s: float) -> VolumeLayout:
-        """The volume as it is now. Raises StaleEpoch if a newer epoch than ours was granted."""
+        """Return the current layout. Raises StaleEpoch if a newer epoch than ours was granted."""
         request = control_pb2.GetVolumeRequest(volume=self._volume, epoch=epoch)
         return await self._ask(request, timeout_s)
 
     async def look(self) -> VolumeLayout:
-        """The volume as it is now."""
+        """Return the current layout without checking an epoch."""
         return await self.confirm(Epoch(0), CALL_TIMEOUT_S)
 
     async def _ask(self, request: Message, timeout_s: float = _TIMEOUT_S) -> VolumeLayout:

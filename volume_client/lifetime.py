@@ -1,4 +1,4 @@
-"""The life of an open volume or view: its background tasks, its waits, and the reason why it ended."""
+"""The lifetime of an open volume or read snapshot: its background tasks, its retries, and the error that ended it."""
 
 import asyncio
 import random
@@ -21,15 +21,17 @@ def _wake(waiter: asyncio.Future[None], _cause: object) -> None:
 
 
 class Lifetime:
+    """The task scope of an open volume or read snapshot. A fatal error or `stop` ends it, which fails all waits."""
+
     def __init__(self, rng: random.Random, ends_with: type[VolumeError]) -> None:
         self.ended: asyncio.Future[VolumeError] = asyncio.get_running_loop().create_future()
-        """Done when the volume or view cannot go on. The result is the reason."""
+        """Completes when the volume or read snapshot is no longer usable. Its result is the reason."""
         self._rng = rng
         self._ends_with = ends_with
-        """The error after which another attempt is useless."""
+        """The class of errors that are fatal, and so are not retried."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._refused: dict[str, VolumeError] = {}
-        """The last error of each attempt that is being repeated."""
+        """The last error of each operation that is being retried."""
         self._waiters: dict[asyncio.Future[None], None] = {}
         self.ended.add_done_callback(self._wake_all)
 
@@ -39,7 +41,7 @@ class Lifetime:
 
     @property
     def waits_for(self) -> str:
-        """Something that is being tried again, with its last error, as `sixfold status` shows it. Empty if nothing."""
+        """An operation that is being retried, with its last error, as `sixfold status` shows it. Empty if there is none."""
         return next((f"{what}: {error}" for what, error in self._refused.items()), "")
 
     def end(self, reason: VolumeError) -> None:
@@ -48,12 +50,12 @@ class Lifetime:
             self.ended.set_result(reason)
 
     def check(self) -> None:
-        """Raises the reason if the volume or view has ended."""
+        """Raise the reason if the lifetime has ended."""
         if self.ended.done():
             raise self.ended.result().with_traceback(None)
 
     async def until(self, done: "asyncio.Future[Any]") -> None:
-        """Wait until `done` is done. Raises the reason if the volume or view ends first."""
+        """Wait for the future `done`. Raise the reason if the lifetime ends first."""
         if not done.done() and not self.ended.done():  # `asyncio.wait` would cost more
             waiter = done.get_loop().create_future()
             wake = partial(_wake, waiter)
@@ -68,7 +70,7 @@ class Lifetime:
             self.check()
 
     async def persist(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Try until `attempt` succeeds. Raises only when the volume or view has ended."""
+        """Retry `attempt` with jittered back-off until it succeeds. Raise the reason if the lifetime ends first."""
         delay, longest = _RETRY_S
         try:
             while True:
@@ -85,7 +87,7 @@ class Lifetime:
             self._refused.pop(what, None)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Begin a background task. If it raises an error, the volume or view ends."""
+        """Start a background task. If it raises, the lifetime ends."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
@@ -97,12 +99,12 @@ class Lifetime:
             return
         if isinstance(error, self._ends_with):
             self.end(error)
-        else:  # without this task, the volume would only seem to work
+        else:  # without this task, the volume would only appear to work
             events.error("volume.bug", exc_info=error)
             self.end(Internal(f"a background task of the volume: {type(error).__name__}: {error}"))
 
     async def stop(self) -> None:
-        """End the volume or view. Calls that wait raise PeerUnavailable."""
+        """End the lifetime, and cancel its tasks. Waiting calls raise PeerUnavailable."""
         if not self.ended.done():
             self.ended.set_result(PeerUnavailable("the volume was closed"))
         for task in self._tasks:

@@ -1,4 +1,4 @@
-"""What a writer tells Prometheus about its volume."""
+"""The Prometheus metrics of a writer's volume."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Loads _pages.c, which does the work for each page of a read. Without it, Python does the same work.
+"""Loads _pages.c, which does the per-page work of a read. Without it, Python fallbacks do the same work.
 
 The module calls lz4 and xxhash inside the Python packages of these names, so building it needs no system package.
 """
@@ -13,20 +13,22 @@ from volume.ids import PageNumber
 
 
 class NativePages(Protocol):
+    """The functions of the C module _pages.c."""
+
     def reply_id(self, message: bytes, /) -> int:
-        """The `id` of an encoded ReadPagesReply; 0 if the message does not begin with it."""
+        """Return the `id` of an encoded ReadPagesReply, or 0 if the message does not begin with it."""
 
     def unpack_reply(self, message: bytes, pages: list[PageNumber], /) -> tuple[bytes, bytes] | None:
-        """The LSNs (8 bytes each) and the content of the ascending pages that were asked for.
+        """Return the LSNs (8 bytes each) and the content of the requested pages, which are ascending.
 
-        None leaves the reply to the twin, PackedPages.unpack.
+        None leaves the reply to the Python fallback, PackedPages.unpack.
         """
 
     def hash_pages(self, data: bytes | memoryview, /) -> bytes:
-        """The twin is the function of this name in local/index.py."""
+        """Hash each page. The Python fallback is the function of this name in local/index.py."""
 
     def write_pieces(self, fd: int, pieces: list[tuple[int, bytes]], /) -> None:
-        """The twin is `write_buffered` in local/page_writes.py."""
+        """Write each piece at its offset. The Python fallback is `write_buffered` in local/page_writes.py."""
 
 
 def _load() -> NativePages | None:

@@ -1,16 +1,17 @@
-"""Opens the volume. Recovery, failover and an ordinary start are the same procedure.
+"""Opens a volume for writing. Crash recovery, failover and a normal start are the same procedure.
 
     1  the control plane grants an epoch
-    2  in each group, at least three of six segments promise the epoch, durably, and then tell their tails
+    2  in each group, at least three of six segments promise the epoch, durably, and then report their log tails
     3  the end of the volume is computed from the tails (volume/recovery.py)
     4  four of six segments of each group make the new timeline durable, which annuls all log above this end
     5  four of six segments hold their group's log up to this end; segments that lack log fetch it from their peers
 
-After three promises, an older writer gets at most three acknowledgements. So none of its commits becomes durable
-after step 2. Commits that became durable earlier are on four segments, so at least one of the three tails has them.
+After three promises, an older writer gets at most three acknowledgements. It is fenced: none of its commits becomes
+durable after step 2. Commits that became durable earlier are on four segments, so at least one of the three tails has
+them.
 
-No segment hears the new VDL before step 5 is done. Until then, the end of the log may be on one segment only. If we
-die here, the next opening may find an earlier end.
+No segment receives the new VDL before step 5 is complete. Until then, the end of the log may exist on only one segment.
+If this writer crashes before that, the next recovery may find an earlier end.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ T = TypeVar("T")
 events = get_logger("volume_client.opening")
 
 _LATECOMERS_S: Final = 0.3
-"""How long to wait for the other segments after a quorum has answered. Then the writer begins with more copies."""
+"""How long to wait for the remaining segments after a quorum has responded, so that the writer starts with more copies."""
 
 _GROUPS_AT_ONCE: Final = 256
 """Each batch of groups has its own deadline, so a volume with thousands of groups can still be opened."""
@@ -45,22 +46,26 @@ _COMPLETION_POLL_S: Final = 0.02
 
 @dataclass(frozen=True, slots=True)
 class OpenResult:
+    """The outcome of opening a volume: the state from which the new writer starts."""
+
     layout: VolumeLayout
     recovered: RecoveryResult
     scl: dict[GroupId, dict[str, Lsn]]
-    """By group and node: the SCL of each segment that has the timeline."""
+    """The SCL of each segment that has installed the timeline, by group and node."""
     leases_end_s: float
-    """When no older writer answers reads any more, by our clock."""
+    """When the leases of all older writers expire, by our monotonic clock."""
     commit_clock: CommitClock
 
     async def until_leases_end(self, clock: Clock) -> None:
-        """Return when no older writer answers reads any more. Until then, no client may see our commits."""
+        """Wait until the leases of all older writers have expired. Until then, no client may see our commits."""
         await clock.sleep(max(0.0, self.leases_end_s - clock.monotonic()))
 
 
 async def open_volume(control: VolumeControl, clock: Clock) -> OpenResult:
-    """Raises QuorumLost (too few segments of a group answer), StaleEpoch (another writer opens the volume, too),
-    StaleMembership (a group's members have changed meanwhile: open again).
+    """Obtain a new epoch, fence older writers, and recover the end of the log.
+
+    Raises QuorumLost if too few segments of a group respond, StaleEpoch if another writer is opening the volume, and
+    StaleMembership if a group's membership has changed meanwhile (open again).
     """
     commit_clock, asked_s = CommitClock(clock), clock.monotonic()
     layout = await control.open_volume()
@@ -102,7 +107,8 @@ async def _complete(
     scl: dict[GroupId, dict[str, Lsn]],
     install: Callable[[GroupId, Member], Awaitable[Installed]],
 ) -> None:
-    """Wait until four slots of each group hold its log up to its end. `install` makes a segment fetch missing log."""
+    """Wait until four slots of each group are complete up to its last record. `install` makes a segment fetch missing
+    log."""
 
     async def complete(group: GroupId, member: Member) -> Lsn:
         reached = scl[group].get(member.node, LSN_ZERO)
@@ -143,8 +149,10 @@ async def _in_group(
     within_s: float,
     latecomers_s: float,
 ) -> dict[str, T]:
-    """Ask all members at once, and return the answers by node. Waits until `needed` slots have answered, then for the
-    others, up to `latecomers_s`."""
+    """Ask all members concurrently, and return their responses by node.
+
+    Wait until `needed` slots have responded, and then up to `latecomers_s` for the others.
+    """
     asked = {asyncio.ensure_future(ask(group, member)): member for member in quorum.members}
     found: dict[str, T] = {}
     waiting = set(asked)
@@ -161,7 +169,7 @@ async def _in_group(
             if slots >= needed:
                 deadline = min(deadline, loop.time() + latecomers_s)
     finally:
-        # Also cancel tasks that are done. Otherwise asyncio logs their errors if nobody has read them.
+        # Also cancel tasks that are done. Otherwise asyncio logs their errors as never retrieved.
         for task in asked:
             task.cancel()
     if slots < needed:

@@ -1,10 +1,10 @@
-"""Pages in memory, each with its newest committed content. The least recently used pages leave first. Pure.
+"""The in-memory LRU cache of pages, each with its newest committed content. Pure.
 
-A page above the VDL stays, because storage would return older content. A held page stays, too. A read holds its pages
-until storage has sent all of them. If a commit changes such a page meanwhile, the new content is still here when the
-older content arrives from storage, and the older content is dropped.
+A page above the VDL is never evicted, because storage would return older content. Neither is a held page. A read holds
+its pages until storage has sent all of them. If a commit changes such a page meanwhile, the new content is still cached
+when the older content arrives from storage, and the older content is discarded.
 
-The pages of a scan stay in the buffers in which they arrived (run_cache.py). These runs get up to half of the budget.
+The pages of a scan stay in the buffers in which they arrived (run_cache.py). These runs use up to half of the budget.
 """
 
 from collections import OrderedDict
@@ -24,10 +24,12 @@ BYTES_PER_PAGE: Final = PAGE_SIZE_BYTES + 200
 _PAGES_MIN: Final = 16
 _SCAN_PAGES: Final = 16
 _TRIES: Final = 64
-"""`trim` gives up after this many pages that must stay. The next commit or read trims again."""
+"""`trim` gives up after this many pages that cannot be evicted. The next commit or read trims again."""
 
 
 class PageCache:
+    """The pages that a volume or read snapshot keeps in memory: single pages in LRU order, and the runs of scans."""
+
     def __init__(self, budget_bytes: int, vdl: Lsn) -> None:
         self.vdl = vdl
         self._pages_max = max(_PAGES_MIN, budget_bytes // BYTES_PER_PAGE)
@@ -35,14 +37,14 @@ class PageCache:
         self._held: dict[PageNumber, int] = {}
         self._runs = RunCache()
         self._dropped = 0
-        """How many single pages `trim` has dropped so far. This measures the age of runs."""
+        """The number of single pages that `trim` has evicted so far. It is the clock that measures the age of runs."""
 
     @property
     def size_bytes(self) -> int:
         return (len(self._pages) + self._runs.size_pages) * BYTES_PER_PAGE
 
     def pages(self) -> list[PageNumber]:
-        """The pages in memory, most recently used first. The pages of scans come last."""
+        """Return the cached pages, most recently used first. The pages of scans come last."""
         scanned = (PageNumber(page) for _, run in reversed(self._runs.arrived) for page in run.pages)
         return [*reversed(self._pages), *(page for page in scanned if page not in self._pages)]
 
@@ -54,7 +56,7 @@ class PageCache:
         return version
 
     def get_run(self, run: range) -> bytes | memoryview | None:
-        """The content of neighbouring pages, if all are in memory. The pages of a scan do not count as used."""
+        """Return the content of adjacent pages if all are cached, or else None. A scan does not mark its pages as used."""
         if self._runs.size_pages and (data := self._runs.get_run(run)):
             return data
         found, get = [], self.get if len(run) < _SCAN_PAGES else self._pages.get
@@ -65,11 +67,12 @@ class PageCache:
         return b"".join(found)
 
     def held(self, page: PageNumber) -> bytes:
-        """The content of a page that is held and in memory."""
+        """Return the content of a page that is held and cached."""
         return self._pages[page].data
 
     def missing(self, pages: Iterable[PageNumber]) -> list[PageNumber]:
-        """Those of the held pages that are not in memory, each once. Pages in runs become single pages, which can be held."""
+        """Return the held pages that are not cached, each once. Pages in runs are copied to single pages, which can be
+        held."""
         known = self._pages
         absent = [page for page in dict.fromkeys(pages) if page not in known]
         if not self._runs.size_pages:
@@ -78,17 +81,17 @@ class PageCache:
         return [page for page in absent if page not in known]
 
     def present(self, pages: Iterable[int]) -> set[PageNumber]:
-        """Those of the pages that are in memory as single pages."""
+        """Return those of the pages that are cached as single pages."""
         return self._pages.keys() & pages
 
     def commit(self, page: PageNumber, version: Version) -> None:
-        """A commit has made this the page's newest content."""
+        """Store the version that a commit has written."""
         self._pages[page] = version
         self._pages.move_to_end(page)
         self._runs.mark_stale(page)
 
     def arrived(self, page: PageNumber, version: Version) -> None:
-        """Storage has sent the page. It must be held, so that a newer version is still in memory if there is one."""
+        """Store a page from storage. It must be held, so that a newer version, if there is one, is still cached."""
         assert page in self._held, (
             f"page {page} arrived without being held: a newer version may have left the cache"
         )
@@ -96,10 +99,10 @@ class PageCache:
         self._pages.setdefault(page, version)
 
     def expect(self, pages: range, part_at: Callable[[int], int]) -> tuple[list[CachedRun], list[CachedRun]]:
-        """Enter runs for those of the neighbouring pages that are neither in memory nor on their way.
+        """Register runs for those of the adjacent pages that are neither cached nor in flight.
 
-        Returns the new runs, which the caller must read and pass to `run_arrived`, and all runs on their way that have some
-        of the pages. `part_at` gives the most pages that a run may have if it begins at a page.
+        Return the new runs, which the caller must read and pass to `run_arrived`, and all runs in flight that overlap
+        the pages. `part_at` gives the maximum length of a run that begins at a page.
         """
         new, coming = [], []
         for part in self._runs.split(pages):
@@ -116,11 +119,12 @@ class PageCache:
         return new, coming + new
 
     def expects(self, page: int) -> bool:
-        """Is the page in a run, which may still be on its way?"""
+        """Return whether the page is in a run, which may still be in flight."""
         return self._runs.find(page) is not None
 
     def run_arrived(self, run: CachedRun, versions: Versions | None) -> None:
-        """None: the read has failed. A few pages become single pages, which stay for as long as they are used."""
+        """Store a run's pages; None means that the read has failed. A short run becomes single pages, which follow LRU
+        order."""
         if versions is not None and len(run.pages) >= _SCAN_PAGES:
             self._runs.fill(run, versions, self._dropped)
             return
@@ -130,7 +134,7 @@ class PageCache:
                 self._pages.setdefault(PageNumber(page), version)
 
     def drop_empty(self, pages: Iterable[PageNumber]) -> None:
-        """Drop the pages that are still empty, since nobody will read them."""
+        """Evict those of the pages that are still all zeros, since nothing will read them."""
         for page in pages:
             version = self._pages.get(page)
             if version is not None and version.data == ZERO_PAGE and self._may_go(page, version):
@@ -140,7 +144,7 @@ class PageCache:
         return version.lsn <= self.vdl and page not in self._held
 
     def hold(self, pages: Iterable[PageNumber]) -> None:
-        """Keep these pages until they are released, also those that are not in memory yet."""
+        """Exempt these pages from eviction until they are released, including those that are not cached yet."""
         held = self._held
         for page in pages:
             held[page] = held.get(page, 0) + 1
@@ -154,7 +158,7 @@ class PageCache:
                 held[page] -= 1
 
     def trim(self) -> None:
-        """Drop the least recently used pages until the budget is kept."""
+        """Evict the least recently used pages until the cache is within its budget."""
         pages, runs = self._pages, self._runs
         while runs.arrived and (
             runs.size_pages > self._pages_max // 2 or self._dropped - runs.arrived[0][0] > self._pages_max

@@ -1,12 +1,11 @@
-"""Keeps a moment of a volume readable while writers go on and storage deletes old log.
+"""Pins an LSN of a volume, so that it stays readable while writes continue and storage garbage-collects old versions.
 
     pin = await Pin.take(control, clock, "reader r1", point.lsn)
-    ...                      # views, forks and reads as of that LSN
+    ...                      # read snapshots, forks and reads as of that LSN
     await pin.release()
 
-The volume's storage nodes keep the moment while the pin is renewed, which happens in the background. A pin needs no
-epoch, and outlives the writer. `lost` is done if too few segments have renewed the pin for too long: then the moment
-may be gone.
+A pin is a lease at the volume's storage nodes, and a background task renews it. It needs no epoch, and outlives the
+writer. `lost` completes if too few segments have renewed the pin for too long; the LSN may then be unreadable.
 """
 
 import asyncio
@@ -25,15 +24,17 @@ _RENEW_S: Final = PIN_S / 4
 _TRY_AGAIN_S: Final = PIN_S / 20
 
 _RELEASE_S: Final = 0.3
-"""How long to wait for silent nodes. A reader releases its pin before it becomes the writer, and must not lose time."""
+"""How long to wait for unresponsive nodes. A reader releases its pin before it is promoted, which must not be delayed."""
 
 
 class Pin:
+    """A lease at the storage nodes that keeps one LSN of a volume readable."""
+
     @classmethod
     async def take(cls, control: VolumeControl, clock: Clock, holder: str, lsn: Lsn) -> "Pin":
-        """Return when four of six segments of every group keep the LSN. `holder`: a name that no other pin has.
+        """Pin the LSN at four of six segments of every group. `holder` must be unique among the pins.
 
-        Raises LsnCollected, and the error that the control plane answers.
+        Raises LsnCollected, or the control plane's error.
         """
         pin = cls(await control.look(), control, clock, holder, lsn)
         if few := await pin._renew():
@@ -46,7 +47,7 @@ class Pin:
     ) -> None:
         self.lsn = lsn
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when storage may have deleted the moment."""
+        """Completes when the pin may have expired at the storage nodes."""
         self.layout = layout
         self._control = control
         self._clock = clock
@@ -55,7 +56,7 @@ class Pin:
         self._renewing: asyncio.Task[None] | None = None
 
     async def hear(self) -> None:
-        """Return as soon as a storage node keeps the pin. Raises PeerUnavailable if none does."""
+        """Return as soon as one storage node renews the pin. Raises PeerUnavailable if none does."""
         asked = [asyncio.create_task(self._pin(address)) for address in self._addresses().values()]
         try:
             for answer in asyncio.as_completed(asked):
@@ -67,7 +68,7 @@ class Pin:
         raise PeerUnavailable(f"pin lsn {self.lsn}: no storage node answers")
 
     async def release(self) -> None:
-        """End the pin. A node that does not answer soon keeps the pin until PIN_S is over."""
+        """Release the pin. A node that does not respond quickly keeps it until it expires after PIN_S."""
         if self._renewing is not None:
             self._renewing.cancel()
             await asyncio.gather(self._renewing, return_exceptions=True)
@@ -92,12 +93,12 @@ class Pin:
         self.lost.set_result(None)
 
     async def learn_members(self) -> None:
-        """Ask the control plane where the volume's segments are now. If it does not answer, keep the known places."""
+        """Refresh the memberships from the control plane. If it does not respond, keep the known ones."""
         with suppress(VolumeError):
             self.layout = await self._control.look()
 
     async def _renew(self) -> list[GroupId]:
-        """Renew the pin at every node. Returns the groups of which fewer than four segments keep the LSN."""
+        """Renew the pin at every node. Return the groups in which fewer than four segments retain the LSN."""
         addresses = self._addresses()
         answers = await asyncio.gather(*(self._pin(address) for address in addresses.values()))
         kept = dict(zip(addresses, answers, strict=True))
@@ -114,7 +115,7 @@ class Pin:
             return frozenset()
 
     def _addresses(self) -> dict[str, str]:
-        """The addresses of all nodes that have a segment of the volume, by node."""
+        """Return the address of each node that hosts a segment of the volume."""
         return {
             member.node: member.address
             for members in self.layout.groups.values()

@@ -1,7 +1,7 @@
-"""Runs of neighbouring pages in memory, each in one buffer. This is the part of the page cache that scans use. Pure.
+"""The part of the page cache that scans use: runs of adjacent pages, each in one buffer. Pure.
 
-A run is entered when it is requested, and runs never overlap. Its buffer never changes. Instead, a commit marks a page as
-stale, also while the run is still on its way. So every page that is not stale has its newest committed content.
+A run is registered when it is requested, and runs never overlap. Its buffer is immutable. A commit marks a page as
+stale instead, even while the run is in flight. Every page that is not stale therefore has its newest committed content.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -15,33 +15,33 @@ from volume_client.versions import Version, Versions
 
 @dataclass(slots=True, eq=False)
 class CachedRun:
-    """Neighbouring pages of one group that are in memory, or on their way."""
+    """Adjacent pages of one group that are in memory, or in flight."""
 
     pages: range
     stale: set[int]
     versions: Versions | None = None
     waiters: list[Callable[[], None]] | None = field(default_factory=list)
-    """None once the run has arrived, or its read has failed."""
+    """The callbacks that wait for the run. None once it has arrived, or its read has failed."""
 
 
 class RunCache:
-    """Runs leave in the order of their arrival."""
+    """The cached runs, indexed by their first page and evicted in FIFO order."""
 
     def __init__(self) -> None:
         self.size_pages = 0
-        """Of the runs that have arrived."""
+        """The total size of the runs that have arrived."""
         self._by_first: dict[int, CachedRun] = {}
         self._firsts: list[int] = []
-        """Ascending."""
+        """The first pages of the runs, ascending."""
         self.arrived: deque[tuple[int, CachedRun]] = deque()
-        """Oldest first, each with the caller's time of its arrival."""
+        """The runs that have arrived, oldest first, each with its arrival time on the caller's clock."""
 
     def find(self, page: int) -> CachedRun | None:
         at = bisect_right(self._firsts, page)
         return run if at and page in (run := self._by_first[self._firsts[at - 1]]).pages else None
 
     def split(self, pages: range) -> list[CachedRun | range]:
-        """The runs that have some of these pages, and the gaps between them, ascending."""
+        """Return the runs that overlap these pages, and the gaps between them, in ascending order."""
         parts: list[CachedRun | range] = []
         page, firsts = pages.start, self._firsts
         for first in firsts[max(0, bisect_right(firsts, page) - 1) : bisect_left(firsts, pages.stop)]:
@@ -62,7 +62,7 @@ class RunCache:
         return run.versions[page - run.pages.start]
 
     def get_run(self, pages: range) -> bytes | memoryview | None:
-        """The content of neighbouring pages, if all have arrived and none is stale."""
+        """Return the content of adjacent pages if all have arrived and none is stale, or else None."""
         pieces, page = [], pages.start
         while page < pages.stop:
             run = self.find(page)
@@ -78,7 +78,7 @@ class RunCache:
             run.stale.add(page)
 
     def add(self, run: CachedRun) -> None:
-        """The run must lie in a gap."""
+        """Register a run, which must not overlap another one."""
         self._by_first[run.pages.start] = run
         insort(self._firsts, run.pages.start)
 

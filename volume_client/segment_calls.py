@@ -1,4 +1,4 @@
-"""The requests of an instance to storage nodes, except reads of pages: translate, call, translate."""
+"""An instance's RPCs to storage nodes, other than page reads."""
 
 from typing import Final, NamedTuple
 
@@ -14,18 +14,20 @@ from volume.recovery import SegmentTail
 from volume.timeline import Timeline
 
 NO_EPOCH: Final = Epoch(0)
-"""A view has no epoch, since it only reads, and no writer can change its moment."""
+"""The epoch of a read snapshot. It needs none, because it only reads, and no writer can change its read point."""
 
 
 class Installed(NamedTuple):
+    """A segment's reply after it has installed a timeline."""
+
     scl: Lsn
     """The segment's SCL. Gossip may raise it later."""
     lease_left_s: float
-    """How long a writer of an older epoch may still answer reads."""
+    """The remaining lease of a writer of an older epoch, during which it may still serve reads."""
 
 
 class SegmentCalls:
-    """One volume's requests in one epoch, to any node. Pins need no epoch."""
+    """A client for one volume's RPCs in one epoch, to any storage node. Pins need no epoch."""
 
     def __init__(self, transport: Transport, volume: VolumeId, epoch: Epoch = NO_EPOCH) -> None:
         self._transport = transport
@@ -33,7 +35,7 @@ class SegmentCalls:
         self._epoch = epoch
 
     async def promise(self, member: Member, group: GroupId, membership: int) -> SegmentTail | None:
-        """Make the segment refuse older epochs, and return what it holds. Returns None if the segment is being filled.
+        """Make the segment reject older epochs, and return its log tail, or None if it is a replacement that is filling.
 
         Raises StaleEpoch, StaleMembership.
         """
@@ -72,7 +74,7 @@ class SegmentCalls:
     async def changed_pages(
         self, address: str, group: GroupId, since: Lsn, at: ReadPoint
     ) -> list[PageNumber]:
-        """At least the group's pages that have changed after `since`, up to `at`."""
+        """Return a superset of the group's pages that have changed after `since`, up to `at`."""
         request = pb.ChangedPagesRequest(
             volume=self._volume,
             group=group,
@@ -84,7 +86,7 @@ class SegmentCalls:
         return list(map(PageNumber, reply.page))
 
     async def pin(self, address: str, holder: str, lsn: Lsn) -> frozenset[GroupId]:
-        """Keep the LSN readable for PIN_S. Returns the groups that the node can read at this LSN."""
+        """Keep the LSN readable for PIN_S. Return the groups that the node can read at this LSN."""
         request = pb.PinRequest(volume=self._volume, holder=holder, lsn=lsn)
         reply = await self._node(address).ask(request, pb.PinReply)
         return frozenset(map(GroupId, reply.group))

@@ -8,6 +8,8 @@ from volume.limits import PAGE_SIZE_BYTES
 
 
 class Version(NamedTuple):
+    """One version of a page: the LSN of its last change (0 if unknown), and its content."""
+
     lsn: Lsn
     data: bytes
 

@@ -1,6 +1,6 @@
-"""Reads a volume as it was at one moment. A view needs no epoch, and does not disturb writers.
+"""Read snapshots: read-only access to a volume at one read point. They need no epoch, and do not affect writers.
 
-While the view is open, it pins the moment at the storage nodes. Otherwise they would delete its pages.
+An open snapshot pins its LSN at the storage nodes, which would otherwise garbage-collect its page versions.
 """
 
 import asyncio
@@ -27,6 +27,8 @@ from volume_client.versions import Versions
 
 
 class ReadSnapshot:
+    """A volume that is open for reading at a fixed read point."""
+
     @classmethod
     async def open(
         cls,
@@ -37,7 +39,7 @@ class ReadSnapshot:
         az: str,
         cache_bytes: int,
     ) -> "ReadSnapshot":
-        """One attempt. Raises LsnCollected if storage has deleted the moment."""
+        """Open a snapshot, without retries. Raises LsnCollected if storage no longer retains the read point."""
         holder = f"view of {control.instance} {rng.getrandbits(32):08x}"
         pin = await Pin.take(control, clock, holder, at.lsn)
         return cls(pin, control, clock, rng, at, az, cache_bytes)
@@ -68,25 +70,25 @@ class ReadSnapshot:
 
     @property
     def size_pages(self) -> int:
-        """The number of pages in all groups that existed at the moment."""
+        """The number of pages in all groups that existed at the read point."""
         return len(self.at.group_ends) * self._pin.layout.pages_per_group
 
     @property
     def ended(self) -> asyncio.Future[VolumeError]:
-        """Done when storage may have deleted the moment. Then the reader needs another view."""
+        """Completes when storage may have garbage-collected the read point. The reader then needs a new snapshot."""
         return self._lifetime.ended
 
     def traffic(self) -> tuple[int, int, int]:
-        """Pages read, writes and bytes of log, as in cluster/usage.py."""
+        """Return the usage counters of cluster/usage.py: pages read, writes, and bytes of log."""
         return self._chooser.pages_read, 0, 0
 
     def pages_in_memory(self) -> list[PageNumber]:
-        """The most recently used page comes first."""
+        """Return the cached pages, most recently used first."""
         return self._cache.pages()
 
     @property
     def runs(self) -> ReadBatcher:
-        """Reads neighbouring pages in one piece."""
+        """The interface for reading runs of adjacent pages."""
         return self._batcher
 
     def use(self, local: LocalCache) -> None:
@@ -96,12 +98,12 @@ class ReadSnapshot:
         )
 
     def get(self, page: PageNumber) -> bytes | None:
-        """The page, if it is in memory."""
+        """Return the page if it is in memory, or else None."""
         version = self._cache.get(page)
         return None if version is None else version.data
 
     async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
-        """Read any number of pages. Waits for storage without limit. Raises LsnCollected."""
+        """Read any number of pages. The wait for storage has no timeout. Raises LsnCollected."""
         return await self._batcher.read(pages)
 
     async def _fetch(self, group: GroupId, pages: list[PageNumber]) -> Versions:
@@ -109,7 +111,7 @@ class ReadSnapshot:
             try:
                 return await self._chooser.read(self._group_read(group, pages))
             except VolumeError:
-                await self._pin.learn_members()  # the segments may be on other nodes by now
+                await self._pin.learn_members()  # the segments may have moved to other nodes
                 raise
 
         return await self._lifetime.persist(f"read {len(pages)} pages of pg{group}", attempt)
@@ -123,14 +125,14 @@ class ReadSnapshot:
         return GroupRead(group, pages, self.at.lsn, self.at.group_ends[group])
 
     def _candidates(self, group: GroupId) -> list[ReadCandidate]:
-        """All segments count as complete. A segment that is not refuses the read."""
+        """List the group's voting segments, and assume that all are complete. One that is not rejects the read."""
         end = self.at.group_ends[group]
         return [
             ReadCandidate(member, connected=True, scl=end) for member in self._pin.layout.groups[group].voters
         ]
 
     async def hear(self) -> None:
-        """Return as soon as a storage node answers. Raises VolumeError if none does."""
+        """Return as soon as one storage node responds. Raises VolumeError if none does."""
         await self._pin.hear()
 
     async def close(self) -> None:

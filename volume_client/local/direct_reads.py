@@ -1,4 +1,4 @@
-"""Reads the local cache with O_DIRECT and without a thread. That saves a copy, and the kernel caches the mount's files anyway."""
+"""Reads the local cache with O_DIRECT and kernel AIO. That saves a copy, and the kernel caches the mount's files anyway."""
 
 import asyncio
 import ctypes
@@ -18,14 +18,15 @@ OnRead = Callable[[bytes | memoryview | OSError], None]
 _ALIGNMENT: Final = 4 * KIB
 _SMALL_BYTES: Final = 32 * KIB
 _LARGE_BYTES: Final = MIB + 16 * KIB
-"""The longest run, with room for its encryption and alignment."""
+"""The size of the longest run, plus the overhead of encryption and alignment."""
 
 _SMALL_AREA_BYTES: Final = 64 * _SMALL_BYTES
 _MEMORY_BYTES: Final = _SMALL_AREA_BYTES + 32 * _LARGE_BYTES
 
 
 class _Buffers:
-    """Aligned memory for the reads under way. It asks for huge pages, which the kernel pins and transfers in one piece."""
+    """Aligned buffers for the reads in flight. They use huge pages if possible, which the kernel pins and transfers
+    whole."""
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, _MEMORY_BYTES, mmap.MAP_PRIVATE)
@@ -35,24 +36,24 @@ class _Buffers:
         self.address = ctypes.addressof(ctypes.c_char.from_buffer(self._memory))
         self.small = list(reversed(range(0, _SMALL_AREA_BYTES, _SMALL_BYTES)))
         self.large = list(reversed(range(_SMALL_AREA_BYTES, _MEMORY_BYTES, _LARGE_BYTES)))
-        """The offsets of the free buffers. The one that was used last is used next."""
+        """The offsets of the free buffers. The most recently used one is reused first."""
         self._count = len(self.small) + len(self.large)
 
     def release_if_unused(self) -> None:
-        """Return the memory to the kernel. The next read gets new memory at the same address."""
+        """Return the memory to the kernel if no read uses it. The next read gets new memory at the same address."""
         if len(self.small) + len(self.large) == self._count:
             self._memory.madvise(mmap.MADV_DONTNEED)
 
 
 class DirectReads:
-    """The reads of one file. They share one timer, because a timer for each would cost a tenth of a read."""
+    """The asynchronous reads of one file. They share one timer, because a timer for each would cost a tenth of a read."""
 
     def __init__(self, timeout_s: float) -> None:
         self.fd = -1
-        """-1 if the file system has no O_DIRECT."""
+        """The file's descriptor, or -1 if the file system does not support O_DIRECT."""
         self._timeout_s = timeout_s
         self._waiting: dict[int, tuple[float, OnRead]] = {}
-        """The reads under way by the offsets of their buffers, oldest first, with their deadlines."""
+        """The reads in flight with their deadlines, keyed by buffer offset, oldest first."""
         self._has_timer = False
 
     @cached_property
@@ -82,7 +83,7 @@ class DirectReads:
             self._loop.call_later(self._timeout_s, self._expire)
 
     def _submit(self, offset: int, size: int) -> int:
-        """Returns the offset of the read's buffer. Raises OSError."""
+        """Submit a read, and return the offset of its buffer. Raises OSError."""
         if self.fd < 0 or self._kernel is None:
             raise OSError(errno.ENOSYS, "no direct reads")
         buffers, skip = self._buffers, offset % _ALIGNMENT
@@ -95,7 +96,7 @@ class DirectReads:
         return free.pop()
 
     def _on_read(self, free: list[int], at: int, skip: int, size: int, result: int) -> None:
-        """A buffer is free only now, even if its read has timed out."""
+        """Complete a read. Its buffer becomes free only now, even if the read has timed out."""
         if result < 0:
             self._finish(at, OSError(-result, os.strerror(-result)))
         else:

@@ -1,6 +1,6 @@
 """Encrypts the files of the local cache. Each write of a slot has a new nonce, which is stored with the page.
 
-A page that is torn, lost or of another key reads as zeros, and the index's hash refuses it.
+A page that is torn, lost or encrypted with another key reads as zeros, which fails the check against the index's hash.
 """
 
 from collections.abc import Sequence
@@ -12,6 +12,8 @@ from volume_client.local.files import CacheFiles, Piece
 
 
 class EncryptedCacheFiles:
+    """A `CacheFiles` that encrypts the pages and the index of an underlying one."""
+
     def __init__(self, files: CacheFiles, key: Key) -> None:
         self._files = files
         self._pages = AeadCipher(key.derive(b"cached pages"), PAGE_SIZE_BYTES)

@@ -1,6 +1,6 @@
-"""The two files of the local cache: pages and index. The event loop never waits for their disk.
+"""The two files of the local cache: pages and index. The event loop never blocks on their disk.
 
-Nothing is synced, and any write may be lost: the index's hashes show that. All errors are OSErrors.
+Nothing is synced, so any write may be lost; the index's hashes detect that. All errors are OSErrors.
 """
 
 import asyncio
@@ -22,33 +22,36 @@ T = TypeVar("T")
 _READERS: Final = 8
 _READ_S: Final = 2.0
 _WRITE_S: Final = 60.0
-"""A disk that takes longer has failed."""
+"""The timeouts of a read and of a write. A disk that takes longer counts as failed."""
 
 
 class CacheFiles(Protocol):
+    """The storage of the local cache: a file of pages, and an index file."""
+
     async def open(self) -> None:
-        """Make the files ready for use. May be called again."""
+        """Open or create the files. This may be called again."""
 
     def begin_read(self, offset: int, size: int, done: OnRead) -> None:
-        """Try to read without a thread. `done` is called once, perhaps at once, and must not raise.
+        """Try to read without a thread. `done` is called once, possibly before this returns, and must not raise.
 
-        The bytes are valid only until `done` returns. Only a TimeoutError says that the disk has failed. After any other error, call `read`.
+        The bytes are valid only until `done` returns. Only a TimeoutError means that the disk has failed. After any
+        other error, call `read`.
         """
 
     async def read(self, offset: int, size: int) -> bytes: ...
     async def write(self, pieces: Sequence[Piece]) -> None: ...
     async def load_index(self) -> bytes:
-        """Empty if there is no index."""
+        """Return the saved index, or b"" if there is none."""
 
     async def save_index(self, parts: Sequence[bytes]) -> None: ...
     async def erase(self) -> None:
-        """Give the room of both files back to the disk."""
+        """Free the disk space of both files."""
 
     async def free_bytes(self) -> int: ...
 
 
 class _DiskThreads:
-    """Runs calls in threads. Unlike those of an executor, these threads let the process end while a disk hangs."""
+    """A pool of daemon threads for blocking calls. Unlike an executor, it lets the process exit while a disk hangs."""
 
     def __init__(self, count: int, timeout_s: float) -> None:
         self._unstarted = count
@@ -92,7 +95,7 @@ def _settle(done: asyncio.Future[Any], result: object) -> None:
 
 
 def _reopen(fd: int, path: Path, flags: int) -> int:
-    """Open the file under the number `fd` unless that is -1, because other threads may be using the number."""
+    """Open the file onto the descriptor `fd`, which other threads may be using, or onto a new one if `fd` is -1."""
     opened = os.open(path, flags, 0o600)
     if fd < 0:
         return opened
@@ -102,7 +105,7 @@ def _reopen(fd: int, path: Path, flags: int) -> int:
 
 
 class CacheDirectory:
-    """The files in a folder of this machine that only their owner may enter. They stay open until the process ends."""
+    """The `CacheFiles` in a local directory of mode 0700. They stay open until the process exits."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

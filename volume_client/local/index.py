@@ -1,12 +1,12 @@
-"""Which pages the local cache has, and a hash of each. Pure.
+"""The index of the local cache: which pages it has, and a hash of each. Pure.
 
-The cache's file is a row of slots, and page n can only lie in slot n % slots. So neighbouring pages are read in one piece,
-and a volume that is smaller than the cache fits as a whole. A page that was used lately keeps its slot against one other
-page.
+The cache is direct-mapped: its file is an array of slots, and page n can only be in slot n % slots. Adjacent pages
+therefore take one read, and a volume that is smaller than the cache fits completely. Replacement is second-chance: a
+recently used page keeps its slot against one competing page.
 
 A saved index says: "at this LSN of this volume, these pages had these hashes". That stays true whatever happens to the
-file of pages, so nothing is ever synced. The hash is XXH3: a page that contains its own crc32c, as pg_control does, has
-the same crc32c in every version.
+page file, so nothing is ever synced. The hash is XXH3, because a page that contains its own crc32c, as pg_control does,
+has the same crc32c in every version.
 
     u64 hash of the rest, u32 format, u32 slots, u64 volume, u64 first_opened_us, u64 lsn,
     u32 tag of each slot up to the last one used, u64 hash of each of these slots
@@ -26,7 +26,7 @@ from volume.limits import PAGE_SIZE_BYTES
 from volume_client import native_pages
 
 INDEX_FORMAT: Final = 2
-"""1: it stored page numbers of 32 bits instead of tags."""
+"""Format 1 stored 32-bit page numbers instead of tags."""
 
 _HASH: Final = struct.Struct("<Q")
 _HEAD: Final = struct.Struct("<IIQQQ")
@@ -34,15 +34,15 @@ _SLOT_BYTES: Final = 4 + 8
 
 
 class CacheStamp(NamedTuple):
-    """The moment for which an index is true."""
+    """The volume and the LSN for which an index is valid."""
 
     volume: VolumeId
     first_opened_us: int
-    """Tells apart the volumes of different clusters that have the same number. 0 if it is not known."""
+    """Distinguishes volumes of different deployments that have the same ID. 0 if unknown."""
     lsn: Lsn
 
     def may_precede(self, now: "CacheStamp") -> bool:
-        """Is this the same volume, at the same or an earlier LSN?"""
+        """Return whether this stamp is of the same volume as `now`, at the same or an earlier LSN."""
         same = self.volume == now.volume and self.first_opened_us == now.first_opened_us != 0
         return same and self.lsn <= now.lsn
 
@@ -51,7 +51,7 @@ NO_STAMP: Final = CacheStamp(VolumeId(0), 0, LSN_ZERO)
 
 
 def hash_pages(data: bytes | memoryview) -> bytes:
-    """The hash of each page, in 8 bytes."""
+    """Return the concatenated 8-byte hashes of the pages."""
     if native_pages.native:
         return native_pages.native.hash_pages(data)
     view, starts = memoryview(data), range(0, len(data), PAGE_SIZE_BYTES)
@@ -59,20 +59,22 @@ def hash_pages(data: bytes | memoryview) -> bytes:
 
 
 class CacheIndex:
+    """The tag, the hash and the reference bit of each slot of the local cache."""
+
     def __init__(self, slots: int) -> None:
         self.slots = slots
         self.count = 0
-        """How many slots have a page."""
+        """The number of occupied slots."""
         self._tags = array("I")
         self._hashes = array("Q")
         self._used = bytearray()
-        """By slot: 1 if its page was stored or read since another page last wanted the slot."""
+        """Each slot's reference bit: 1 if its page was stored or read since another page last competed for the slot."""
 
     def offset_of(self, page: int) -> int:
         return page % self.slots * PAGE_SIZE_BYTES
 
     def runs_of(self, pages: Sequence[int]) -> Iterator[range]:
-        """Split ascending pages into runs that lie in neighbouring slots."""
+        """Split ascending pages into runs that occupy adjacent slots."""
         at = 0
         while at < len(pages):
             first = pages[at]
@@ -83,7 +85,7 @@ class CacheIndex:
             at += count
 
     def has(self, run: range) -> bool:
-        """Are all these pages here, in neighbouring slots?"""
+        """Return whether all these pages are cached, in adjacent slots."""
         slot = run.start % self.slots
         return self._tags[slot : slot + len(run)] == self._tags_of(run)
 
@@ -97,12 +99,12 @@ class CacheIndex:
         return array("I", [run.start // self.slots + 1]) * len(run)
 
     def among(self, pages: Iterable[int]) -> list[int]:
-        """Those of the pages that are here."""
+        """Return those of the pages that are cached."""
         here, slots, end = self._tags, self.slots, len(self._tags)
         return [page for page in pages if (slot := page % slots) < end and here[slot] == page // slots + 1]
 
     def confirms(self, run: range, data: bytes | memoryview) -> bool:
-        """Is this the content of pages that are here? Then they count as used."""
+        """Verify `data` against the hashes of these cached pages. If it matches, mark them as used."""
         slot = run.start % self.slots
         if hash_pages(data) != self._hashes[slot : slot + len(run)].tobytes():
             return False
@@ -110,7 +112,7 @@ class CacheIndex:
         return True
 
     def admit(self, run: range, data: bytes) -> bool:
-        """Give slots to a run of `runs_of`. False if other pages keep the slots this time."""
+        """Assign slots to a run from `runs_of`. Return False if recently used pages keep the slots this time."""
         first = run.start % self.slots
         slots = slice(first, first + len(run))
         if (more := slots.stop - len(self._tags)) > 0:
@@ -127,20 +129,20 @@ class CacheIndex:
         return True
 
     def forget(self, pages: Iterable[int]) -> None:
-        """Each page may be named only once."""
+        """Invalidate these pages. Each may be listed only once."""
         for page in self.among(pages):
             slot = page % self.slots
             self._tags[slot] = self._used[slot] = 0
             self.count -= 1
 
     def encode(self, stamp: CacheStamp) -> list[bytes]:
-        """The parts of the file."""
+        """Encode the index, as the parts of its file."""
         rest = b"".join([_HEAD.pack(INDEX_FORMAT, self.slots, *stamp), self._tags, self._hashes])
         return [_HASH.pack(hash_of(rest)), rest]
 
     @classmethod
     def decode(cls, data: bytes, slots: int) -> tuple["CacheIndex", CacheStamp]:
-        """An index that is damaged, or has another format or number of slots, gives an empty one."""
+        """Decode a saved index. The result is empty if it is corrupt, or has another format or number of slots."""
         index, rest = cls(slots), memoryview(data)[_HASH.size :]
         length, odd = divmod(len(rest) - _HEAD.size, _SLOT_BYTES)
         if odd or not 0 <= length <= slots or _HASH.unpack_from(data)[0] != hash_of(rest):

@@ -1,4 +1,4 @@
-"""Writes pages into the file of the local cache. These functions block, so a thread calls them."""
+"""Writes pages into the file of the local cache. These functions block, so they run in a thread."""
 
 import mmap
 import os
@@ -10,18 +10,18 @@ from volume.limits import KIB, MIB, PAGE_SIZE_BYTES
 from volume_client import native_pages
 
 Piece = tuple[int, bytes]
-"""An offset in the file of pages, and the pages from there on."""
+"""An offset in the page file, and the pages to write there."""
 
 _DIRECT_BYTES_MIN: Final = 128 * KIB
 _DIRECT_BYTES_MAX: Final = 2 * MIB
-"""The size of one write with O_DIRECT."""
+"""The minimum and maximum size of one write with O_DIRECT."""
 
 _BACKLOG_BYTES: Final = 24 * MIB
-"""If this much has waited for the disk, the kernel's page cache takes it, so that no pages are left out."""
+"""A backlog of this size is written through the kernel's page cache, so that no pages are dropped."""
 
 
 def write_pieces(fd: int, direct_fd: int, pieces: Sequence[Piece]) -> None:
-    """The pages of scans are written with O_DIRECT, which needs no memory in the kernel's page cache. Raises OSError."""
+    """Write the pieces. Large ones, from scans, use O_DIRECT, which spares the kernel's page cache. Raises OSError."""
     small: list[Piece] = []
     large: list[Piece] = []
     for piece in pieces:
@@ -30,14 +30,14 @@ def write_pieces(fd: int, direct_fd: int, pieces: Sequence[Piece]) -> None:
         (large if is_large else small).append(piece)
     write_buffered(fd, small)
     if large and direct_fd >= 0 and sum(len(pages) for _, pages in large) < _BACKLOG_BYTES:
-        with suppress(OSError):  # if the disk has failed, the buffered write says so
+        with suppress(OSError):  # if the disk has failed, the buffered write reports it
             _write_direct(direct_fd, large)
             return
     write_buffered(fd, large)
 
 
 def write_buffered(fd: int, pieces: list[Piece]) -> None:
-    """In Python, each piece takes the interpreter's lock from the event loop once."""
+    """Write through the page cache. The Python fallback takes the GIL from the event loop once for each piece."""
     if native_pages.native:
         native_pages.native.write_pieces(fd, pieces)
         return
@@ -56,7 +56,7 @@ def _write_direct(fd: int, pieces: Sequence[Piece]) -> None:
 
 
 def _neighbours(pieces: Sequence[Piece]) -> Iterator[tuple[int, list[bytes]]]:
-    """Groups of pieces that one write can take, each with its offset."""
+    """Coalesce adjacent pieces into groups that fit one write, and yield each with its offset."""
     start = end = 0
     parts: list[bytes] = []
     for at, pages in sorted(pieces, key=lambda piece: piece[0]):

@@ -1,4 +1,4 @@
-"""The volume or view whose pages the local cache holds, and what has changed there since an earlier moment."""
+"""Connects the local cache to its volume or read snapshot, and finds the pages that changed while it was not in use."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -16,17 +16,19 @@ from volume_client.segment_calls import SegmentCalls
 
 @dataclass(frozen=True, slots=True)
 class CacheSource:
+    """The volume or read snapshot whose pages the local cache holds."""
+
     layout: VolumeLayout
     calls: SegmentCalls
     point: Callable[[], ReadPoint]
-    """The moment at which pages are read from storage now."""
+    """Returns the read point at which pages are currently read from storage."""
     candidates: Callable[[GroupId], Sequence[ReadCandidate]]
 
     def stamp(self) -> CacheStamp:
         return CacheStamp(self.layout.volume, self.layout.first_opened_us, self.point().lsn)
 
     async def changed_since(self, stamp: CacheStamp) -> set[PageNumber] | None:
-        """At least the pages that have changed from that moment up to this call. None if any page may have changed."""
+        """Return a superset of the pages that have changed since the stamp, or None if any page may have changed."""
         if not stamp.may_precede(self.stamp()):
             return None
         point = self.point()

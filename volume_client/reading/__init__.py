@@ -1,1 +1,1 @@
-"""Fetches pages that the cache lacks: ReadBatcher makes requests, SegmentChooser picks a node, NodeStream asks it."""
+"""Fetches uncached pages: ReadBatcher builds requests, SegmentChooser picks a node, and NodeStream sends them to it."""

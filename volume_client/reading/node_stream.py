@@ -1,7 +1,7 @@
-"""Reads pages from one storage node over one stream. Many requests are under way at once; answers carry their numbers.
+"""Reads pages from one storage node over one stream. Many requests can be in flight; responses carry their IDs.
 
-A request opens the stream if there is none. When the stream breaks, all requests under way fail, and their callers
-ask another node. An unused stream is closed, because its pings would wake both processes.
+The stream is opened on demand. When it fails, all requests in flight fail, and their callers try another node. An idle
+stream is closed, because its pings would wake both processes.
 """
 
 import asyncio
@@ -30,36 +30,40 @@ _UNDER_WAY_MAX: Final = 10_000
 _UNUSED_S: Final = 32.0
 
 PagesAnswer = Versions | VolumeError
-"""The pages, whose checksums were compared. Or the node's error, CorruptPage, PeerUnavailable, DeadlineExceeded."""
+"""The verified pages, or an error: the node's own, CorruptPage, PeerUnavailable or DeadlineExceeded."""
 
 
 class _Waiting(NamedTuple):
+    """A request in flight."""
+
     pages: list[PageNumber]
     on_answer: Callable[[PagesAnswer], None]
     deadline: float
 
 
 class NodeStream:
+    """The multiplexed stream of page reads to one storage node."""
+
     def __init__(
         self, transport: Transport, volume: VolumeId, epoch: Epoch, timeline_epoch: Epoch, address: str
     ) -> None:
-        """A view reads with NO_EPOCH, so no writer can fence it. It names the epoch of its read point's timeline."""
+        """A read snapshot passes NO_EPOCH, so no writer can fence it, and the epoch of its read point's timeline."""
         self._node = StorageClient(transport, address)
         self._volume, self._epoch, self._timeline_epoch = volume, epoch, timeline_epoch
         self._address = address
         self._stream: Stream | None = None
         self._receiver: asyncio.Task[None] | None = None
         self._waiting: dict[int, _Waiting] = {}
-        """The requests under way by their numbers, oldest first."""
+        """The requests in flight, keyed by ID, oldest first."""
         self._timer: asyncio.TimerHandle | None = None
         """One timer for all requests. A timer for each request would cost a tenth of a read."""
         self._last_id = 0
         self._unsent: dict[int, bytes] = {}
-        """The requests that wait for room in the stream, oldest first."""
+        """The requests that wait for space in the stream's write buffer, oldest first."""
         self._sender: asyncio.Task[None] | None = None
 
     async def read(self, wanted: GroupRead) -> list[Version]:
-        """Ask, and wait for the pages. Raises the error that comes instead."""
+        """Send a request, and wait for the pages. Raises the VolumeError of a failed read."""
         answers = asyncio.Queue[PagesAnswer]()
         self.ask(wanted, answers.put_nowait)
         if isinstance(answer := await answers.get(), VolumeError):
@@ -67,7 +71,7 @@ class NodeStream:
         return list(answer)
 
     def ask(self, wanted: GroupRead, on_answer: Callable[[PagesAnswer], None]) -> int:
-        """Send a request, and return its number. `on_answer` is called once, unless `forget` comes first."""
+        """Send a request, and return its ID. `on_answer` is called once, unless `forget` is called first."""
         self._last_id += 1
         if len(self._waiting) >= _UNDER_WAY_MAX:
             on_answer(VolumeBusy(f"read from {self._address}: {_UNDER_WAY_MAX} reads are under way"))
@@ -92,7 +96,7 @@ class NodeStream:
         return self._last_id
 
     def forget(self, id: int) -> None:
-        """Nobody needs the answer to this request any more."""
+        """Discard a request whose response is no longer needed."""
         self._waiting.pop(id, None)
         self._unsent.pop(id, None)
 
@@ -119,7 +123,7 @@ class NodeStream:
             waiting.on_answer(answer)
 
     def _give_up(self) -> None:
-        """Fail the requests whose deadline has passed. Come back at the next deadline."""
+        """Fail the requests whose deadline has passed, and set the timer for the next deadline."""
         self._timer = None
         loop = asyncio.get_running_loop()
         for id, waiting in list(self._waiting.items()):

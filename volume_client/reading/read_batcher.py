@@ -1,7 +1,8 @@
 """Reads pages from memory, from the local cache, or else from storage.
 
-The content of files is read in runs of neighbouring pages, with no work in Python for each page: `prefetch`, then `get_run`.
-`read` takes any pages, and holds them until all are there. Its calls in the same turn of the event loop share requests.
+File content is read in runs of adjacent pages, without per-page work in Python: `prefetch`, then `get_run`. `read`
+takes arbitrary pages, and holds them in the cache until all have arrived. Calls of `read` in the same iteration of the
+event loop share requests.
 """
 
 import asyncio
@@ -24,14 +25,16 @@ Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[Versions]]
 BeginFetch = Callable[[GroupId, list[PageNumber], Callable[[Versions | VolumeError], None]], None]
 
 _LARGE_REQUESTS_MAX: Final = 12
-"""Two large requests for each of six segments; more would only wait at the nodes. Tasks can add as many again."""
+"""Two large requests for each of six segments; more would only queue at the nodes. Tasks can add as many again."""
 
 _LARGE_PAGES: Final = 16
-"""A request for this many pages is a large one."""
+"""A request for at least this many pages counts as large."""
 
 
 @dataclass(slots=True, eq=False)
 class _Request:
+    """A batch of pages of one group that calls of `read` wait for."""
+
     group: GroupId
     done: asyncio.Future[None]
     pages: list[PageNumber] = field(default_factory=list)
@@ -39,6 +42,8 @@ class _Request:
 
 
 class ReadBatcher:
+    """The read path of a volume or read snapshot. It batches cache misses, and shares reads that are in flight."""
+
     def __init__(
         self,
         cache: PageCache,
@@ -51,32 +56,33 @@ class ReadBatcher:
         self.local: LocalCache | None = None
         self._pages_per_group = pages_per_group
         self._fetch = fetch
-        """Gets pages of one group from storage. Raises an error only if another attempt is useless."""
+        """Fetches pages of one group from storage, with retries. It raises only fatal errors."""
         self._begin_fetch = begin_fetch
-        """One attempt of `fetch`, without a task."""
+        """Makes one attempt of `fetch`, without a task."""
         self._lifetime = lifetime
         self._coming: dict[PageNumber, _Request] = {}
         self._gathering: dict[GroupId, _Request] = {}
-        """Requests of this turn of the event loop. They can take more pages."""
+        """The requests of this iteration of the event loop, which still accept more pages."""
         self._large = asyncio.Semaphore(_LARGE_REQUESTS_MAX)
         self._coming_runs: dict[CachedRun, None] = {}
         lifetime.ended.add_done_callback(self._give_up_runs)
 
     def use(self, local: LocalCache, source: CacheSource) -> None:
-        """Use the local cache until the volume or view is closed."""
+        """Use the local cache until the volume or read snapshot is closed."""
         self.local = local
         self._lifetime.spawn(local.serve(source)).add_done_callback(lambda _: setattr(self, "local", None))
 
     # Runs
 
     def get_run(self, run: range) -> bytes | memoryview | None:
-        """The content of neighbouring pages, if all are in memory."""
+        """Return the content of adjacent pages if all are in memory, or else None."""
         return self.cache.get_run(run)
 
     def read_local(self, run: range, done: Callable[[bytes | memoryview | None], None]) -> bool:
-        """Begin to read neighbouring pages straight from the local cache. False if it lacks some, or `prefetch` was quicker.
+        """Start to read adjacent pages directly from the local cache. Return False if it lacks some, or `prefetch` came
+        first.
 
-        Otherwise `done` gets their content as of that moment, or None. It must neither raise nor keep the content.
+        Otherwise `done` receives their content as of that call, or None. It must neither raise nor retain the content.
         """
         if not self.local or not self.local.has(run) or self.cache.expects(run.start):
             return False
@@ -84,10 +90,10 @@ class ReadBatcher:
         return True
 
     def prefetch(self, runs: Iterable[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
-        """Begin to bring neighbouring pages into memory. `keep`: store them in the local cache, too.
+        """Start to load adjacent pages into memory. With `keep`, store them in the local cache, too.
 
-        `then` is called once, perhaps at once, when no read of these pages is under way any more. They are then likely to be
-        in memory, but not certain. It must not raise.
+        `then` is called once, possibly before this returns, when no read of these pages is in flight. They are then
+        likely, but not certain, to be in memory. It must not raise.
         """
         awaited = []
         for pages in () if self._lifetime.ended.done() else runs:
@@ -100,11 +106,11 @@ class ReadBatcher:
             _call_after(awaited, then)
 
     def _request_pages_from(self, page: int) -> int:
-        """The most neighbouring pages that one request can have."""
+        """Return the maximum length of a request that begins at this page."""
         return min(READ_PAGES_MAX, self._pages_per_group - (page - 1) % self._pages_per_group)
 
     def _begin_run(self, run: CachedRun, keep: bool) -> None:
-        """A run gets its first attempt without a task, unless it may have to wait for other large requests."""
+        """Start to read a run. The first attempt needs no task, unless it may have to wait for other large requests."""
         may_wait = len(run.pages) >= _LARGE_PAGES and len(self._coming_runs) > _LARGE_REQUESTS_MAX
         if may_wait or (self.local and self.local.has_any(run.pages)):
             self._lifetime.spawn(self._bring_run(run, keep))
@@ -113,9 +119,7 @@ class ReadBatcher:
         group = group_of(pages[0], self._pages_per_group)
         try:
             self._begin_fetch(group, self._as_stored(group, pages), partial(self._on_fetched, run, keep))
-        except (
-            Exception
-        ):  # the task meets the same error and reports it; otherwise the run would never arrive
+        except Exception:  # the task hits the same error and reports it; otherwise the run would never arrive
             self._lifetime.spawn(self._bring_run(run, keep))
 
     def _on_fetched(self, run: CachedRun, keep: bool, answer: Versions | VolumeError) -> None:
@@ -150,10 +154,10 @@ class ReadBatcher:
         for run in list(self._coming_runs):
             self._finish_run(run, None)
 
-    # Any pages
+    # Arbitrary pages
 
     async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
-        """The pages' content at the moment of return. Waits for storage without limit."""
+        """Return the pages' content, current at the time of return. The wait for storage has no timeout."""
         cache = self.cache
         cache.hold(pages)
         try:
@@ -169,7 +173,7 @@ class ReadBatcher:
             cache.trim()
 
     def _request(self, pages: Iterable[PageNumber]) -> list[_Request]:
-        """The requests that fetch these pages. Pages that no request fetches yet get one."""
+        """Return the requests that fetch these pages. Pages that are not in flight yet are added to a request."""
         requests: dict[_Request, None] = {}
         for page in pages:
             request = self._coming.get(page)
@@ -209,16 +213,18 @@ class ReadBatcher:
                 del self._coming[page]
             request.done.set_result(None)
 
-    # Both
+    # Shared by both
 
     async def _load(
         self, group: GroupId, pages: Sequence[PageNumber], changed: Callable[[], Collection[int]] | None
     ) -> Versions:
-        """Ascending pages from the local cache or else from storage, each as it was at some moment of this call.
+        """Load ascending pages from the local cache or else from storage. Each was current at some time during this call.
 
-        `changed` names at least the pages that may have newer content by then. If it is None, the local cache gets no pages.
+        `changed` returns a superset of the pages that may be stale by then. If it is None, the local cache admits no
+        pages.
         """
-        # Pages from the local cache have no LSN, so their next change is logged whole. The log never builds on the local disk.
+        # Pages from the local cache have no LSN, so their next change is logged as a full-page image. The log never
+        # depends on the local disk.
         run = range(pages[0], pages[-1] + 1)
         if self.local and len(run) == len(pages) and (data := await self.local.read_run(run)):
             return Versions(bytes(len(run)), data)
@@ -235,7 +241,7 @@ class ReadBatcher:
         return Versions.of(versions[page] for page in pages)
 
     def _as_stored(self, group: GroupId, pages: list[PageNumber]) -> list[PageNumber]:
-        """The numbers by which storage knows these pages of the group."""
+        """Translate the volume's page numbers into those that storage uses within the group."""
         base = page_base(group, self._pages_per_group)
         return [PageNumber(page - base) for page in pages] if base else pages
 

@@ -1,1 +1,1 @@
-"""Turns commits into log, sends it to the storage nodes, counts their answers, and keeps the writer's lease."""
+"""Encodes commits as log, sends it to the storage nodes, counts acknowledgements, and renews the writer's lease."""

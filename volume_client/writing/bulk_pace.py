@@ -1,8 +1,8 @@
-"""Makes bulk work wait for nodes that are slow for a moment.
+"""Throttles bulk writes while a storage node is briefly slow.
 
-If a node's queue overflows, the node must fetch the missed log from its peers, which costs more than a short wait. So
-bulk work waits for slow nodes between its portions, but on average it writes at least 20 MiB/s. Time in which it did
-not wait is saved for later, because a node that writes a layer takes no log for a while.
+If a node's send queue overflows, the node must fetch the missed log from its peers, which costs more than a short wait.
+Bulk writes therefore wait for slow nodes between batches, but average at least 20 MiB/s. Unused waiting time
+accumulates as credit, because a node that is writing a layer accepts no log for a while.
 """
 
 import asyncio
@@ -20,6 +20,8 @@ _LOOK_S: Final = 0.005
 
 
 class BulkThrottle:
+    """A token bucket of waiting time, which bulk writes earn by the byte and spend on slow nodes."""
+
     def __init__(self, nodes: Mapping[str, NodeClient], clock: Clock) -> None:
         self._nodes = nodes
         self._clock = clock
@@ -27,9 +29,9 @@ class BulkThrottle:
         self._bytes_before = 0
 
     async def give_way(self, bytes_written: int) -> None:
-        """Call this between portions of bulk work. Waits for slow nodes, at most for the saved time.
+        """Wait for slow nodes, for at most the accumulated credit. Call this between the batches of a bulk write.
 
-        `bytes_written`: the log that the volume has written so far.
+        `bytes_written` is the total log that the volume has written so far.
         """
         earned_s = (bytes_written - self._bytes_before) / _BYTES_PER_S_MIN
         self._bytes_before = bytes_written

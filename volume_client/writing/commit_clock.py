@@ -1,4 +1,4 @@
-"""The time that a writer stamps on its commits. It is the deployment's time, even if this machine's clock is wrong."""
+"""The clock for commit stamps. It shows the deployment's time, even if this machine's clock is wrong."""
 
 from contextlib import suppress
 from typing import Final
@@ -14,23 +14,23 @@ _COMPARE_S: Final = 10.0
 
 
 class CommitClock:
-    """This machine's wall clock, plus its last measured difference from the control plane's."""
+    """This machine's wall clock, plus its last measured offset from the control plane's clock."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.correction_s = 0.0
         self._compared_s = clock.monotonic()
         self._start_s = clock.now() - clock.monotonic()
-        """The wall time at which the monotonic clock began. It changes when the wall clock is set."""
+        """The wall-clock time at which the monotonic clock started. It changes when the wall clock is stepped."""
 
     def now(self) -> float:
         return self._clock.now() + self.correction_s
 
     def note(self, deployment_s: float, asked_s: float) -> None:
-        """Take the time in an answer of the control plane. `asked_s`: when it was asked, by the monotonic clock."""
+        """Update the offset from the time in a control plane response. `asked_s` is the monotonic time of the request."""
         if not deployment_s:  # an older control plane
             return
-        # The control plane has read its clock at some moment of the request, so the difference lies in a range.
+        # The control plane read its clock at some time during the request, so the offset lies in a range.
         least_s = deployment_s - self._clock.now()
         most_s = least_s + self._clock.monotonic() - asked_s
         if least_s - SKEW_S <= 0 <= most_s + SKEW_S:
@@ -40,18 +40,18 @@ class CommitClock:
             events.warning("clock.corrected", by_s=round(least_s, 3))
 
     def is_due(self) -> bool:
-        """Is it time to compare the clocks again? Call this at each heartbeat."""
+        """Return whether the clocks should be compared again. Call this at each heartbeat."""
         monotonic_s = self._clock.monotonic()
         before_s, self._start_s = self._start_s, self._clock.now() - monotonic_s
         if abs(self._start_s - before_s) > SKEW_S:
-            self.correction_s = 0.0  # it was measured against the clock's old setting
+            self.correction_s = 0.0  # it was measured before the clock was stepped
         elif monotonic_s - self._compared_s < _COMPARE_S:
             return False
         self._compared_s = monotonic_s
         return True
 
     async def compare(self, control: VolumeControl) -> None:
-        """While the control plane is down, the last correction stays."""
+        """Measure the offset again. While the control plane is down, the last correction stays in use."""
         asked_s = self._clock.monotonic()
         with suppress(VolumeError):
             self.note((await control.look()).clock_s, asked_s)

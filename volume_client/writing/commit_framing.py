@@ -1,6 +1,6 @@
-"""Turns the pages of a commit into frames: with _framing.c, or else with its twins in redo.py and frames.py.
+"""Encodes the pages of a commit as frames: with _framing.c, or else with the Python fallback in redo.py and frames.py.
 
-The module calls lz4 inside the Python package of that name, so both ways give the same bytes.
+The C module calls lz4 inside the Python package of that name, so both produce the same bytes.
 """
 
 import os
@@ -35,7 +35,7 @@ class FramedCommit(NamedTuple):
     """A commit that is ready to be sent."""
 
     pages: list[PageNumber]
-    """Those whose content is new, in the order of their LSNs."""
+    """The pages that have changed, in LSN order."""
     commit: SentCommit
     frames: list[Frame]
 
@@ -43,7 +43,7 @@ class FramedCommit(NamedTuple):
 def frame_commit(
     pages: Mapping[PageNumber, bytes], redo: Redo, framer: Framer, time_s: float, size_pages: int, vdl: Lsn
 ) -> FramedCommit | None:
-    """None if no page has new content."""
+    """Encode a commit. Return None if no page has changed."""
     if frame_pages is None:
         if not (changes := redo.changes_of(pages, time_s, size_pages)):
             return None

@@ -1,10 +1,10 @@
-"""Computes how far the volume is durable from what the segments have acknowledged. Pure.
+"""Computes the PGCLs and the VDL from the acknowledgements of the segments. Pure.
 
     PGCL   per group: four of six segments hold every record up to here
     VDL    per volume: every commit up to here is complete
 
-A commit is complete when, in each group that it changes, the PGCL has reached the commit's last record. The VDL moves
-from the end of one commit to the end of the next, and never back:  VDL <= last sent LSN.
+A commit is complete when, in each group that it changes, the PGCL has reached the commit's last record. The VDL
+advances from the end of one commit to the end of the next, never decreases, and never exceeds the last sent LSN.
 """
 
 from collections import deque
@@ -16,6 +16,8 @@ from volume.quorum_set import QuorumSet
 
 
 class SentCommit(NamedTuple):
+    """The LSNs that must be acknowledged for one commit to be durable."""
+
     lsn: Lsn
     """The LSN of the commit's last record, its consistency point."""
     ends: tuple[tuple[GroupId, Lsn], ...]
@@ -23,22 +25,24 @@ class SentCommit(NamedTuple):
 
 
 class DurableFrontier:
+    """The writer's view of durability: each segment's SCL, each group's PGCL, and the VDL."""
+
     def __init__(self, vdl: Lsn) -> None:
         self.vdl = vdl
         self.last_sent = vdl
         self.changes_heard = 0
-        """Grows whenever a group's members change. Then every node must hear which members we know."""
+        """A counter of membership changes. After each one, the writer sends its membership epochs to every node."""
         self.groups: dict[GroupId, QuorumSet] = {}
         """The members of each group."""
         self.scl: dict[GroupId, dict[str, Lsn]] = {}
-        """By group and node: the segment's SCL, as last heard."""
+        """The last reported SCL of each segment, by group and node."""
         self.pgcl: dict[GroupId, Lsn] = {}
         self.durable_end: dict[GroupId, Lsn] = {}
-        """By group: its last record at or below the VDL. A segment that is complete up to there can answer."""
+        """Each group's last record at or below the VDL. A segment whose SCL has reached it can serve reads."""
         self._commits: deque[SentCommit] = deque()
 
     def add_group(self, group: GroupId, members: QuorumSet, end: Lsn) -> None:
-        """Begin to count for a group. Its records up to `end` are durable."""
+        """Start to track a group. Its records up to `end` are durable."""
         assert group not in self.scl
         self.groups[group] = members
         self.scl[group] = {member.node: LSN_ZERO for member in members.members}
@@ -46,15 +50,15 @@ class DurableFrontier:
         self.durable_end[group] = end
 
     def change_members(self, group: GroupId, members: QuorumSet) -> bool:
-        """The group has other members from now on. Returns True if this moved the VDL, which never goes back."""
+        """Apply a new membership of the group. Return True if this has advanced the VDL."""
         before = self.groups[group].epoch
         assert members.epoch > before
         self.changes_heard += 1
         self.groups[group] = members
-        # If we missed a change in between, a node may have another segment now, and must tell its SCL again.
+        # If we missed an intermediate change, a node may now host a different segment, and must report its SCL again.
         known = self.scl[group] if members.epoch == before + 1 else {}
         self.scl[group] = {
-            # The node of a replacement may have had an earlier segment. The SCL of that segment does not count.
+            # The node of a replacement may have hosted an earlier segment, whose SCL does not count.
             member.node: LSN_ZERO if member.filling else known.get(member.node, LSN_ZERO)
             for member in members.members
         }
@@ -66,17 +70,17 @@ class DurableFrontier:
         self._commits.append(commit)
 
     def on_acknowledged(self, group: GroupId, node: str, scl: Lsn) -> bool:
-        """Take one acknowledgement. Returns True if it moved the VDL. Late and repeated ones change nothing."""
+        """Record one acknowledgement. Return True if it has advanced the VDL. Late and duplicate ones have no effect."""
         seen = self.scl[group]
         if scl <= seen.get(node, scl):
-            return False  # it is known, or its node is no member any more
+            return False  # it is a duplicate, or its node is no longer a member
         seen[node] = scl
         return scl > self.pgcl[group] and self._recount(group)
 
     def on_joined(self, group: GroupId, node: str, scl: Lsn) -> bool:
-        """A segment begins to take our log, and tells its SCL. Returns True if this moved the VDL.
+        """Record the SCL of a segment that starts to receive our log. Return True if this has advanced the VDL.
 
-        If the segment's disk has lost log, the SCL is lower than before. Then unfinished commits need other segments.
+        If the segment's disk has lost log, the SCL is lower than before. Commits in flight then need other segments.
         """
         if node not in self.scl[group]:
             return False

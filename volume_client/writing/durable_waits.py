@@ -1,4 +1,4 @@
-"""Functions to call when a commit is durable. Pure."""
+"""Callbacks that wait for a commit to become durable. Pure."""
 
 import heapq
 from collections.abc import Callable
@@ -7,17 +7,19 @@ from volume.ids import Lsn
 
 
 class DurableWaits:
+    """A priority queue of callbacks, ordered by the LSN that each one waits for."""
+
     def __init__(self) -> None:
         self._waiting: list[tuple[Lsn, int, Callable[[], None]]] = []
         self._count = 0
-        """Functions that wait for the same LSN are called in the order of this number."""
+        """A sequence number, so that callbacks for the same LSN run in the order in which they were added."""
 
     def add(self, lsn: Lsn, call: Callable[[], None]) -> None:
         self._count += 1
         heapq.heappush(self._waiting, (lsn, self._count, call))
 
     def on_vdl(self, vdl: Lsn) -> None:
-        """Call the functions whose commit is durable now."""
+        """Run the callbacks whose commits are now durable."""
         waiting = self._waiting
         while waiting and waiting[0][0] <= vdl:
             heapq.heappop(waiting)[2]()

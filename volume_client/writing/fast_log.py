@@ -1,4 +1,5 @@
-"""The volume's part of the writer's fast path (db_instance/fast_commit.py): lends the end of the log, and books new commits."""
+"""The volume's side of the writer's fast path (db_instance/fast_commit.py): lends it the log's end, and records its
+commits."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
@@ -22,11 +23,11 @@ from volume_client.writing.thrifty_quorum import HEDGE_S, ThriftyQuorum
 events = get_logger("volume_client.writing.fast_log")
 
 QUICK_COMMIT_S: Final = 0.004
-"""A run lets the event loop wait this long for a commit. With slower commits, it would gain nothing."""
+"""A run blocks the event loop for at most this long for a commit. With slower commits, the fast path would gain nothing."""
 
 
 class LogEnd(NamedTuple):
-    """Where the next commit continues the log of one group. All earlier commits are durable."""
+    """The position at which the next commit continues the log of one group. All earlier commits are durable."""
 
     volume: VolumeId
     epoch: Epoch
@@ -37,41 +38,45 @@ class LogEnd(NamedTuple):
     vdl: Lsn
     stamp: int
     stamp_offset_us: int
-    """A commit's stamp is the wall clock plus this, but not less than the stamp before it, which is `stamp` at first."""
+    """A commit's stamp is the wall clock plus this offset, but at least the previous stamp, which is initially `stamp`."""
     size_pages: int
     page_base: int = 0
-    """Records name a page by its number less this."""
+    """A record stores its page number minus this offset."""
 
 
 class LogGrant(NamedTuple):
+    """What a run of the fast path may use: the end of one group's log, and the streams to four of its nodes."""
+
     end: LogEnd
     clients: Sequence[NodeClient]
     streams: Sequence[Stream]
-    """Of the four clients. A commit is durable when all of them have acknowledged it."""
+    """The streams of the four clients. A commit is durable when all of them have acknowledged it."""
     hedge_s: float
     blocking_s: float
-    """How long the event loop's other work waits for a commit that is under way."""
+    """How long the event loop's other work waits for a commit in flight."""
 
 
 class LogReport(NamedTuple):
-    """The commits of a run, one frame each. All but the last one are durable."""
+    """The commits of a run, one frame each. All of them are durable, except possibly the last."""
 
     frames: bytes
     frame_sizes: Sequence[int]
     commit_times: Sequence[float]
-    """Of those that are durable."""
+    """The latencies of the durable commits."""
     vdl: Lsn
     last_lsn: Lsn
     stamp: int
     pages: Sequence[tuple[PageNumber, Lsn, bytes]]
-    """The newest version of each page that they have changed."""
+    """The newest version of each page that the commits have changed."""
     scls: Sequence[Lsn]
-    """By stream: the highest acknowledgement, or 0."""
+    """The highest SCL that each stream has acknowledged, or 0."""
     waited_s: float
     """How long ago the last commit was sent, if it is not durable."""
 
 
 class FastLog:
+    """Grants the end of the log to the fast path, and applies each run's report to the writer's state."""
+
     def __init__(
         self,
         opened: OpenResult,
@@ -142,6 +147,6 @@ class FastLog:
             client.on_acknowledged(group, scl)
 
     def abandon(self, error: Exception) -> None:
-        """A run has ended without a report. It may have used LSNs, so the volume must be opened again."""
+        """Fail the volume after a run without a report. The run may have used LSNs, so the volume must be reopened."""
         events.error("volume.bug", exc_info=error)
         self._lifetime.end(Internal(f"the fast path failed: {type(error).__name__}: {error}"))

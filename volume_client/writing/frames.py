@@ -1,8 +1,8 @@
-"""Turns a commit's changes into frames of log, and keeps the frames until a write quorum has them. Pure.
+"""Encodes a commit's changes as log frames, and retains the frames until a write quorum has them. Pure.
 
-Records are numbered in the order of the changes. Each protection group has its own chain: a record names the one
-before it in its group. When a segment's stream breaks, the writer sends the kept frames again. Older frames are on a
-write quorum, and the segment fetches them from there.
+Records get their LSNs in the order of the changes. Each protection group has its own chain: a record points back to the
+previous record of its group. When a segment's stream fails, the writer resends the retained frames. Older frames are on
+a write quorum, from which the segment fetches them by gossip.
 """
 
 from collections import defaultdict, deque
@@ -27,12 +27,16 @@ class Change(NamedTuple):
 
 
 class Frame(NamedTuple):
+    """An encoded frame, with its group and its last LSN."""
+
     group: GroupId
     last_lsn: Lsn
     data: bytes
 
 
 class Framer:
+    """Allocates LSNs, links each group's chain, and encodes changes as frames."""
+
     def __init__(self, volume: VolumeId, epoch: Epoch, pages_per_group: int, next_lsn: Lsn) -> None:
         self._volume = volume
         self._epoch = epoch
@@ -49,16 +53,16 @@ class Framer:
         self._ends[group] = end
 
     def lsns_left(self, vdl: Lsn) -> int:
-        """How many LSNs the writer may use now. They end at the allocation limit above the VDL."""
+        """Return how many LSNs the writer may still allocate before it reaches the allocation limit above the VDL."""
         return max(vdl, self._floor) + LSN_ALLOCATION_LIMIT - self.next_lsn + 1
 
     def skip_to(self, group: GroupId, end: Lsn) -> None:
-        """The fast path has numbered the next records, all of this group, up to `end`."""
+        """Skip the LSNs up to `end`, which the fast path has allocated, all in this group."""
         assert end >= self.next_lsn
         self._ends[group], self.next_lsn = end, Lsn(end + 1)
 
     def frames_of(self, changes: Sequence[Change], vdl: Lsn) -> tuple[SentCommit, list[Frame]]:
-        """Number the changes of one commit, in order, and put them into frames."""
+        """Assign LSNs to the changes of one commit, in order, and encode them as frames."""
         assert changes[-1].flags & FLAG_CPL, "a commit's last record says that it is complete"
         assert len(changes) <= self.lsns_left(vdl)
         lsn, ends, bases, pages_per_group = self.next_lsn, self._ends, self._bases, self._pages_per_group
@@ -84,11 +88,11 @@ class Framer:
         return self._volume, self._epoch, self._pages_per_group, self.next_lsn
 
     def chain_of(self, group: GroupId) -> tuple[Lsn, int]:
-        """The group's last record, and its `page_base`."""
+        """Return the group's last record, and its `page_base`."""
         return self._ends[group], self._bases[group]
 
     def on_framed(self, changes: int, frames: Iterable[Frame], vdl: Lsn) -> SentCommit:
-        """These frames hold the next commit, which has this many changes."""
+        """Advance past the next commit, which has this many changes and was encoded as these frames."""
         assert changes <= self.lsns_left(vdl)
         ends = {frame.group: frame.last_lsn for frame in frames}
         self._ends.update(ends)
@@ -97,7 +101,7 @@ class Framer:
 
 
 class Unacknowledged:
-    """Frames that no write quorum of their group has yet."""
+    """The frames that no write quorum of their group has acknowledged yet."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
@@ -109,7 +113,7 @@ class Unacknowledged:
             self.size_bytes += len(frame.data)
 
     def release(self, group: GroupId, pgcl: Lsn) -> None:
-        """A write quorum has the group's records up to `pgcl`."""
+        """Discard the group's frames up to `pgcl`, which a write quorum has."""
         frames = self._frames.get(group)
         while frames and frames[0].last_lsn <= pgcl:
             self.size_bytes -= len(frames.popleft().data)

@@ -1,10 +1,10 @@
-"""A writer's lease: how long it may answer reads. Until then, no newer writer acknowledges a commit. Pure.
+"""The writer's lease: how long it may serve reads. Until it expires, no newer writer acknowledges a commit. Pure.
 
-At each beat, storage nodes confirm the writer's epoch. The beat says how long the confirmation holds. The writer counts
-from the moment when it sent the beat, and the node from the arrival. The lease needs four of the six slots of group 0.
-A newer writer needs promises from three of these slots, so at least one of them tells the newer writer how long to wait
-(opening.py). If fewer than four slots answer, the control plane can prolong the lease instead: it confirms that it has
-granted no newer epoch.
+At each heartbeat, storage nodes confirm the writer's epoch for the duration that the heartbeat requests. The writer
+measures that duration from sending the heartbeat, and the node from its arrival. The lease needs four of the six slots
+of group 0. A newer writer needs promises from three of these slots, so at least one of them tells it how long to wait
+(opening.py). If fewer than four slots respond, the control plane can extend the lease instead, by confirming that it
+has granted no newer epoch.
 """
 
 from collections.abc import Callable
@@ -15,6 +15,8 @@ from volume.quorum_set import QuorumSet
 
 
 class Lease:
+    """The expiry of the writer's lease, computed from the confirmations of storage nodes and the control plane."""
+
     def __init__(self, on_longer: Callable[[], None] = lambda: None) -> None:
         self._on_longer = on_longer
         self._confirmed_us: dict[str, Lsn] = {}
@@ -22,18 +24,19 @@ class Lease:
         self.until_s = 0.0
 
     def on_confirmed(self, node: str, end_us: int, members: QuorumSet) -> None:
-        """A storage node has answered a beat. `end_us`: the end of the lease that the beat asked for, by our clock."""
+        """Record a node's confirmation of a heartbeat. `end_us` is the expiry that the heartbeat requested, by our
+        clock."""
         if end_us > self._confirmed_us.get(node, 0):
             self._confirmed_us[node] = Lsn(end_us)
-            if end_us / 1e6 > self.until_s:  # otherwise it cannot make the lease longer
+            if end_us / 1e6 > self.until_s:  # otherwise it cannot extend the lease
                 self.on_members(members)
 
     def on_members(self, members: QuorumSet) -> None:
-        """Count as for LSNs: the lease reaches as far as four slots have confirmed it, with all their members."""
+        """Recompute the expiry like a PGCL: the latest time that four slots have confirmed, with all their members."""
         self._end_at(max(self._granted_s, members.complete_lsn(self._confirmed_us) / 1e6))
 
     def on_granted(self, sent_s: float) -> None:
-        """The control plane has granted no newer epoch. `sent_s`: when it was asked, by our clock."""
+        """Extend the lease, since the control plane has granted no newer epoch. `sent_s` is when we asked, by our clock."""
         self._granted_s = max(self._granted_s, sent_s + LEASE_S)
         self._end_at(max(self.until_s, self._granted_s))
 

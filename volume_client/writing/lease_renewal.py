@@ -1,4 +1,4 @@
-"""Prolongs the writer's lease (lease.py). If too few storage nodes confirm it, it asks the control plane."""
+"""Renews the writer's lease (lease.py), through the control plane if too few storage nodes confirm it."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,6 +13,8 @@ from volume_client.writing.lease import Lease
 
 
 class LeaseRenewer:
+    """Owns the writer's lease: sets the heartbeat interval and the lease duration, and falls back to the control plane."""
+
     def __init__(
         self,
         epoch: Epoch,
@@ -21,7 +23,7 @@ class LeaseRenewer:
         lifetime: Lifetime,
         on_layout: Callable[[VolumeLayout], None],
     ) -> None:
-        """`on_layout` is called with each answer of the control plane."""
+        """`on_layout` is called with each response of the control plane."""
         self._longer = asyncio.Event()
         self.lease = Lease(self._longer.set)
         self._pause_s = HEARTBEAT_S
@@ -33,13 +35,17 @@ class LeaseRenewer:
         self._asking: asyncio.Task[None] | None = None
 
     def pace(self, *, commits: bool) -> float:
-        """Choose the pause until the next beat. With quick beats, a shorter lease outlasts the same standstill, and a
-        newer writer waits less. An idle writer saves that work."""
+        """Choose the interval until the next heartbeat.
+
+        With frequent heartbeats, a shorter lease survives the same stall, so a newer writer waits less. An idle writer
+        saves that work.
+        """
         self._pause_s = BUSY_HEARTBEAT_S if commits else HEARTBEAT_S
         return self._pause_s
 
     def wanted(self) -> tuple[int, int]:
-        """For a beat that is sent now: the lease's length in milliseconds, and its end in microseconds of our clock."""
+        """Return the lease that a heartbeat requests now: its duration in milliseconds, and its expiry in microseconds
+        of our clock."""
         length_ms = int(1000 * min(LEASE_S, self._pause_s + STANDSTILL_S))
         return length_ms, int(1e6 * self._clock.monotonic()) + 1000 * length_ms
 
@@ -49,12 +55,12 @@ class LeaseRenewer:
             await self._longer.wait()
 
     def renew_if_short(self) -> None:
-        """Call this at each beat. Asks the control plane if storage alone does not prolong the lease."""
+        """Ask the control plane if storage alone is not extending the lease. Call this at each heartbeat."""
         if self.lease.until_s - self._clock.monotonic() < LEASE_S / 2:
             self.ask_control()
 
     def ask_control(self) -> None:
-        """Ask for the members of all groups, and whether our epoch is still the newest one."""
+        """Ask in the background for all memberships, and whether our epoch is still the newest."""
         if self._asking is None or self._asking.done():
             self._asking = self._lifetime.spawn(self._confirm_with_control())
 
@@ -65,6 +71,6 @@ class LeaseRenewer:
         except StaleEpoch:
             raise
         except VolumeError:
-            return  # the control plane may be down: then only storage prolongs the lease
+            return  # the control plane may be down; then only storage extends the lease
         self.lease.on_granted(sent)
         self._on_layout(layout)

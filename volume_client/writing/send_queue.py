@@ -1,7 +1,7 @@
-"""The frames that one storage node gets: those that wait, and those that are sent but not acknowledged. Pure.
+"""The send queue and the flow control for one storage node. Pure.
 
-Frames are sent in the order of their commits. Sending stops while too many bytes are unacknowledged. When the queue
-grows too long, it drops the frames that a write quorum has. The node's segments then fetch them from their peers.
+Frames are sent in commit order. Sending stops while too many bytes are unacknowledged. When the queue grows too long,
+it drops the frames that a write quorum has, and the node's segments fetch them from their peers.
 """
 
 from collections import deque
@@ -28,28 +28,30 @@ class Batch:
             self.groups.add(frame.group)
             self.size_bytes += len(frame.data)
         self.message = b""
-        """The encoded message. The first node that needs the message keeps it here for the others."""
+        """The encoded message, cached by the first client that needs it."""
 
 
 def batches_of(frames: Sequence[Frame]) -> Iterable[Batch]:
-    """The frames in batches that fit a message each."""
+    """Split the frames into batches that each fit into one message."""
     if len(frames) == 1:
         return [Batch(frames)]
     return map(Batch, portions(frames, APPEND_MESSAGE_BYTES_MAX, lambda frame: len(frame.data)))
 
 
 class SendQueue:
+    """The frames for one storage node that are queued, and those that are sent but not acknowledged."""
+
     def __init__(self, pgcl: Mapping[GroupId, Lsn]) -> None:
         self.waiting_bytes = 0
         self.groups: set[GroupId] = set()
-        """The groups that the stream carries. Frames of other groups are left out."""
+        """The groups that the stream carries. Frames of other groups are omitted."""
         self._pgcl = pgcl
         self._waiting: deque[Batch] = deque()
         self._sent: dict[GroupId, deque[Frame]] = {}
         self._sent_bytes = 0
 
     def begin(self, groups: Iterable[GroupId], frames: Iterable[Frame]) -> None:
-        """Begin a new stream. It carries these groups, and begins with these frames."""
+        """Reset the queue for a new stream, which carries these groups and starts with these frames."""
         self.groups = set(groups)
         self._waiting = deque(Batch([frame]) for frame in sorted(frames, key=lambda frame: frame.last_lsn))
         self.waiting_bytes = sum(batch.size_bytes for batch in self._waiting)
@@ -57,17 +59,17 @@ class SendQueue:
         self._sent_bytes = 0
 
     def leave(self, group: GroupId) -> None:
-        """Send no more frames of this group, and wait for no more acknowledgements of it."""
+        """Stop sending this group's frames, and stop waiting for its acknowledgements."""
         self.groups.discard(group)
         for frame in self._sent.pop(group, ()):
             self._sent_bytes -= len(frame.data)
 
     def is_open_for(self, group: GroupId) -> bool:
-        """Would a batch of this group pass?"""
+        """Return whether a batch of this group could be sent immediately."""
         return not self._waiting and self._sent_bytes < _WINDOW_BYTES and group in self.groups
 
     def passes(self, batch: Batch) -> bool:
-        """May the whole batch be sent now, without waiting in the queue? If so, it counts as sent."""
+        """Return whether the whole batch can bypass the queue. If so, record it as sent."""
         if self._waiting or self._sent_bytes >= _WINDOW_BYTES or not self.groups >= batch.groups:
             return False
         for frame in batch.frames:
@@ -76,7 +78,7 @@ class SendQueue:
         return True
 
     def offer(self, batch: Batch) -> int:
-        """Add the batch at the end. Returns how many batches were dropped because a write quorum has them."""
+        """Enqueue the batch. Return how many batches were dropped on overflow because a write quorum has them."""
         if not self.groups >= batch.groups:
             batch = Batch([frame for frame in batch.frames if frame.group in self.groups])
         if not batch.frames:
@@ -96,7 +98,7 @@ class SendQueue:
         return any(frame.last_lsn > self._pgcl[frame.group] for frame in batch.frames)
 
     def take(self) -> list[Batch]:
-        """The next batches, as many as fit into a message. None while too many bytes are unacknowledged."""
+        """Dequeue as many batches as fit into one message, or none while the send window is full."""
         waiting = self._waiting
         taken: list[Batch] = []
         if self._sent_bytes >= _WINDOW_BYTES:
@@ -114,7 +116,7 @@ class SendQueue:
         return taken
 
     def on_acknowledged(self, group: GroupId, scl: Lsn) -> bool:
-        """Returns True if `take` may go on because of this."""
+        """Record an acknowledgement. Return True if it has reopened the send window."""
         sent = self._sent[group]
         was_full = self._sent_bytes >= _WINDOW_BYTES
         while sent and sent[0].last_lsn <= scl:

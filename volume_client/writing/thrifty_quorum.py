@@ -1,8 +1,9 @@
-"""Sends small commits at once to only four storage nodes, and to the other two in batches.
+"""Sends small commits immediately to only four storage nodes, and to the other two in batches.
 
-A commit first goes to all six nodes. The four that acknowledge it first get the next commits at once, and the others get
-them every BATCH_S. The four are chosen again after a few batches, after a pause, and when a commit is not durable within
-HEDGE_S. So a lone commit reaches every node at once, and a slow node soon leaves the four.
+A commit first goes to all six nodes. The four that acknowledge it first receive the next commits immediately, and the
+others receive them every BATCH_S. The four are chosen again after a few batches, after an idle period, and when a
+commit is not durable within HEDGE_S. An isolated commit therefore reaches every node immediately, and a slow node is
+soon replaced among the four.
 """
 
 import asyncio
@@ -27,13 +28,15 @@ _SMALL_BYTES_MAX: Final = 64 * KIB
 
 
 class ThriftyQuorum:
+    """Decides which nodes receive each commit immediately, and hedges to all nodes when a commit is late."""
+
     def __init__(self, clients: Mapping[str, NodeClient], log: LogWriter) -> None:
         self.hedges = 0
         self._clients = clients
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._chosen: dict[GroupId, list[NodeClient]] = {}
-        """By group: the four nodes. A group that is missing sends to all."""
+        """The four chosen nodes of each group. A group without an entry sends to all nodes."""
         self._choosing: set[GroupId] = set()
         self._batch_timer: asyncio.TimerHandle | None = None
         self._hedge_timer: asyncio.TimerHandle | None = None
@@ -43,7 +46,7 @@ class ThriftyQuorum:
         return bool(self._chosen)
 
     def chosen(self, group: GroupId) -> Sequence[NodeClient]:
-        """The four nodes that get the group's commits at once; none while all nodes do."""
+        """Return the four nodes that receive the group's commits immediately, or none while all nodes do."""
         return self._chosen.get(group, ())
 
     def send(self, batch: Batch) -> None:
@@ -60,14 +63,14 @@ class ThriftyQuorum:
             self._choosing |= batch.groups - self._chosen.keys()
 
     def defer(self, batch: Batch, sent_to: Sequence[NodeClient]) -> None:
-        """These nodes have got the batch. The others get it later."""
+        """Queue the batch for all nodes except `sent_to`, which have already received it."""
         for client in self._clients.values():
             if client not in sent_to:
                 client.defer(batch)
         self._watch_oldest_commit()
 
     def on_progress(self) -> None:
-        """The VDL has moved."""
+        """Handle an advance of the VDL: choose the four nodes where that is due, and restart the hedge timer."""
         frontier = self._log.frontier
         for group in self._choosing:
             if not frontier.groups[group].is_changing:
@@ -83,7 +86,7 @@ class ThriftyQuorum:
             self._watch_oldest_commit()
 
     def use_all(self) -> None:
-        """Send the deferred frames, and the next commits to all nodes."""
+        """Flush the deferred frames, and send the next commits to all nodes."""
         for timer in (self._batch_timer, self._hedge_timer):
             if timer is not None:
                 timer.cancel()
