@@ -5,13 +5,16 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import closing, suppress
-from typing import Any, Final, cast
+from functools import partial
+from typing import Any, Final
 
 from cluster.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger
+from runtime.loops import poll_until
+from runtime.rpc.pipe import PipeEnd
 from volume.limits import CALL_TIMEOUT_S
 
 events = get_logger("endpoints")
@@ -27,71 +30,41 @@ _AGAIN_S: Final = 0.2
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
 
 
-class _Connection(asyncio.Protocol):
-    """One of the two connections that link a client to its instance. Each sends what the other receives."""
+class _Connection(PipeEnd):
+    """One of the two connections that link a client to its instance. Each direction can be closed separately."""
 
     def __init__(self) -> None:
+        super().__init__()
         self._heard_s = 0.0
         """When the last data arrived."""
-        self._transport: asyncio.Transport | None = None
-        self._other: _Connection | None = None
-        self._has_ended = False
-        """Whether the peer has sent EOF."""
-        self._early = b""
-        """Data that arrived before `join`."""
+        self._peer: _Connection | None = None
+        self._has_eof = False
 
-    @property
-    def transport(self) -> asyncio.Transport:
-        assert self._transport is not None
-        return self._transport
-
-    def join(self, other: "_Connection") -> None:
-        """From now on, each half sends what the other half receives."""
-        self._other, other._other = other, self
-        self.transport.write(other._early)
-        other.transport.write(self._early)
-        for half in (self, other):
-            if half._has_ended:
-                half._pass_end_on()
-            half.transport.resume_reading()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's are no subclass
+    def link(self, peer: "_Connection") -> None:
+        """Join the two connections, and forward an EOF that has arrived before."""
+        self._peer, peer._peer = peer, self
+        self.join(peer)
+        for half in (self, peer):
+            if half._has_eof:
+                half._forward_eof()
 
     def data_received(self, data: bytes) -> None:
         self._heard_s = time.monotonic()
-        if self._other is not None:
-            self._other.transport.write(data)
-        else:
-            self._early += data
-            self.transport.pause_reading()
+        super().data_received(data)
 
     def eof_received(self) -> bool:
-        self._has_ended = True
-        if self._other is not None:
-            self._pass_end_on()
+        self._has_eof = True
+        if self._peer is not None:
+            self._forward_eof()
         return True  # the other direction stays open
 
-    def pause_writing(self) -> None:
-        """Apply backpressure: the other half stops reading while this connection is slow."""
-        if self._other is not None:
-            self._other.transport.pause_reading()
-
-    def resume_writing(self) -> None:
-        if self._other is not None:
-            self._other.transport.resume_reading()
-
-    def connection_lost(self, error: Exception | None) -> None:
-        if self._other is not None:
-            self._other.transport.close()
-
-    def _pass_end_on(self) -> None:
-        assert self._other is not None
-        if self._other._has_ended:
-            self._other.transport.close()
+    def _forward_eof(self) -> None:
+        assert self._peer is not None
+        if self._peer._has_eof:
+            self._peer.transport.close()
             self.transport.close()
-        elif not self._other.transport.is_closing():
-            self._other.transport.write_eof()
+        elif not self._peer.transport.is_closing():
+            self._peer.transport.write_eof()
 
 
 class _InstanceConnection(_Connection):
@@ -118,7 +91,7 @@ class _ClientConnection(_Connection):
 
     def waited_s(self, now_s: float) -> float:
         """Return how long the client has been waiting for a response."""
-        is_answered = self._other is None or self._other._heard_s >= self._heard_s
+        is_answered = self._peer is None or self._peer._heard_s >= self._heard_s
         return 0.0 if is_answered else now_s - self._heard_s
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -127,9 +100,9 @@ class _ClientConnection(_Connection):
         self._relay.on_client(self)
 
     def data_received(self, data: bytes) -> None:
-        if self._other is None:
+        if self._peer is None:
             self.has_spoken.set()
-        if not self.opening.is_over and self._other is not None and self._other._heard_s:
+        if not self.opening.is_over and self._peer is not None and self._peer._heard_s:
             self.opening.on_server_data()
         if not self.opening.is_over:
             data = self.opening.receive(data)
@@ -258,17 +231,16 @@ class Relay:
                 await self._awake(client.host, client.has_spoken.wait)
         except OSError:
             return client.transport.close()
-        loop = asyncio.get_running_loop()
-        give_up_s = loop.time() + _TIMEOUT_S
-        while not client.transport.is_closing():
-            for target in self._targets_for(client):
-                if client.transport.is_closing() or await self._try(client, target):
-                    return
-            if loop.time() > give_up_s:
-                events.warning("endpoint.no_instance", endpoint=self._address)
-                client.transport.close()
-                return
-            await asyncio.sleep(_AGAIN_S)
+        if not await poll_until(partial(self._try_all, client), _AGAIN_S, _TIMEOUT_S):
+            events.warning("endpoint.no_instance", endpoint=self._address)
+            client.transport.close()
+
+    async def _try_all(self, client: _ClientConnection) -> bool:
+        """Try each instance once. Returns whether the client is connected or has disconnected."""
+        for target in [] if client.transport.is_closing() else self._targets_for(client):
+            if client.transport.is_closing() or await self._try(client, target):
+                return True
+        return client.transport.is_closing()
 
     async def _try(self, client: _ClientConnection, target: Target) -> bool:
         host, port = host_and_port(target.sql)
@@ -288,7 +260,7 @@ class Relay:
         else:
             if not is_loopback(host):
                 enable_fast_keepalive(server.transport)
-            client.join(server)
+            client.link(server)
         return True
 
 

@@ -14,11 +14,11 @@ class PipeEnd(asyncio.Protocol):
         self._other: asyncio.Transport | None = None
 
     def join(self, other: "PipeEnd") -> None:
+        self._other, other._other = other.transport, self.transport
         for source, target in ((self, other.transport), (other, self.transport)):
-            source._other = target
             if not source.transport.is_closing():
                 source.transport.resume_reading()
-            source.data_received(source._early)
+            PipeEnd.data_received(source, source._early)  # a subclass has seen these bytes already
             source._early = b""
             if source.transport.is_closing():
                 target.close()
