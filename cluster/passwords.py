@@ -55,9 +55,12 @@ def verifier_of(engine: EngineName, password: str, salt: bytes) -> str:
     return _scram(password, salt, _SCRAM_ROUNDS)
 
 
-def is_scram_of(verifier: str, password: str) -> bool:
-    found = re.match(r"SCRAM-SHA-256\$([1-9]\d{0,5}):((?:[A-Za-z\d+/=]{4})+)\$", verifier)
-    return found is not None and verifier == _scram(password, b64decode(found[2]), int(found[1]))
+def is_scram_of(verifier: str, password: str, rounds_max: float = 999_999) -> bool:
+    """Is this the password's SCRAM verifier? To bound the CPU time, one above `rounds_max` never matches."""
+    found = re.match(r"SCRAM-SHA-256\$([1-9]\d{0,9}):((?:[A-Za-z\d+/=]{4})+)\$", verifier)
+    if found is None or (rounds := int(found[1])) > rounds_max:
+        return False
+    return hmac.compare_digest(verifier.encode(), _scram(password, b64decode(found[2]), rounds).encode())
 
 
 def _scram(password: str, salt: bytes, rounds: int) -> str:
