@@ -15,6 +15,9 @@ _SILENT_S: Final = 3.0
 One that has not polled for this long is not waited for.
 """
 
+_EXPIRY_S: Final = 600.0
+"""A gateway that has not polled for this long is forgotten. If it returns, it is asked for a new report."""
+
 HOLD_S_MAX: Final = 30.0
 
 
@@ -47,7 +50,11 @@ class GatewayRegistry:
             yield
         finally:
             self._asking[gateway] -= 1
-            self._answered_s[gateway] = self._clock.monotonic()
+            self._answered_s[gateway] = now_s = self._clock.monotonic()
+            for id, answered_s in list(self._answered_s.items()):
+                if answered_s < now_s - _EXPIRY_S and not self._asking[id]:
+                    del self._answered_s[id], self._asking[id]
+                    self._reports.pop(id, None)
 
     def heard(self) -> list[str]:
         since_s = self._clock.monotonic() - _SILENT_S
@@ -58,6 +65,7 @@ class GatewayRegistry:
 
     def note(self, gateway: str, by_cluster: dict[str, GatewayCounts]) -> None:
         self._reports[gateway] = by_cluster
+        self._answered_s.setdefault(gateway, self._clock.monotonic())  # it expires even if it never polls
         self._news.set()
 
     def reports_on(self, cluster: str) -> list[GatewayCounts]:
