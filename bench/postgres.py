@@ -21,6 +21,7 @@ from bench.errors import BenchFailed
 from bench.lag import Replication
 from bench.processes import ProcessClass
 from bench.side import HOST, PROGRAMS, dsn_of, wal_replication
+from runtime.tls.certificates import self_signed
 
 STANDBYS: Final = tuple(f"s{number}" for number in range(1, 7))
 WRITE_QUORUM: Final = 4
@@ -34,21 +35,6 @@ INITDB: Final = (
     *("--auth=trust", "--data-checksums", "--no-sync", "--no-instructions"),
 )
 """The options with which Sixfold creates its database."""
-
-_CERTIFICATE: Final = (
-    *(
-        "req",
-        "-config",
-        "/dev/null",
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-        "-nodes",
-    ),
-    *("-subj", "/CN=bench", "-keyout", "primary/server.key", "-out", "primary/server.crt"),
-)
 
 
 class PostgresSide:
@@ -103,7 +89,9 @@ class PostgresSide:
             shutil.chown(self._folder, self._user)
         self._run(PROGRAMS / "initdb", "-D", "primary", *INITDB)
         if self._tls:
-            self._run(PROGRAMS / "openssl", *_CERTIFICATE)
+            for name, pem in zip(("server.key", "server.crt"), self_signed(), strict=True):
+                (self._folder / name).write_text(pem)
+                self._run("install", "--mode=600", name, "primary")
         for name in self._standbys:
             self._run("cp", "-r", "--preserve=mode", "primary", name)
             self._run("touch", f"{name}/standby.signal")

@@ -99,10 +99,9 @@ class GatewayTls:
 
 @cache
 def _self_signed(engine: EngineName) -> tuple[str, str]:
-    from runtime.tls.self_signed import self_signed  # a large import
+    from runtime.tls.certificates import self_signed  # a large import
 
-    key, certificate = self_signed(with_rsa=engine is EngineName.MYSQL)  # as MySQL does
-    return key.decode(), certificate.decode()
+    return self_signed(with_rsa=engine is EngineName.MYSQL)  # as MySQL does
 
 
 @lru_cache(maxsize=32)

@@ -6,6 +6,7 @@ rejects Ed25519. A certificate's common name is the name of its machine.
 
 import ipaddress
 import re
+import socket
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -16,7 +17,11 @@ from typing import Final
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.types import (
+    CertificateIssuerPrivateKeyTypes,
+    CertificatePublicKeyTypes,
+)
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from runtime.tls.directory import (
@@ -47,9 +52,16 @@ class CertificateAuthority:
 
 
 def make_key() -> str:
-    key = ec.generate_private_key(ec.SECP256R1())
-    encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
-    return key.private_bytes(encoding, form, serialization.NoEncryption()).decode()
+    return _pem_of(ec.generate_private_key(ec.SECP256R1()))
+
+
+def self_signed(*, with_rsa: bool = False) -> tuple[str, str]:
+    """Return a private key and a self-signed certificate, so that TLS works even if the user has no certificate."""
+    key = rsa.generate_private_key(65537, 2048) if with_rsa else _key(make_key())
+    host = socket.gethostname()
+    draft = _draft(_named(host[:64]), _named(host[:64]), key.public_key(), time.time(), 10 * LIFETIME_S)
+    draft = draft.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+    return _pem_of(key), _signed(draft, key)
 
 
 def make_request(key: str) -> str:
@@ -70,7 +82,7 @@ def make_ca(name: str, now: float) -> CertificateAuthority:
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
     )
-    return CertificateAuthority(_signed(draft, key), key)
+    return CertificateAuthority(_signed(draft, _key(key)), key)
 
 
 def sign(
@@ -147,7 +159,7 @@ def _issue(
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(signer, critical=False)
     )
-    return _signed(draft, authority.key)
+    return _signed(draft, _key(authority.key))
 
 
 def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
@@ -161,7 +173,7 @@ def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plai
 
 
 def _draft(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now: float, lifetime_s: float
+    subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, now: float, lifetime_s: float
 ) -> x509.CertificateBuilder:
     begin, end = (datetime.fromtimestamp(each, UTC) for each in (now - _EARLY_S, now + lifetime_s))
     draft = x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
@@ -169,8 +181,13 @@ def _draft(
     return draft.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
 
 
-def _signed(draft: x509.CertificateBuilder, key: str) -> str:
-    return draft.sign(_key(key), hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+def _signed(draft: x509.CertificateBuilder, key: CertificateIssuerPrivateKeyTypes) -> str:
+    return draft.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _pem_of(key: CertificateIssuerPrivateKeyTypes) -> str:
+    encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    return key.private_bytes(encoding, form, serialization.NoEncryption()).decode()
 
 
 def _key(text: str) -> ec.EllipticCurvePrivateKey:

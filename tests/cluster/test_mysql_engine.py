@@ -11,7 +11,7 @@ from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import check_settings, find_binaries
 from db_instance.engines.mysql.server import Mysql
 from runtime.clock import RealClock
-from runtime.tls.self_signed import self_signed
+from runtime.tls.certificates import self_signed
 from tests.harness.engine_host import EngineHost, nothing
 from tests.harness.own_network import OTHER_ADDRESS, own_network
 
@@ -43,7 +43,7 @@ def test_a_character_set_or_a_collation_may_be_chosen_alone(settings) -> None:
 async def test_beyond_loopback_a_password_and_tls_are_needed(tmp_path) -> None:
     key, certificate, password = tmp_path / "own.key", tmp_path / "own.crt", "it's a \\ secret;"
     for file, content in zip((key, certificate), self_signed(), strict=True):
-        file.write_bytes(content)
+        file.write_text(content)
     tls = ssl.create_default_context(cafile=certificate)
     tls.check_hostname = False
     with own_network():

@@ -24,7 +24,7 @@ from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.programs import POSTGRES
 from db_instance.engines.watchdog import Launch
-from runtime.tls.self_signed import self_signed
+from runtime.tls.certificates import self_signed
 from tests.harness.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until_async
@@ -251,7 +251,7 @@ async def test_beyond_loopback_a_password_and_tls_are_needed(folder: Path) -> No
 async def test_own_certificate(folder: Path) -> None:
     key, certificate = folder / "own.key", folder / "own.crt"
     for file, content in zip((key, certificate), self_signed(), strict=True):
-        file.write_bytes(content)
+        file.write_text(content)
     async with EngineHost(folder) as host:
         await host.start(ssl="on", ssl_cert_file=str(certificate), ssl_key_file=str(key))
         checked = {"sslmode": "verify-full", "sslrootcert": str(certificate), "hostaddr": "127.0.0.1"}

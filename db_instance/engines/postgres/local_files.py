@@ -40,11 +40,11 @@ class PostgresLocalDirectory(LocalDirectory):
 
     def make_certificate(self) -> None:
         if not (self.path / "server.key").exists():
-            from runtime.tls.self_signed import self_signed  # slow to import, and often not needed
+            from runtime.tls.certificates import self_signed  # slow to import, and often not needed
 
             key, certificate = self_signed()
-            self.write("server.crt", certificate)
-            self.write("server.key", key)
+            self.write("server.crt", certificate.encode())
+            self.write("server.key", key.encode())
 
     def write_settings(
         self, addresses: tuple[str, ...], port: int, chosen: Mapping[str, str], fixed: Mapping[str, str]
