@@ -100,6 +100,6 @@ def test_half_a_month_projects_to_the_whole_one():
     ],
 )
 def test_bad_prices_are_refused(tmp_path, old, new, words):
-    (file := tmp_path / "sixfold/billing/prices.toml").write_text(OWN_PRICES.read_text().replace(old, new))
+    (file := tmp_path / "prices.toml").write_text(OWN_PRICES.read_text().replace(old, new))
     with pytest.raises(BadPrices, match=words):
         read_prices(file)
