@@ -26,7 +26,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(module, "SILENCE_S_MAX", 0.05)
 
     def run(*scrubs: Any, terminal: bool = False) -> tuple[bool, str, FakeControl]:
-        control = FakeControl(scrubs=scrubs)
+        control = FakeControl(statuses=[{}], scrubs=scrubs)
         monkeypatch.setattr(module, "ControlClient", control)
         monkeypatch.setattr(module, "console", Console(width=160, force_terminal=terminal))
         sound = True
