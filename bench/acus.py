@@ -1,4 +1,4 @@
-"""Draws capacity against a load that comes and goes: pgbench's selects at changing rates. Takes two and a half minutes."""
+"""Plots capacity against a varying load: pgbench's selects at changing rates. It takes two and a half minutes."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -23,12 +23,14 @@ from sixfold.options import control_address
 
 MAX_ACU: Final = 4
 PHASES: Final = ((5, 0), (15, 2000), (15, 8000), (50, 0), (12, 8000), (43, 500))
-"""Seconds, and selects a second."""
+"""Each phase's duration in seconds, and its selects per second."""
 
 _LOOK_S: Final = 0.25
 
 
 class Sample(NamedTuple):
+    """The writer's capacity and CPU counter at one point in time."""
+
     time_s: float
     acus: float
     age_s: float
@@ -36,6 +38,8 @@ class Sample(NamedTuple):
 
 
 class Phase(NamedTuple):
+    """A period of constant load, with the requested and the achieved selects per second."""
+
     begin_s: float
     end_s: float
     asked: int

@@ -30,9 +30,11 @@ BUFFERS: Final = "512MB"
 
 
 class Turn(NamedTuple):
+    """The results of one TPC-B run, with or without a backup."""
+
     tps: float
     nodes_cpu_s: float
-    """For a transaction."""
+    """The storage nodes' CPU time per transaction."""
     behind_s: float
 
 

@@ -61,16 +61,18 @@ class Source(StrEnum):
 
 
 class Sample(NamedTuple):
+    """The rate and the CPU time of one run of a workload."""
+
     rate: float
     cpu_ms: Mapping[ProcessClass, float]
-    """For one MB or one read."""
+    """CPU time per MB or per read."""
 
 
 # Workloads
 
 
 def _timed(side: Database, units: float, work: Callable[[], float]) -> Sample:
-    """`work` does this many units, and returns its rate."""
+    """Measure `work`, which does this many units and returns its rate."""
     classes = side.classes()
     before = cpu_seconds_by_class(classes)
     rate = work()
@@ -146,7 +148,7 @@ class Databases:
 
 
 def forget_files(folder: Path) -> None:
-    """Drop the folder's files from the page cache."""
+    """Drop the directory's files from the page cache."""
     os.sync()
     for path in filter(Path.is_file, folder.rglob("*")):
         with path.open("rb") as file:
@@ -176,7 +178,7 @@ def fill_cache(ours: SixfoldSide) -> None:
 
 
 def layers(ours: SixfoldSide, kind: str) -> int:
-    """The finished layers of this kind, on the storage node that has the fewest."""
+    """Count the finished layers of this kind, on the storage node that has the fewest."""
     nodes = (ours.folder.data_dir(each.id) for each in ours.folder.load().of_role("storage"))
     name = f'"{kind}-'.encode()
     return min(

@@ -1,6 +1,6 @@
-"""Runs other programs so that none outlives us, and says in one line what went wrong with one.
+"""Runs other programs so that none outlives the benchmark, and reports a failure in one line.
 
-Each program gets a session of its own: Ctrl-C reaches us alone, and we end what we started.
+Each program gets a session of its own, so Ctrl-C reaches only the benchmark, which then stops what it has started.
 """
 
 import os
@@ -54,7 +54,7 @@ def run(
     user: str | None = None,
     timeout_s: float = COMMAND_S_MAX,
 ) -> str:
-    """Run a program to its end and return what it printed. Raises BenchFailed if it fails."""
+    """Run a program until it exits, and return its output. Raises BenchFailed if it fails."""
     name = " ".join([Path(words[0]).name, *map(str, words[1:4])])
     process = start(words, cwd=cwd, user=user)
     try:
@@ -69,7 +69,7 @@ def run(
 
 
 def _end(process: "subprocess.Popen[str]") -> None:
-    """As Ctrl-C would: what the program started ends with it."""
+    """Stop the program's process group with SIGINT, as Ctrl-C would, and then with SIGKILL."""
     for number in (signal.SIGINT, signal.SIGKILL):
         if process.poll() is None:
             os.killpg(process.pid, number)
@@ -80,20 +80,21 @@ def _end(process: "subprocess.Popen[str]") -> None:
 
 
 def telling_line(text: str) -> str:
-    """The line that says why: the first one that speaks of an error, or else the last one. `make` only adds to it."""
+    """Return the line that best explains a failure: the first that mentions an error, or else the last. Ignore
+    `make`'s own."""
     lines = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("make")]
     errors = [line for line in lines if "error" in line.lower() or "fatal" in line.lower()]
     return next(iter(errors or lines[-1:]), "")
 
 
 def catch_interrupts() -> None:
-    """SIGTERM is as good as Ctrl-C: what was started is stopped."""
+    """Treat SIGTERM like Ctrl-C, so that everything that was started is stopped."""
     for number in INTERRUPTS:
         signal.signal(number, _interrupt)
 
 
 def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
-    # A second Ctrl-C would hit while the databases are being stopped.
+    # A second Ctrl-C would interrupt the shutdown of the databases.
     for each in INTERRUPTS:
         signal.signal(each, signal.SIG_IGN)
     raise KeyboardInterrupt
@@ -101,7 +102,7 @@ def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
 
 @contextmanager
 def work_folder(parent: Path) -> Iterator[Path]:
-    """A folder for this run alone, which every user may enter. It is deleted when the block is left."""
+    """Yield a temporary directory that every user may enter. It is deleted when the block is left."""
     try:
         folder = Path(tempfile.mkdtemp(prefix="sixfold-bench-", dir=parent))
     except OSError as error:

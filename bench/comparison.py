@@ -24,7 +24,7 @@ class Comparison:
         self.tables = (self.results, self.latencies, self.cpu)
 
     def add(self, name: str, unit: str, sides: Sequence[Rounds], *, less_is_better: bool = False) -> None:
-        """`sides`: the peer, Sixfold, and perhaps another version of Sixfold."""
+        """Add a workload's rows. `sides` are the peer, Sixfold, and perhaps another version of Sixfold."""
         theirs, *versions = sides
         for label, ours in zip((name, "... before"), versions, strict=False):
             pairs = zip(theirs, ours, strict=True) if less_is_better else zip(ours, theirs, strict=True)

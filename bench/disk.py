@@ -51,7 +51,7 @@ class NodeFiles:
         return stats(path for folder in self._folders for each in patterns for path in folder.glob(each))
 
     def megabytes(self, *patterns: str) -> float:
-        """The space that these files take on disk. Linked files count once."""
+        """Return the space that these files take on disk. Hard-linked files count once."""
         return sum({each.st_ino: 512 * each.st_blocks for each in self._matching(*patterns)}.values()) / 1e6
 
     def settle(self, longest_s: float) -> None:
@@ -68,7 +68,7 @@ class NodeFiles:
 
 
 def load(ours: SixfoldSide, size: int) -> float:
-    """Returns the table's size in MB, without its index."""
+    """Load the table, and return its size in MB, without its index."""
     with psycopg.connect(ours.dsn, autocommit=True) as connection:
         connection.execute(SETUP)
         copy_rows(connection, int(ROW_SHARE * size))
@@ -79,7 +79,7 @@ def load(ours: SixfoldSide, size: int) -> float:
 
 
 def clone_megabytes(ours: SixfoldSide) -> float:
-    """The space that only an unwritten clone uses, after a while in which the nodes work on the layers that it shares."""
+    """Return the space that only an unwritten clone uses, after the nodes have had time to work on its shared layers."""
     ours.command("clone", "copy")
     time.sleep(CLONE_S)
     ours.command("clone", "second", "--cluster", "copy")  # this writes the log of the first one to layers
@@ -118,7 +118,7 @@ def main() -> int:
         "--wait", type=positive, default=900, help="seconds for each state at most (default %(default)s)"
     )
     settings = parser.parse_args()
-    settings.allow_busy = True  # other processes change no size
+    settings.allow_busy = True  # other processes do not affect sizes
     table = TextTable(COLUMNS)
     return report({"disk": [table]}, settings, lambda folder: measure(settings, table, folder))
 

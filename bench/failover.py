@@ -33,7 +33,7 @@ from volume.errors import VolumeError
 
 CLIENTS: Final = 8
 RATE: Final = 1000
-"""Commits a second while a reader's lag is measured."""
+"""Commits per second while a reader's lag is measured."""
 
 LOAD_S: Final = 3.0
 THROUGHPUT_S: Final = 8.0
@@ -48,11 +48,11 @@ BARS: Final = " ▁▂▃▄▅▆▇█"
 
 
 class Load:
-    """Clients that insert rows, and connect again when their server is lost."""
+    """Clients that insert rows, and reconnect when their server is lost."""
 
     def __init__(self, dsn: str, rate: float) -> None:
         self.commits: list[float] = []
-        """When each was acknowledged."""
+        """The time at which each commit was acknowledged."""
         self._dsn = dsn
         self._pause_s = CLIENTS / rate if rate else 0.0
         self._stop = threading.Event()
@@ -92,7 +92,7 @@ def load(side: SixfoldSide, rate: float = 0.0) -> Iterator[Load]:
 
 
 class Cluster:
-    """What the measurements ask of the control plane."""
+    """The queries that the measurements send to the control plane."""
 
     def __init__(self, side: SixfoldSide) -> None:
         self._control = side.folder.load().control.address
@@ -120,19 +120,19 @@ def until(condition: Callable[[], bool]) -> None:
             if condition():
                 return
         except VolumeError:
-            pass  # the control plane is busy: asked again
+            pass  # the control plane is busy: retry
         if time.monotonic() > give_up_s:
             raise BenchFailed("the cluster did not reach the expected state in time")
         time.sleep(AGAIN_S)
 
 
 def fail_over(cluster: Cluster, running: Load, fault: Callable[[str], object]) -> tuple[float, float]:
-    """When it began, and the longest time without a commit after that."""
+    """Cause a failover. Return when it began, and the longest time without a commit after that."""
     until(cluster.all_serve)
     time.sleep(LOAD_S)
     writer, epoch, began_s = cluster.newest().writer, cluster.epoch(), time.monotonic()
     fault(writer)
-    # Another instance opens the volume, or the killed one is back before anybody is appointed.
+    # Another instance opens the volume, or the killed one is back before any is promoted.
     until(lambda: cluster.epoch() > epoch and cluster.all_serve())
     served_s = time.monotonic()
     until(lambda: running.commits[-1] > served_s)
@@ -141,7 +141,7 @@ def fail_over(cluster: Cluster, running: Load, fault: Callable[[str], object]) -
 
 
 def picture(commits: Sequence[float], began_s: float) -> str:
-    """Throughput through a failover, a character for each quarter of a second."""
+    """Draw the throughput during a failover, with one character for each quarter of a second."""
     steps = [0] * round(PICTURE_S / PICTURE_STEP_S)
     for commit in commits:
         step = int((commit - began_s + PICTURE_BEFORE_S) / PICTURE_STEP_S)
@@ -154,7 +154,7 @@ def picture(commits: Sequence[float], began_s: float) -> str:
 
 
 def seen_after_s(side: SixfoldSide, reader: str) -> list[float]:
-    """From a commit's acknowledgement until the reader shows it."""
+    """Measure the times from a commit's acknowledgement until the reader shows it."""
     host, port = host_and_port(reader)
     found = []
     with (

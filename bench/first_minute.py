@@ -1,6 +1,7 @@
-"""Measures the time from an empty home to the first query, and the memory of the idle cluster.
+"""Measures the time from an empty home directory to the first query, and the memory of the idle deployment.
 
-Each way installs the last commit, with empty caches. Python, git, make and uv are there before the clock starts.
+Each method installs the last commit, with empty caches. Python, git, make and uv are installed before the clock
+starts.
 """
 
 import argparse
@@ -27,7 +28,7 @@ def _uv(work: Path) -> str:
 
 
 def _measure(home: Path, port: int, commands: list[list[str]]) -> str:
-    """Run commands that start a cluster and query it. Returns two cells of the table: time and memory."""
+    """Run commands that start a deployment and query it. Return two cells of the table: time and memory."""
     home.mkdir()
     places = {"HOME": ".", "XDG_DATA_HOME": "data", "XDG_CACHE_HOME": "cache", "SIXFOLD_DIR": "cluster"}
     places |= {"UV_TOOL_DIR": "tools", "UV_TOOL_BIN_DIR": "bin"}

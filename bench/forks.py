@@ -39,16 +39,18 @@ COMMITS_S_MAX: Final = 3600.0
 SETTLE_S_MAX: Final = 60.0
 BUFFERS: Final = "512MB"
 FORKS_BESIDE: Final = 10
-"""Clones that exist while TPC-B runs."""
+"""The number of clones that exist while TPC-B runs."""
 
 ROW_BYTES: Final = 440
-"""Of a row of bench/load.py in a table."""
+"""The size of a row of bench/load.py in a table."""
 
 
 class Timings(NamedTuple):
+    """The wall time and the CPU time of an operation."""
+
     seconds: float
     cpu_seconds: float
-    """Of the whole cluster and the command: other programs on the machine change this less."""
+    """The CPU time of the whole deployment and the command. Other programs affect it less than the wall time."""
 
     def __str__(self) -> str:
         return f"{self.seconds:.1f} s (CPU {self.cpu_seconds:.1f} s)"
@@ -61,6 +63,8 @@ def seconds(work: Callable[[], object]) -> float:
 
 
 class Forks:
+    """The measurements of clones and backtrack. Each public method adds rows to the table."""
+
     def __init__(self, ours: SixfoldSide, plain: PostgresSide, plain_data: Path, table: TextTable) -> None:
         self._ours = ours
         self._plain = plain
@@ -79,7 +83,7 @@ class Forks:
         return Timings(took_s, cpu_seconds(roots) - before)
 
     def _clone(self, name: str) -> None:
-        """Return after the clone's first answer."""
+        """Create a clone, and return after its first query."""
         self._ours.command("clone", name)
         host, port = host_and_port(self._ours.folder.load().endpoint_of(name))
         with psycopg.connect(host=host, port=port, user=Login().user, dbname=Login().database) as connection:
@@ -93,7 +97,7 @@ class Forks:
                     if not loaded:
                         connection.execute(SETUP)
                     copy_rows(connection, size - loaded, random_bytes=0)
-                    connection.execute("VACUUM")  # or it would come during the measurements
+                    connection.execute("VACUUM")  # or autovacuum would run during the measurements
                     connection.execute("CHECKPOINT")
             loaded = size
             until_idle([*self._ours.pids(), *self._plain.pids()], SETTLE_S_MAX)
@@ -123,7 +127,7 @@ class Forks:
         return took_s
 
     def many(self, count: int) -> None:
-        """Clones that are not timed have no instance."""
+        """Time a few clones of a long series. The others get no instance."""
         timed = [number for number in (1, 16, 50) if number <= count]
         with ControlClient(self._control) as control:
             for number in range(1, timed[-1] + 1):
@@ -156,7 +160,7 @@ class Forks:
             return connection.execute("SELECT count(*), sum(delta) FROM pgbench_history").fetchone()
 
     def history_beside_work(self, rounds: int, run_s: int) -> None:
-        """TPC-B with retention and clones, and without, in turn."""
+        """Run TPC-B with and without retention and clones, in turn."""
         without, beside = [], []
         with ControlClient(self._control) as control:
             for _ in range(rounds):
@@ -175,7 +179,7 @@ class Forks:
         self._add("CPU per transaction, the same ratio", f"{cpu_ms[0] / cpu_ms[1]:.2f}")
 
     def disk(self, size: int) -> None:
-        """What one copy keeps for each byte that changed, once compaction has ended."""
+        """Measure the space that one copy needs for each changed byte, once compaction has finished."""
         rows = size // ROW_BYTES
         statements = {
             "new": f"CREATE TABLE changed WITH (autovacuum_enabled = off) AS SELECT * FROM {TABLE} LIMIT {rows}",
@@ -191,7 +195,7 @@ class Forks:
             self._add(f"bytes on one storage node per byte of {what} rows", f"{grown / changed:.2f}")
 
     def _disk_bytes(self) -> float:
-        """Of one of the six nodes. Linked files count once."""
+        """Return the mean disk usage of the six nodes. Hard-linked files count once."""
         nodes = [each.id for each in self._ours.folder.load().processes if each.role == "storage"]
         folders = [self._ours.folder.data_dir(node) for node in nodes]
         return sum(float(run(["du", "-s", "-B1", folder]).split()[0]) for folder in folders) / len(nodes)

@@ -44,16 +44,20 @@ STATEMENTS: Final = {
 }
 
 _BOUNCER_PORT: Final = 900
-"""Above the base port."""
+"""PgBouncer's port, as an offset from the base port."""
 
 
 class Proxy(NamedTuple):
+    """A running proxy: its connection string and its process."""
+
     dsn: str
     pid: int
 
 
 @dataclass
 class Bench:
+    """The deployment, options and result table that all measurements of this script share."""
+
     side: SixfoldSide
     control: ControlClient
     table: TextTable
@@ -69,14 +73,14 @@ class Bench:
         self.table.add(what, f"{spread(values, digits)} {unit}")
 
     def pgbench(self, dsn: str, clients: int, seconds: int, *options: str) -> float:
-        """Transactions a second."""
+        """Run pgbench, and return its transactions per second."""
         words = ["-n", "-M", "prepared", "-T", str(seconds), "-c", str(clients), "-j", "2", *options, dsn]
         return pgbench.tps_of(run([PROGRAMS / "pgbench", *words]))
 
 
 @contextmanager
 def _proxies(bench: Bench) -> Iterator[dict[str, Proxy]]:
-    """The gateway; and PgBouncer if it is installed, also with a server process for each session."""
+    """Yield the gateway and, if it is installed, PgBouncer, which also uses one server process for each session."""
     process = pids.find(bench.side.folder, "endpoints")
     if process is None:
         raise BenchFailed("the process `endpoints` does not run")
@@ -105,7 +109,7 @@ def _bouncer_settings(writer: str, port: int) -> str:
 
 
 def cpu(bench: Bench) -> None:
-    """The time of the proxy's process, divided by the statements."""
+    """Measure the CPU time of each proxy's process per statement."""
     script, seconds = bench.side.folder.path / "statement.sql", max(1, bench.settings.seconds - 1)
     with _proxies(bench) as proxies:
         until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
@@ -140,7 +144,7 @@ def throughput(bench: Bench) -> None:
 
 
 def _turns(names: list[str], rounds: int) -> list[str]:
-    """Every second round goes backwards, so that a drift favours nobody."""
+    """Return the order of the runs. Every second round is reversed, so that a drift favours no side."""
     return [name for number in range(rounds) for name in names[:: -1 if number % 2 else 1]]
 
 
@@ -153,7 +157,7 @@ def gaps(bench: Bench) -> None:
         errors = 0
         for _ in range(bench.settings.rounds):
             if name == "writer killed":
-                time.sleep(STEADY_S)  # else the control plane waits longer and longer between failed writers
+                time.sleep(STEADY_S)  # else the control plane backs off between failed writers
             _until(lambda: all(each.serves for each in bench.described().instance))
             until_idle(bench.side.pids(), longest_s=2, look_s=0.3)
             gap_s, failed = _one_failover(bench, kill=name == "writer killed")
@@ -165,6 +169,8 @@ def gaps(bench: Bench) -> None:
 
 
 class _Inserter(threading.Thread):
+    """A client that inserts rows, and records its commit times and errors."""
+
     def __init__(self, dsn: str) -> None:
         super().__init__(daemon=True)
         self.times: list[float] = []
@@ -186,7 +192,7 @@ class _Inserter(threading.Thread):
 
 
 def _one_failover(bench: Bench, *, kill: bool) -> tuple[float, int]:
-    """The longest time between two commits of one client, and the errors of all clients."""
+    """Cause a failover. Return the longest time between two commits of one client, and the errors of all clients."""
     clients, old = [_Inserter(bench.side.dsn) for _ in range(CLIENTS)], bench.writer().name
     try:
         for each in clients:
@@ -219,7 +225,7 @@ def pauses(bench: Bench) -> None:
     bench.add("resume, to the first query", found, "s")
     _until_paused(bench)
     time.sleep(20 * bench.settings.seconds)  # storage nodes compact, and are idle only later
-    processes, seconds, found = bench.side.pids(), 5, []  # the meter looks once in five seconds
+    processes, seconds, found = bench.side.pids(), 5, []  # the meter polls every five seconds
     for _ in range(bench.settings.rounds):
         before_s = cpu_seconds(processes)
         time.sleep(seconds)
@@ -244,7 +250,8 @@ def _until(condition: Callable[[], bool]) -> None:
 
 
 PARTS: Final = {"cpu": cpu, "pauses": pauses, "gaps": gaps, "throughput": throughput}
-"""The pauses come before any failover: an instance that was a reader has learnt what a start needs."""
+"""The auto-pauses come before any failover, because an instance that was a reader already knows which pages a start
+needs."""
 
 
 def measure(settings: Namespace, table: TextTable, folder: Path) -> None:

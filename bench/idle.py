@@ -33,7 +33,8 @@ KINDS: Final = {
 
 
 def classes(side: SixfoldSide) -> dict[int, ProcessClass]:
-    """The fork server counts as part of the control plane, and a watchdog as part of its instance."""
+    """Classify the processes. The fork server counts as part of the control plane, and a watchdog as part of its
+    instance."""
     by_role = {
         "storage": ProcessClass.STORAGE_NODES,
         "instance": ProcessClass.WRITER_INSTANCE,
@@ -47,7 +48,7 @@ def classes(side: SixfoldSide) -> dict[int, ProcessClass]:
 
 
 def by_kind(values: Mapping[ProcessClass, float]) -> list[float]:
-    """The sum, and then a value for each of KINDS."""
+    """Return the sum, and then a value for each of KINDS."""
     values = dict(values)
     engines = values.pop(ProcessClass.WALSENDERS, 0.0) + values.get(ProcessClass.WRITER_ENGINE, 0.0)
     values[ProcessClass.WRITER_ENGINE] = engines
@@ -55,7 +56,7 @@ def by_kind(values: Mapping[ProcessClass, float]) -> list[float]:
 
 
 def cpu_cells(side: SixfoldSide, settings: argparse.Namespace) -> list[str]:
-    """Percent of a core, in all and by kind of process."""
+    """Measure the CPU use in percent of a core, in total and by kind of process."""
     say(f"waiting {settings.wait} s until the deployment has finished its background work")
     time.sleep(settings.wait)
     roots, rounds = classes(side), []

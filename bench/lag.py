@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from bench.errors import BenchFailed
 
 PAUSE_S: Final = (0.05, 0.15)
-"""Between two probes. The length is random, so that probes do not align with a timer of the database."""
+"""The range of the pause between two probes. It is random, so that probes do not align with a timer of the database."""
 
 POLL_S: Final = 0.001
 LAG_S_MAX: Final = 300.0
@@ -21,14 +21,14 @@ class Replication(Protocol):
     """Connections to a writer and to one of its readers."""
 
     def position(self) -> str:
-        """The end of the writer's durable log."""
+        """Return the end of the writer's durable log."""
         ...
 
     def has_replayed(self, position: str) -> bool: ...
 
 
 def lag_ms(replication: Replication) -> float:
-    """The time until the reader has replayed everything that the writer has committed by now."""
+    """Measure the time until the reader has replayed everything that the writer has committed by now."""
     position, began_s = replication.position(), time.monotonic()
     while not replication.has_replayed(position):
         if (waited_s := time.monotonic() - began_s) > LAG_S_MAX:

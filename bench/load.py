@@ -1,7 +1,7 @@
 """Fills a table by COPY, as fast as one client can.
 
-A row is some 400 bytes of text. Three quarters of it are random, and no compression gets much out of it; or all of it
-are words, where only the number of pages matters: six copies of a large table must find room on one disk.
+A row is about 400 bytes of text. By default three quarters of it are random, and hardly compressible. Where only
+the number of pages matters, a row is all words, so that six copies of a large table fit on one disk.
 """
 
 import base64
@@ -21,7 +21,7 @@ CREATE TABLE {TABLE} (
     body text NOT NULL
 )"""
 RANDOM_BYTES: Final = 225
-"""Base64 makes 300 characters of them."""
+"""In Base64, these are 300 characters."""
 
 WORDS: Final = [
     "storage",
@@ -41,7 +41,7 @@ WORDS: Final = [
 WORDS_IN_ROW: Final = 16
 PIECE_BYTES: Final = 1 << 20
 PIECES: Final = 16
-"""The client sends them again and again. Making rows would cost it more than PostgreSQL's side of the COPY."""
+"""The client sends these pieces repeatedly, because generating rows would cost more than PostgreSQL's side of the COPY."""
 
 SEED: Final = 6
 
@@ -49,7 +49,7 @@ SEED: Final = 6
 def copy_rows(
     connection: psycopg.Connection[Any], size_bytes: int, random_bytes: int = RANDOM_BYTES
 ) -> float:
-    """Add about so many bytes of rows in one transaction. Returns the seconds that it took."""
+    """Add about this many bytes of rows in one transaction. Return the seconds that it took."""
     pieces, left = cycle(_pieces(random_bytes)), size_bytes
     began_s = time.monotonic()
     with connection.cursor().copy(f"COPY {TABLE} (amount, body) FROM STDIN") as copy:

@@ -19,7 +19,7 @@ BUSY_LOOK_S: Final = 1.5
 
 
 def used_cores() -> float:
-    """The CPU that other processes use now. The load average would still show work that has finished."""
+    """Measure the cores that other processes use now. The load average would still show work that has finished."""
     before = machine_cpu_seconds()
     time.sleep(BUSY_LOOK_S)
     return (machine_cpu_seconds() - before) / BUSY_LOOK_S
@@ -34,7 +34,7 @@ def check_idle(cores: float) -> None:
 
 
 def description(server: Path) -> str:
-    """Lines of a Markdown list. `server`: the engine's program."""
+    """Describe the checkout and the machine as lines of a Markdown list. `server` is the engine's program."""
     gib = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30)
     machine = (
         f"{os.cpu_count()} cores ({_processor()}), {gib:.0f} GiB, {platform.system()} {platform.release()}"
@@ -44,7 +44,7 @@ def description(server: Path) -> str:
 
 
 def _python() -> str:
-    """An interpreter that was built without optimisations needs 15 to 20 % more CPU time."""
+    """Describe the interpreter. One that was built without optimisations needs 15 to 20 % more CPU time."""
     of_debian = (
         sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
     )  # its options do not say so

@@ -1,6 +1,6 @@
-"""Measures a cluster on several machines: joining, the loss of a machine, and the cost of TLS and encryption.
+"""Measures a deployment on several machines: joining, the loss of a machine, and the cost of TLS and encryption.
 
-The machines are network namespaces of this one, so they share its cores and its disk. Needs root.
+The machines are network namespaces of this one, so they share its cores and its disk. It needs root.
 """
 
 import argparse
@@ -45,7 +45,7 @@ def fill(cluster: ThreeMachines, size: int) -> None:
 
 
 def join_s(cluster: ThreeMachines, host: Host) -> float:
-    """From before `sixfold invite` until the machine has both copies of its zone, of every group."""
+    """Measure the time from before `sixfold invite` until the machine has both of its zone's copies of every group."""
 
     def is_full() -> bool:
         status = cluster.status()
@@ -68,7 +68,7 @@ def join_s(cluster: ThreeMachines, host: Host) -> float:
 
 
 def loss_s(cluster: ThreeMachines, pulse: Pulse, loss: Loss) -> tuple[float, float]:
-    """Lose the machine with the leader and the writer. Returns the times to the next commit, and to the next leader."""
+    """Fail the machine with the leader and the writer. Return the times to the next commit, and to the next leader."""
     wait_until(lambda: is_complete(cluster), "a complete cluster")
     victim = cluster.leader()
     if not cluster.bring_writer_to(victim, DEADLINE_S):

@@ -1,7 +1,7 @@
-"""What TLS, encryption at rest and the endpoint's relay cost: TPC-B on clusters that differ in nothing else.
+"""Measures the cost of TLS, encryption at rest and the endpoint's relay: TPC-B on otherwise equal deployments.
 
-Each cluster has a host to itself, with six storage nodes and a writer. pgbench runs on that host. The cluster without TLS also
-takes clients with TLS: that turn shows PostgreSQL's own share of the cost.
+Each deployment has a host to itself, with six storage nodes and a writer. pgbench runs on that host. The deployment
+without TLS also accepts clients with TLS, which shows PostgreSQL's own share of the cost.
 """
 
 from dataclasses import dataclass, replace
@@ -26,6 +26,8 @@ COLUMNS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class HostSide:
+    """One configuration of the comparison: a deployment on a host, and how its clients connect."""
+
     name: str
     host: Host
     dsn: str
@@ -38,7 +40,7 @@ class HostSide:
 
 
 def _side(name: str, host: Host, *options: str) -> HostSide:
-    """Its clients connect to the writer itself."""
+    """Start and fill a deployment whose clients connect directly to the writer."""
     say(f"a cluster: {name}")
     host.must("up", "--detach", "--set", "shared_buffers=512MB", *options)
     address, port = host_and_port(host.status()["instances"][0]["sql_address"])

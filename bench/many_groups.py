@@ -44,12 +44,12 @@ LOST: Final = NodeId("s1")
 
 
 class World:
-    """The storage nodes, as a transport, and the clock."""
+    """The simulated storage nodes, as a transport, and the simulated clock."""
 
     def __init__(self, state: State) -> None:
         self.now_s = 0.0
         self.cpu_s = 0.0
-        """What the nodes have taken."""
+        """The CPU time that the simulated nodes have used."""
         self.segments: dict[str, dict[tuple[int, int], pb.SegmentStatus]] = {it.id: {} for it in state.nodes}
         for volume in state.volumes():
             for group in volume.groups:
@@ -95,7 +95,7 @@ class World:
 
 
 def cluster_of(groups: int) -> State:
-    """Two nodes a machine, and volumes of 5 TB."""
+    """Build the metadata of a deployment with two nodes per machine, and volumes of 5 TB."""
     nodes = [
         Node(NodeId(f"s{n}"), f"az{n // 2 % 3 + 1}", f"s{n}", machine=f"m{n // 2}") for n in range(NODES)
     ]
@@ -130,7 +130,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
 
     idle_s = min([await one_round(IDLE_EVERY_S) for _ in range(IDLE_ROUNDS)])
     lost = len(world.segments.pop(LOST))
-    for _ in range(2):  # until the node counts as gone
+    for _ in range(2):  # until the node counts as lost
         await one_round(RepairTimeouts().unreachable_s / 2)
     rounds = []
     while segments_by_node((await metadata.state()).volumes())[LOST]:

@@ -49,7 +49,7 @@ Side = SixfoldSide | PostgresSide
 
 
 def execute(side: Side, statements: Sequence[str], database: str | None = None) -> None:
-    """Each statement is a transaction."""
+    """Run each statement as its own transaction."""
     with psycopg.connect(make_conninfo(side.dsn, dbname=database), autocommit=True) as connection:
         for statement in statements:
             connection.execute(statement)
@@ -66,7 +66,7 @@ def copy_database(side: Side) -> None:
 
 
 def create_and_drop(side: Side) -> None:
-    """PostgreSQL removes the files at the next checkpoint."""
+    """Create and drop the tables, and run a checkpoint, at which PostgreSQL removes their files."""
     execute(side, [*CREATE, f"DROP TABLE {', '.join(NAMES)}", "CHECKPOINT"])
 
 
@@ -75,6 +75,8 @@ def truncate(side: Side) -> None:
 
 
 class Workload(NamedTuple):
+    """A named operation on many tables."""
+
     name: str
     run: Callable[[Side], None]
 
@@ -97,7 +99,7 @@ def until_replayed(side: Side) -> None:
 
 
 def cpu_ms(sides: Sequence[Side], workload: Workload, rounds: int) -> list[dict[ProcessClass, float]]:
-    """The mean for one run on each side. Work in the background counts too, so single rounds have no figures."""
+    """Return the mean CPU time of one run on each side. Background work counts too, so single rounds have no figures."""
     classes = [side.classes() for side in sides]
     before = [Counter(cpu_seconds_by_class(each)) for each in classes]
     for at in order(len(sides), rounds):

@@ -33,7 +33,7 @@ PORT_STEP: Final = 100
 
 
 class Measurements:
-    """Each public method measures one workload, and adds its rows to the tables."""
+    """The MySQL workloads. Each public method measures one, and adds its rows to the tables."""
 
     def __init__(
         self,

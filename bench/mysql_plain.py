@@ -1,7 +1,7 @@
 """MySQL on a plain disk with two semi-synchronous replicas; a commit waits until both have received it.
 
-All three servers have the settings of Sixfold's writer, since each may have to take over. Only what suits the volume and
-not a disk stays at MySQL's default: so doublewrite is on, and each commit syncs the redo log.
+All three servers have the settings of Sixfold's writer, since each may have to take over. Only the settings that
+suit the volume but not a disk stay at MySQL's defaults: doublewrite is on, and each commit syncs the redo log.
 """
 
 import shutil
@@ -24,7 +24,7 @@ _SHARED: Final = (
     *("innodb_", "binlog_", "replica_", "performance_schema", "max_", "table_", "thread_"),
     *("character_set_server", "collation_server", "partial_revokes", "skip_name_resolve"),
 )
-"""Settings whose names begin so are taken from Sixfold."""
+"""Settings with these name prefixes are taken from Sixfold."""
 _OF_THE_VOLUME: Final = (
     *("innodb_doublewrite", "innodb_use_native_aio", "innodb_extend_and_initialize", "innodb_temp"),
     *("innodb_flush_log_at_trx_commit", "innodb_flush_method", "innodb_tmpdir"),
@@ -53,7 +53,7 @@ _REPLICA: Final = (
 
 
 def settings_of(port: int) -> list[str]:
-    """Options for a plain server, from Sixfold's writer at this port."""
+    """Return options for a plain server, from the settings of Sixfold's writer at this port."""
     chosen = first_answer(_CHOSEN, port)
     return [
         f"--{name}={value}"
@@ -150,7 +150,7 @@ class PlainMySql:
 def plain_mysql(
     folder: Path, port: int, server: Path, settings: Sequence[str], *, keeps_data: bool
 ) -> Iterator[PlainMySql]:
-    """Run a primary and its replicas in `folder`. They are created if the folder does not exist."""
+    """Run a primary and its replicas in `folder`. They are created if the directory does not exist."""
     side = PlainMySql(folder, port, server, settings)
     if not folder.exists():
         folder.mkdir()

@@ -1,4 +1,4 @@
-"""What a plain MySQL and Sixfold's have in common while they run, and Sixfold's side."""
+"""The interface that a plain MySQL and Sixfold's MySQL share in a comparison, and Sixfold's implementation of it."""
 
 import sys
 import time
@@ -29,10 +29,10 @@ class MySqlSide(ObservedDatabase, Protocol):
 
     name: str
     port: int
-    """The writer's, on HOST."""
+    """The writer's port, on HOST."""
 
     def reader(self) -> str:
-        """HOST:PORT of a server that follows the writer."""
+        """Return HOST:PORT of a replica of the writer."""
         ...
 
 
@@ -75,7 +75,7 @@ def gtid_replication(side: MySqlSide) -> Iterator[GtidReplication]:
 
 
 def fetched_server() -> Path:
-    """The mysqld that `sixfold up --engine mysql` uses."""
+    """Download the mysqld that `sixfold up --engine mysql` uses, if necessary, and return its path."""
     folder = programs.MYSQL.installed
     run([sys.executable, "-P", programs.__file__, "--engine", "mysql", folder])
     return folder.resolve() / "bin" / "mysqld"

@@ -1,4 +1,4 @@
-"""How long MySQL's clients wait: for a reader, for a new writer, for a clone, and for a backtrack."""
+"""Measures how long MySQL's clients wait: for a reader, for a new writer, for a clone, and for a backtrack."""
 
 import os
 import signal
@@ -32,13 +32,13 @@ def is_set_up(side: MySqlSide) -> bool:
 
 
 def until_level(side: MySqlSide) -> None:
-    """Wait until the reader has all that the writer has."""
+    """Wait until the reader has caught up with the writer."""
     (host, port), gtids = host_and_port(side.reader()), "SELECT @@gtid_executed"
     until(lambda: first_answer(gtids, port, host) == first_answer(gtids, side.port))
 
 
 def lags_ms(seconds: int, side: MySqlSide) -> list[float]:
-    """The times from the acknowledgement of a commit until the reader shows it, without other load."""
+    """Measure the times from the acknowledgement of a commit until the reader shows it, without other load."""
     until_level(side)
     host, port = host_and_port(side.reader())
     found, end_s = list[float](), time.monotonic() + seconds
@@ -62,7 +62,7 @@ def _until_quiet(side: SixfoldMySql) -> None:
 
 
 def failover_s(side: SixfoldMySql) -> float:
-    """From kill -9 of the writer's instance to the next commit."""
+    """Measure the time from kill -9 of the writer's instance to the next commit."""
     _until_quiet(side)
     writer = pids.find(side.folder, Cluster(side).newest().writer)
     if writer is None:
@@ -76,7 +76,7 @@ def failover_s(side: SixfoldMySql) -> float:
 
 
 def clone_s(side: SixfoldMySql) -> float:
-    """From the start of the command to the first query."""
+    """Measure the time from the start of `sixfold clone` to the first query."""
     _until_quiet(side)
     expected, began_s = first_answer(_READ, side.port), time.monotonic()
     side.command("clone", "timed")
@@ -90,7 +90,7 @@ def clone_s(side: SixfoldMySql) -> float:
 
 
 def backtrack_s(side: SixfoldMySql) -> float:
-    """From the start of the command to the first query."""
+    """Measure the time from the start of `sixfold backtrack` to the first query."""
     _until_quiet(side)
     expected, before = first_answer(_READ, side.port), datetime.now().astimezone().isoformat()
     first_answer(_COUNT, side.port)

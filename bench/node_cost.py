@@ -1,11 +1,13 @@
-"""What one storage node costs: CPU time for a round of commits and for each page read.
+"""Measures the CPU time of one storage node for a round of commits and for each page read.
 
     python -m bench.node_cost
 
 The commits are those of pgbench with 16 clients: a round has the WAL of eight transactions, and now and then a
-checkpoint writes pages of the table. What the node does with them later, layers and their compaction, counts too.
-The reads come after that, from layers that lie in the kernel's memory: it is the node's work that is measured, not
-the disk's. First the layers are compacted, then three deltas lie above them, as after a crash under load. To compare two releases, run them in turn: the machine is not as fast in each minute.
+checkpoint writes pages of the table. The node's later work on them, writing and compacting layers, counts too.
+
+The reads follow, from layers in the kernel's page cache, so that the node's work is measured and not the disk's.
+First the layers are compacted; then three deltas lie above them, as after a crash under load. To compare two
+releases, run them alternately, because the machine's speed varies.
 """
 
 import argparse
@@ -32,7 +34,7 @@ TRANSACTIONS_A_ROUND: Final = 8
 ROUNDS_TO_A_CHECKPOINT: Final = 50
 PAGES_A_CHECKPOINT: Final = 100
 QUIET_ROUNDS: Final = 1_500
-"""So many come before the first layer is written."""
+"""This many rounds come before the first layer is written."""
 
 RUN: Final = 256
 BLOCK: Final = 2
@@ -44,6 +46,8 @@ _QUIET_S_MAX: Final = 300.0
 
 
 class Measurement:
+    """The sequence of loads, commits and reads, and the table of its results."""
+
     def __init__(self, node: NodeProcess, writer: Writer, rng: random.Random) -> None:
         self._node = node
         self._writer = writer
@@ -116,7 +120,7 @@ class Measurement:
         self.table.add(what, f"{1e6 * node / pages:.1f}", f"{1e6 * reader / pages:.1f}")
 
     async def _read_all(self, requests: Iterable[Sequence[int]]) -> list[float]:
-        """Several at a time; how long each took."""
+        """Send the reads, several at a time, and return the duration of each."""
         waiting = iter(requests)
         took = []
 
@@ -136,7 +140,7 @@ class Measurement:
         )
 
     async def _until_compacted(self) -> None:
-        """Layers come and go until there is nothing left to do."""
+        """Wait until the node has finished compacting its layers."""
         began = time.monotonic()
         seen, since = await self._writer.layers(), began
         while time.monotonic() - since < _QUIET_S:

@@ -1,6 +1,6 @@
-"""One real storage node, as a process of its own, and a writer that keeps it as busy as PostgreSQL does.
+"""One real storage node in its own process, and a writer that loads it as PostgreSQL does.
 
-The writer's pages look like those of pgbench: a table of accounts, and WAL that is written over older WAL.
+The writer's pages look like those of pgbench: a table of accounts, and WAL that overwrites older WAL.
 """
 
 import asyncio
@@ -44,15 +44,15 @@ _REPOSITORY: Final = Path(__file__).parents[1]
 
 
 class NodeProcess:
-    """The node `n`. The writer plays its five peers."""
+    """The process of the node `n`. The writer simulates its five peers."""
 
     def __init__(self, process: subprocess.Popen[bytes], address: str) -> None:
         self.pid = process.pid
         self.address = address
-        self._cpu_clock = (~process.pid << 3) | 2  # as the C library's clock_getcpuclockid makes it
+        self._cpu_clock = (~process.pid << 3) | 2  # as the C library's clock_getcpuclockid computes it
 
     def cpu_s(self) -> float:
-        """CPU time that the process has used, all its threads together."""
+        """Return the CPU time that all threads of the process have used."""
         return time.clock_gettime(self._cpu_clock)
 
 
@@ -75,7 +75,7 @@ def _free_port() -> int:
 
 
 class Writer:
-    """Commits pages to the node, one round after the other, and remembers what they hold."""
+    """Commits pages to the node, one round after the other, and remembers their content."""
 
     def __init__(self, transport: SocketTransport, address: str) -> None:
         self.calls = SegmentCalls(transport, VOLUME, EPOCH)
@@ -83,7 +83,7 @@ class Writer:
         self.lsn = LSN_ZERO
         self.vdl = LSN_ZERO
         self.holds_back_vdl = False
-        """The node compacts nothing that is not durable, as far as it knows."""
+        """If true, the VDL does not advance, so the node does not compact new commits."""
         self.log_bytes = 0
         self._transport = transport
         self._address = address
@@ -125,7 +125,7 @@ class Writer:
                 await asyncio.sleep(0.05)
 
     async def commit(self, changed: Mapping[int, bytes]) -> None:
-        """One round; returns when the node has acknowledged it."""
+        """Commit one round, and return when the node has acknowledged it."""
         assert self._stream is not None
         if not self.holds_back_vdl:
             self.vdl = self.lsn
@@ -166,14 +166,14 @@ class Writer:
                 records, size = [], 0
 
     async def read(self, pages: Sequence[int]) -> None:
-        """Raises BenchFailed when the node has other pages than we."""
+        """Read pages. Raises BenchFailed if they differ from those that were written."""
         wanted = [PageNumber(page) for page in pages]
         found = await self._reads.read(GroupRead(GROUP, wanted, self.lsn, self.lsn))
         if found != [self.pages[page] for page in pages]:
             raise BenchFailed(f"read pages {pages[0]}...: they are not as they were written")
 
     async def layers(self) -> tuple[int, int, int]:
-        """Delta layers, image layers, and bytes of both."""
+        """Return the number of delta layers, the number of image layers, and the bytes of both."""
         reply = await self._node.ask(storage_pb2.NodeStatusRequest(), storage_pb2.NodeStatusReply)
         segment = reply.segment[0]
         return segment.delta_layers, segment.image_layers, segment.layer_bytes
@@ -195,7 +195,7 @@ _WAL_BYTES_A_TRANSACTION: Final = 450
 
 
 class Pgbench:
-    """Pages of a table of accounts, from 1 on, and behind them the ring of WAL."""
+    """Generates pages like pgbench's: a table of accounts from page 1 on, followed by a ring of WAL."""
 
     def __init__(self, table_pages: int, wal_pages: int, rng: random.Random) -> None:
         self.table_pages = table_pages
@@ -214,17 +214,17 @@ class Pgbench:
         return rows.rjust(PAGE_SIZE_BYTES, b"\0")
 
     def changed(self, page: bytes) -> bytes:
-        """One account has another balance."""
+        """Return the page with one account's balance changed."""
         rng = self._rng
         after = bytearray(page)
-        after[:8] = rng.randbytes(8)  # where PostgreSQL notes how far its WAL was when the page changed
+        after[:8] = rng.randbytes(8)  # the page's LSN in PostgreSQL
         row = len(page) - _ROW.size * rng.randint(1, _ROWS_A_PAGE)
         after[row : row + 8] = rng.randbytes(8)
         after[row + 32 : row + 34] = rng.randbytes(2)
         return bytes(after)
 
     def wal(self, transactions: int, pages: Mapping[int, tuple[Lsn, bytes]]) -> dict[int, bytes]:
-        """The pages of WAL that so many transactions write to, after that."""
+        """Return the WAL pages that this many transactions change, with their new content."""
         rng = self._rng
         written = b"".join(
             _WAL_RECORD.pack(
@@ -244,6 +244,6 @@ class Pgbench:
 
 
 def process_cpu_s() -> float:
-    """CPU time of this process: what the reader spends."""
+    """Return the CPU time of this process, which is the reader."""
     times = os.times()
     return times.user + times.system

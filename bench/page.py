@@ -15,7 +15,8 @@ _PLACES: Final = ("--dir", "--keep", "--keep-logs", "--base-port")
 
 
 def with_section(page: str, name: str, text: str) -> str:
-    """Blank lines surround the text, because MkDocs would take an adjacent marker for a row of a table."""
+    """Replace a section. Blank lines surround the text, because MkDocs would take an adjacent marker for a row of a
+    table."""
     found = re.search(f"<!-- bench: {re.escape(name)} -->\n(.*?)<!-- end -->", page, re.DOTALL)
     if found is None:
         raise BenchFailed(f"{PAGE.name} has no section {name!r}, so --write cannot record this measurement")
@@ -23,7 +24,7 @@ def with_section(page: str, name: str, text: str) -> str:
 
 
 def command_of(module: str, words: Sequence[str]) -> str:
-    """The make command that repeats `python -m MODULE WORDS`."""
+    """Return the make command that repeats `python -m MODULE WORDS`."""
     target = module.removesuffix(".run").replace(".", "-").replace("_", "-")
     options = [
         word

@@ -17,13 +17,13 @@ from bench.sample import Run
 from bench.side import PROGRAMS, Side, value_of
 
 SCALE: Final = 10
-"""A million accounts, some 150 MB."""
+"""A million accounts, about 150 MB."""
 
 ROWS_PER_PAGE: Final = 61
 FILL_S_MAX: Final = 1800.0
 THREADS_MAX: Final = 2
 LATE_S_MAX: Final = 90.0
-"""After its time pgbench waits for its clients' last answers."""
+"""How long pgbench may wait for its clients' last answers after its run time."""
 
 _TPS: Final = re.compile(r"^tps = ([\d.]+) \(without initial", re.MULTILINE)
 _PROCESSED: Final = re.compile(r"^number of transactions actually processed: (\d+)", re.MULTILINE)
@@ -32,6 +32,8 @@ _FAILED: Final = re.compile(r"^number of failed transactions: ([1-9]\d*)", re.MU
 
 @dataclass(frozen=True, slots=True)
 class Workload:
+    """A pgbench workload: its number of clients and its options."""
+
     name: str
     clients: int
     options: tuple[str, ...] = ()
@@ -54,14 +56,16 @@ WORKLOADS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class PgbenchResult:
+    """The throughput and CPU time of one pgbench run."""
+
     transactions: int
     tps: float
     cpu_ms: float
-    """CPU time of all the database's processes for a transaction, without pgbench's."""
+    """The CPU time of all the database's processes per transaction, without pgbench's."""
 
 
 def fill(side: Side, inside: Sequence[str] = (), scale: int = SCALE) -> None:
-    """Create pgbench's tables. `inside`: the command that runs a program on the database's host."""
+    """Create pgbench's tables. `inside` is the command prefix that runs a program on the database's host."""
     run([*inside, PROGRAMS / "pgbench", "-i", "-q", "-s", str(scale), side.dsn], timeout_s=FILL_S_MAX)
 
 
@@ -92,7 +96,7 @@ def work(side: Side, workload: Workload, seconds: int) -> Run:
 
 
 def latencies_of(log: str) -> list[float]:
-    """PERCENTILES of the latencies in a log of pgbench, in milliseconds."""
+    """Return the PERCENTILES of the latencies in a log of pgbench, in milliseconds."""
     latencies_us = sorted(int(line.split()[2]) for line in log.splitlines())
     return [percentile(latencies_us, each) / 1000 for each in PERCENTILES]
 
@@ -101,7 +105,7 @@ def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] 
     """Run the workload, and record the database's CPU time."""
     before = cpu_seconds(side.pids())
     done = _run(side, workload, seconds, inside)
-    until_idle(side.pids(), longest_s=3, look_s=0.2)  # copies that are behind still work for this run
+    until_idle(side.pids(), longest_s=3, look_s=0.2)  # lagging copies still work for this run
     return PgbenchResult(
         done.transactions, done.tps, 1000 * (cpu_seconds(side.pids()) - before) / done.transactions
     )
@@ -110,7 +114,7 @@ def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] 
 def _run(
     side: Side, workload: Workload, seconds: int, inside: Sequence[str] = (), options: Sequence[str] = ()
 ) -> Run:
-    """Raises BenchFailed unless every transaction has succeeded."""
+    """Run pgbench. Raises BenchFailed unless every transaction has succeeded."""
     words: list[str | Path] = [PROGRAMS / "pgbench", "-M", "prepared", "-T", str(seconds), *workload.options]
     words += [*options, "-c", str(workload.clients), "-j", str(min(workload.clients, THREADS_MAX)), side.dsn]
     text = run([*inside, *words], timeout_s=seconds + LATE_S_MAX)
@@ -123,7 +127,7 @@ def _run(
 
 
 def tps_of(text: str) -> float:
-    """Transactions a second, from what pgbench printed."""
+    """Parse the transactions per second from pgbench's output."""
     if (tps := _TPS.search(text)) is None:
         raise BenchFailed("pgbench: its output has no throughput")
     return float(tps[1])

@@ -1,7 +1,7 @@
 """PostgreSQL with six streaming standbys; a commit waits until four of them have synced it.
 
-PostgreSQL refuses to run as root, so root starts it as the user `nobody`, who must be allowed to enter the project's
-folder.
+PostgreSQL refuses to run as root, so root starts it as the user `nobody`, who must be allowed to enter the
+project's directory.
 """
 
 import os
@@ -122,7 +122,7 @@ class PostgresSide:
             self._servers.append(start(words, cwd=self._folder, user=self._user, output=log))
 
     def _stop(self, number: signal.Signals) -> None:
-        """The primary stops first, so that the standbys receive its last checkpoint."""
+        """Stop the servers, the primary first, so that the standbys receive its last checkpoint."""
         for servers in (self._servers[:1], self._servers[1:]):
             for server in servers:
                 server.send_signal(number)
@@ -131,7 +131,7 @@ class PostgresSide:
         self._servers.clear()
 
     def check_standbys(self) -> None:
-        """Raises BenchFailed unless all standbys stream. With fewer of them, the primary would have less work."""
+        """Raise BenchFailed unless all standbys stream. With fewer of them, the primary would have less work."""
         self._wait_for_standbys(len(self._standbys))
 
     def _wait_for_standbys(self, count: int) -> None:
@@ -155,7 +155,7 @@ class PostgresSide:
 def postgres_side(
     folder: Path, port: int, shared_buffers: str, standbys: tuple[str, ...] = STANDBYS
 ) -> Iterator[PostgresSide]:
-    """A new primary and its standbys in `folder`, on `port` and those after it."""
+    """Create and run a primary and its standbys in `folder`, on `port` and the following ports."""
     folder.mkdir()
     side = PostgresSide(folder, port, shared_buffers, standbys)
     side.make()

@@ -50,6 +50,8 @@ _ENGINE_OF: Final = {
 
 
 class _Process(NamedTuple):
+    """The fields of /proc/PID/stat that are needed here."""
+
     pid: int
     program: str
     parent: int
@@ -57,7 +59,7 @@ class _Process(NamedTuple):
 
 
 def cpu_seconds(roots: Iterable[int]) -> float:
-    """CPU time that these processes and their descendants, including exited ones, have used so far."""
+    """Return the CPU time that these processes and their descendants, including exited ones, have used so far."""
     return sum(cpu_seconds_by_class(dict.fromkeys(roots, ProcessClass.OTHERS)).values())
 
 
@@ -70,7 +72,7 @@ def cpu_seconds_by_class(roots: Mapping[int, ProcessClass]) -> dict[ProcessClass
 
 
 def memory_bytes(roots: Iterable[int]) -> int:
-    """The proportional set size (PSS) of these processes and their descendants: shared memory counts once."""
+    """Return the proportional set size (PSS) of these processes and their descendants. Shared memory counts once."""
     return sum(memory_bytes_by_class(dict.fromkeys(roots, ProcessClass.OTHERS)).values())
 
 
@@ -93,7 +95,7 @@ def until_idle(roots: Sequence[int], longest_s: float = SETTLE_S_MAX, look_s: fl
 
 
 def machine_cpu_seconds() -> float:
-    """CPU time that all processes and the kernel have used since the boot."""
+    """Return the CPU time that all processes and the kernel have used since boot."""
     user, nice, system, _idle, _iowait, irq, softirq = map(int, (PROC / "stat").read_text().split()[1:8])
     return (user + nice + system + irq + softirq) / TICKS_PER_S
 
@@ -131,7 +133,7 @@ def _stat(pid: int) -> _Process | None:
 
 
 def _read(pid: int, name: str) -> str:
-    """A file of the process; empty if the process has exited."""
+    """Read a file of the process in /proc; empty if the process has exited."""
     try:
         return (PROC / str(pid) / name).read_text(errors="replace")
     except (FileNotFoundError, ProcessLookupError):

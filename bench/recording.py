@@ -20,10 +20,12 @@ _READ_S: Final = 1.2
 _LAST_PICTURE_S: Final = 12.0
 _COLUMN_PX, _LINE_PX, _MARGIN_PX = 8.5, 19, 20
 _STYLES: Final = {"$": "command", "#": "comment", "acknowledged": "result"}
-"""By a line's first word."""
+"""The CSS class of a line, by its first word."""
 
 
 class Line(NamedTuple):
+    """A line of output, and the time at which the animation shows it."""
+
     at_s: float
     text: str
 
@@ -45,7 +47,7 @@ def record() -> list[Line]:
 
 
 def svg(lines: Sequence[Line]) -> str:
-    """A terminal in which the lines appear one by one. A viewer without animations shows all of them."""
+    """Draw a terminal in which the lines appear one by one. A viewer without animations shows all of them."""
     width = round(max(len(line.text) for line in lines) * _COLUMN_PX) + 2 * _MARGIN_PX
     height = len(lines) * _LINE_PX + 2 * _MARGIN_PX
     total_s = lines[-1].at_s + _LAST_PICTURE_S

@@ -23,11 +23,11 @@ from sixfold.local.layout import parse_size
 
 KILLS: Final = 3
 LIFETIME_S: Final = 11.0
-"""An instance that exits sooner after its start counts as crashing, and each new start waits longer."""
+"""An instance that exits sooner after its start counts as crashing, and its restarts back off."""
 
 
 def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
-    """Seconds from the kill of the writer to the next commit."""
+    """Kill the writer, and return the seconds until the next commit."""
     time.sleep(LIFETIME_S)
     with side.connect() as connection:
         connection.execute("CHECKPOINT")

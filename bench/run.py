@@ -40,7 +40,7 @@ from db_instance.load_skipping import UNUSED_S
 from sixfold.local.layout import parse_size
 
 POSTGRES_PORT_STEP: Final = 100
-"""A Sixfold cluster uses about fifty ports from its base port on."""
+"""A Sixfold deployment uses about fifty ports from its base port on."""
 
 SETTLE_AFTER_FILL_S_MAX: Final = 120.0
 _READER_UNUSED_S: Final = UNUSED_S + 1
@@ -57,7 +57,7 @@ Start = Callable[[], AbstractContextManager[Database]]
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """One row of the report."""
+    """One workload, which is one row of the report."""
 
     name: str
     unit: str
@@ -79,7 +79,7 @@ def _transactions(
 
 
 def _copy(size_bytes: int, sides: Sequence[Database], side: Database) -> Sample:
-    """Megabytes a second, until a checkpoint is complete and a reader has the rows.
+    """Measure a COPY in megabytes per second, until a checkpoint is complete and a reader has the rows.
 
     For the CPU time, a megabyte counts as a transaction.
     """
@@ -104,7 +104,7 @@ def _copy(size_bytes: int, sides: Sequence[Database], side: Database) -> Sample:
 
 
 def _redo(full_page_writes: str, seconds: int, _sides: Sequence[Database], side: Database) -> Sample:
-    """Bytes that one copy receives for a transaction, from one checkpoint to the next."""
+    """Measure the bytes that one copy receives per transaction, from one checkpoint to the next."""
     with psycopg.connect(side.dsn, autocommit=True) as connection:
         connection.execute(f"ALTER SYSTEM SET full_page_writes = {full_page_writes}")
         try:
@@ -163,7 +163,7 @@ def _sixfold(settings: argparse.Namespace, folder: Path, port: int, code: Path) 
 
 
 def _starts(settings: argparse.Namespace, folder: Path) -> Iterator[Start]:
-    """PostgreSQL, Sixfold, and perhaps another version of Sixfold."""
+    """Yield the functions that start PostgreSQL, Sixfold, and perhaps another version of Sixfold."""
     yield partial(_postgres, settings, folder / "postgres")
     yield partial(_sixfold, settings, folder / "sixfold", settings.base_port, REPOSITORY)
     if settings.before:
@@ -195,7 +195,7 @@ def _prepare(settings: argparse.Namespace, side: Database) -> None:
 
 
 def _short_rounds(settings: argparse.Namespace, comparison: Comparison, starts: Sequence[Start]) -> None:
-    """All databases run, and one at a time gets load."""
+    """Measure with all databases running, and one at a time under load."""
     if not (chosen := [work for work in works(settings) if re.search(settings.only, work.name)]):
         raise BenchFailed(f"--only matches none of these: {'; '.join(work.name for work in works(settings))}")
     with ExitStack() as stack:
@@ -209,7 +209,7 @@ def _short_rounds(settings: argparse.Namespace, comparison: Comparison, starts: 
 
 
 def _compare(comparison: Comparison, work: Work, sides: Sequence[Database]) -> bool:
-    """Add the rows of one workload. Returns whether it succeeded."""
+    """Add the rows of one workload. Return whether it succeeded."""
 
     def sample(side: Database) -> Sample:
         found = work.sample(sides, side)
@@ -226,7 +226,7 @@ def _compare(comparison: Comparison, work: Work, sides: Sequence[Database]) -> b
 
 
 def _sustained(settings: argparse.Namespace, comparison: Comparison, starts: Sequence[Start]) -> None:
-    """One database runs at a time."""
+    """Measure with only one database running at a time."""
     name = f"{pgbench.TPCB_16.name}, {settings.seconds} s at scale {settings.scale}"
     samples: list[list[Sample]] = [[] for _ in starts]
     for at in order(len(starts), settings.rounds):

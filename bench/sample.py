@@ -21,18 +21,18 @@ class Commits(NamedTuple):
 
 
 class ObservedDatabase(RunningDatabase, Protocol):
-    """A running database."""
+    """A running database whose processes, commits and replication can be observed."""
 
     def classes(self) -> dict[int, ProcessClass]:
-        """The class of each of `pids`."""
+        """Return the class of each of `pids`."""
         ...
 
     def commits(self) -> Commits | None:
-        """None if the database does not count commits on a fast path."""
+        """Return the commit counters; None if the database does not count commits on a fast path."""
         ...
 
     def replication(self) -> AbstractContextManager[Replication | None]:
-        """Yields None if there is no reader."""
+        """Connect to the writer and a reader. Yields None if there is no reader."""
         ...
 
 
@@ -51,12 +51,12 @@ class Sample:
 
     value: float
     cpu_us: Mapping[ProcessClass, float] = field(default_factory=dict)
-    """For one transaction, or one unit of another workload."""
+    """CPU time per transaction, or per unit of another workload."""
     latencies_ms: Sequence[float] = ()
     lags_ms: Sequence[float] = ()
     fast_path_share: float | None = None
     resting_cores: float | None = None
-    """CPU that the other databases used during this turn."""
+    """The cores that the other databases used during this turn."""
     checkpoints: int | None = None
 
 
@@ -76,7 +76,7 @@ def observe(
         lags_ms = stack.enter_context(probing(replication)) if replication else []
         run = load()
         resting_cores = (cpu_seconds(resting) - resting_s) / (time.monotonic() - began_s)
-    until_idle(list(classes), CATCH_UP_S_MAX, look_s=0.2)  # copies that are behind still work for this run
+    until_idle(list(classes), CATCH_UP_S_MAX, look_s=0.2)  # lagging copies still work for this run
     cpu_us = {
         kind: 1e6 * (seconds - cpu_s.get(kind, 0.0)) / run.transactions
         for kind, seconds in cpu_seconds_by_class(classes).items()

@@ -49,7 +49,7 @@ def parser_of(program: str, about: str | None) -> argparse.ArgumentParser:
 
 
 def add_comparison_options(parser: argparse.ArgumentParser) -> None:
-    """Options of the scripts that compare Sixfold with a peer."""
+    """Add the options of the scripts that compare Sixfold with a peer."""
     parser.add_argument("--only", metavar="REGEX", default="", help="run only workloads whose name matches")
     parser.add_argument("--seconds", type=positive, help="of each turn (default 3)")
     parser.add_argument("--rounds", type=positive, help="of each workload (default 5)")
@@ -69,7 +69,8 @@ def positive(text: str) -> int:
 
 
 def data_folder(keep: Path | None, temporary: Path, name: str) -> Path:
-    """The folder of one configuration's databases. The engines run as other users, who must be able to enter it."""
+    """Return the directory of one configuration's databases. The engines run as other users, who must be able to
+    enter it."""
     folder = (keep.absolute() if keep else temporary) / name
     for each in (folder.parent, folder):
         if not each.exists():
@@ -84,7 +85,7 @@ def report(
     measure: Callable[[Path], None],
     server: Callable[[], Path] = lambda: PROGRAMS / "postgres",
 ) -> int:
-    """Let `measure` fill the tables of these sections of the page, and print them. Returns the exit status.
+    """Let `measure` fill the tables of these sections of the page, and print them. Return the exit status.
 
     Partial results are printed if the measurement stops early, but never written. `server` finds the engine's program.
     """
@@ -119,7 +120,7 @@ def _check_writable(names: Iterable[str], settings: argparse.Namespace) -> None:
 
 
 def _texts(about: str, sections: Mapping[str, Sequence[TextTable]]) -> dict[str, str]:
-    """The Markdown of each section that has results."""
+    """Return the Markdown of each section that has results."""
     filled = {name: [str(table) for table in tables if table.rows] for name, tables in sections.items()}
     return {name: "\n".join([about, *tables]) for name, tables in filled.items() if tables}
 

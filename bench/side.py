@@ -1,4 +1,4 @@
-"""What Sixfold and a plain PostgreSQL have in common while they run."""
+"""The interface that Sixfold and a plain PostgreSQL share in a comparison."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,11 +25,11 @@ class Side(Protocol):
     def dsn(self) -> str: ...
 
     def pids(self) -> list[int]:
-        """The processes whose trees are this database."""
+        """Return the roots of this database's process trees."""
         ...
 
     def log_bytes(self) -> float:
-        """Redo that one copy has received so far."""
+        """Return the bytes of redo that one copy has received so far."""
         ...
 
 
@@ -38,7 +38,7 @@ def dsn_of(port: int, user: str, database: str, host: str = HOST) -> str:
 
 
 def value_of(connection: psycopg.Connection[Any], query: str, *parameters: object) -> Any:
-    """The first value of a query's first row."""
+    """Return the first value of a query's first row."""
     (value,) = connection.execute(query, parameters).fetchone() or (None,)
     return value
 
@@ -55,7 +55,8 @@ class WalReplication:
         return str(value_of(self.writer, "SELECT pg_current_wal_flush_lsn()"))
 
     def has_replayed(self, position: str) -> bool:
-        """False while the reader restarts, so that the restart counts as lag."""
+        """Return True if the reader has replayed the position; False while it restarts, so that the restart counts
+        as lag."""
         try:
             if self.reader is None or self.reader.closed:
                 self.reader = psycopg.connect(self.reader_dsn, autocommit=True)

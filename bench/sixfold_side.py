@@ -1,4 +1,4 @@
-"""A Sixfold cluster that a benchmark controls through the command line, as a user would."""
+"""A Sixfold deployment that a benchmark controls through the command line, as a user would."""
 
 import json
 import sys
@@ -29,7 +29,7 @@ from runtime.addresses import host_and_port
 
 REPOSITORY: Final = Path(__file__).resolve().parent.parent
 BASE_PORT: Final = 26440
-"""Differs from the default ports, and from those of the tests."""
+"""This differs from the default ports, and from those of the tests."""
 
 METRICS_S_MAX: Final = 10.0
 ANSWER_S_MAX: Final = 120.0
@@ -37,7 +37,7 @@ LOOK_EVERY_S: Final = 0.02
 
 
 class SixfoldSide:
-    """A cluster in `folder` that runs the checkout `code`. Its processes inherit the environment."""
+    """A deployment in `folder` that runs the checkout `code`. Its processes inherit the environment."""
 
     def __init__(self, folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY) -> None:
         self.name = "Sixfold" if code == REPOSITORY else "before"
@@ -59,7 +59,7 @@ class SixfoldSide:
         self.dsn = self._dsn_of(self._instances["writer"])
 
     def command(self, *words: str) -> str:
-        """Run a `sixfold` command on this cluster, and return its output."""
+        """Run a `sixfold` command on this deployment, and return its output."""
         python = ("env", f"PYTHONPATH={self._code}", sys.executable)
         return run([*python, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=self._code)
 
@@ -68,7 +68,7 @@ class SixfoldSide:
             self.command("down")
 
     def connect(self, database: str | None = None) -> "psycopg.Connection[Any]":
-        """A connection, as soon as the database accepts one and runs a statement on it."""
+        """Return a connection, as soon as the database accepts one and runs a statement on it."""
         give_up_at = time.monotonic() + ANSWER_S_MAX
         while True:
             try:
@@ -119,7 +119,7 @@ class SixfoldSide:
 
 
 def _metrics(address: str) -> dict[str, float]:
-    """The value of each metric of a process, summed over its labels."""
+    """Return the value of each metric of a process, summed over its labels."""
     url, without_proxy = f"http://{address}/metrics", urllib.request.ProxyHandler({})
     try:
         with urllib.request.build_opener(without_proxy).open(url, timeout=METRICS_S_MAX) as answer:
@@ -137,7 +137,7 @@ def _metrics(address: str) -> dict[str, float]:
 def sixfold_side(
     folder: Path, base_port: int, shared_buffers: str, code: Path = REPOSITORY
 ) -> Iterator[SixfoldSide]:
-    """A cluster that the caller starts. It is stopped when the block is left."""
+    """Yield a deployment that the caller starts. It is stopped when the block is left."""
     side = SixfoldSide(folder, base_port, shared_buffers, code)
     try:
         yield side

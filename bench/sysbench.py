@@ -17,7 +17,7 @@ from cluster.engine import Login
 WRITE_ONLY: Final = "oltp_write_only"
 POINT_SELECT: Final = "oltp_point_select"
 ROWS: Final = 100_000
-"""Some 25 MB."""
+"""About 25 MB."""
 LATE_S_MAX: Final = 90.0
 
 _TRANSACTIONS: Final = re.compile(r"^\s*transactions:\s+([1-9]\d*)\s+\(([\d.]+) per sec", re.MULTILINE)
@@ -57,7 +57,7 @@ def work(side: MySqlSide, workload: str, threads: int, seconds: int) -> Run:
 
 
 def latencies_of(text: str) -> list[float]:
-    """PERCENTILES of the latency histogram that sysbench has printed, in milliseconds."""
+    """Return the PERCENTILES of the latency histogram that sysbench has printed, in milliseconds."""
     buckets = _BUCKET.findall(text)
     totals = list(accumulate(int(count) for _, count in buckets))
     return [float(buckets[bisect_left(totals, totals[-1] * each / 100)][0]) for each in PERCENTILES]

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class TextTable:
-    """Text in its first column, figures in the others. Columns without any value are omitted."""
+    """A table with text in its first column, and figures in the others. Columns without any value are omitted."""
 
     columns: tuple[str, ...]
     rows: list[tuple[str, ...]] = field(default_factory=list)

@@ -9,8 +9,10 @@ SETTLE_S_MAX: Final = 15.0
 
 
 class RunningDatabase(Protocol):
+    """A database whose processes can be measured."""
+
     def pids(self) -> list[int]:
-        """The processes whose trees are this database."""
+        """Return the roots of this database's process trees."""
         ...
 
 
@@ -19,12 +21,12 @@ T = TypeVar("T")
 
 
 def order(sides: int, rounds: int) -> Iterator[int]:
-    """The index of the side that has each turn. Each round begins with another side."""
+    """Return the index of the side that has each turn. Each round begins with another side."""
     return ((first + step) % sides for first in range(rounds) for step in range(sides))
 
 
 def take_turns(sides: Sequence[S], rounds: int, sample: Callable[[S], T]) -> list[list[T]]:
-    """The samples of each side."""
+    """Sample the sides in turn, and return the samples of each."""
     samples: list[list[T]] = [[] for _ in sides]
     for at in order(len(sides), rounds):
         # Compaction of one database must not take CPU time from another.
