@@ -1,4 +1,4 @@
-"""One run of `mysqld`: its command line, the gate that holds clients back, and its end."""
+"""One run of `mysqld`: its command line, the FIFO that holds clients back, and its exit."""
 
 import asyncio
 import errno
@@ -33,7 +33,7 @@ _REFUSED_S: Final = 10.0
 
 
 def of_machine(place: EngineEnvironment) -> dict[str, str]:
-    """Defaults that depend on memory and processors."""
+    """Return the defaults that depend on the machine's memory and CPUs."""
     return {
         "innodb_buffer_pool_size": f"{buffer_mib(place.memory_bytes)}M",
         "replica_parallel_workers": str(min(max(usable_cpus() // 2, 1), 4)),
@@ -41,11 +41,13 @@ def of_machine(place: EngineEnvironment) -> dict[str, str]:
 
 
 class Mysqld:
+    """Starts and stops one `mysqld` process, and decides when it admits clients."""
+
     def __init__(self, place: EngineEnvironment, sandbox: MysqlSandbox, clock: Clock) -> None:
         self.ended: Final[asyncio.Future[EngineExit]] = asyncio.get_running_loop().create_future()
         self.session: Final = root_session(sandbox.folder)
         self.is_open = False
-        """The server has passed the gate."""
+        """True once the server's init file, the FIFO, was closed, so that it can admit clients."""
         self.of_role: Mapping[str, str] = {}
         self._place = place
         self._sandbox = sandbox
@@ -56,7 +58,8 @@ class Mysqld:
     async def start(
         self, chosen: Mapping[str, str], fixed: Mapping[str, str], *, listens: bool = True
     ) -> None:
-        """The server recovers, and then waits for `open`. `chosen`: the user's settings. `fixed`: those of the role."""
+        """Start the server, which recovers and then waits for `open`. `chosen` are the user's settings, and `fixed`
+        the role's."""
         place, folder = self._place, self._sandbox.folder
         self.of_role = fixed
         if listens:
@@ -82,11 +85,11 @@ class Mysqld:
             "report_host": place.addresses[0],
             "port": str(place.port),
             "skip_networking": "OFF" if listens else "ON",
-            # A server skips transactions that carry its own id. After a backtrack it may need its own ones again.
+            # A server skips transactions that carry its own id. After a backtrack it may need its own again.
             "server_id": str(1 + secrets.randbelow(2**32 - 1)),
             **fixed,
         }
-        # The lock file names a process of another namespace, whose number may be in use in this one.
+        # The lock file names a process of another PID namespace, whose id may be in use in this one.
         script = (
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
@@ -108,17 +111,20 @@ class Mysqld:
             await self._clock.sleep(1.0)
 
     def meanwhile(self, chore: Coroutine[Any, Any, None]) -> None:
-        """Run this until the server has ended."""
+        """Run a background task until the server has exited."""
         task = asyncio.create_task(chore)
         self.ended.add_done_callback(lambda _: task.cancel())
 
     async def open(self, statements: Iterable[str]) -> None:
-        """Let the server run these statements with all rights, and then admit clients. Returns when it has recovered or ended."""
+        """Make the server run these statements with all privileges, and then admit clients.
+
+        This returns when the server has recovered or exited.
+        """
         while not self.ended.done():
             try:
                 gate = os.open(self._gate, os.O_WRONLY | os.O_NONBLOCK)
             except OSError as error:
-                if error.errno != errno.ENXIO:  # the server has not opened its end yet
+                if error.errno != errno.ENXIO:  # the server has not opened the FIFO yet
                     raise
                 await self._clock.sleep(_POLL_S)
                 continue
@@ -128,7 +134,7 @@ class Mysqld:
             return
 
     async def until_answers(self) -> None:
-        """Raises EngineError if the server ends before, or refuses its instance."""
+        """Wait until the server answers a query. Raises EngineError if it exits first, or refuses the instance's login."""
         deadline_s = self._clock.monotonic() + _REFUSED_S
         while not self.ended.done():
             try:
@@ -138,7 +144,8 @@ class Mysqld:
                 if error.number == TOO_MANY_CONNECTIONS:
                     return
                 now_s = self._clock.monotonic()
-                # Without a lease the server is killed, but its threads may need the mount's answer before they end.
+                # Without a lease the server is killed, but its threads may need the mount's answer before they can
+                # exit.
                 if self._place.lease.until_s < now_s:
                     raise self._sandbox.did_not_start(self._sandbox.why_ended(-signal.SIGKILL)) from error
                 if now_s > deadline_s:
@@ -160,11 +167,15 @@ class Mysqld:
             self.ended.set_result(EngineExit(0, "it was not started"))
 
     def _on_watchdog_ended(self, watchdog: asyncio.Future[int]) -> None:
-        """The server's threads share all sockets. While one of them waits for storage, no client would notice the end."""
+        """Abort the mount if the watchdog was killed.
+
+        The server's threads share all sockets, so no client would notice the exit while one of them waits for
+        storage.
+        """
         if not watchdog.cancelled() and watchdog.result() == -signal.SIGKILL:
             self._place.abort_mount()
 
     def _on_ended(self, process: asyncio.Future[int]) -> None:
         self.session.close()
-        if not process.cancelled():  # else the whole event loop ends
+        if not process.cancelled():  # else the event loop is shutting down
             self.ended.set_result(self._sandbox.why_ended(process.result()))
