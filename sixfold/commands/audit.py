@@ -47,4 +47,5 @@ def _since_s(text: str) -> float:
 def _in_words(line: pb.Line) -> str:
     what = f"{line.via}: {line.what}" if line.via else line.what
     result = line.result + f" {line.count} times" * (line.count > 1) + f": {line.reason}" * bool(line.reason)
-    return f"{to_second(line.time_s)}  {line.who or 'a stranger'}  {line.address or '-'}  {what}  {result}"
+    who = line.who or "(unauthenticated)"
+    return f"{to_second(line.time_s)}  {who}  {line.address or '-'}  {what}  {result}"
