@@ -10,6 +10,7 @@ import typer
 from clients.capacity import scaling_from, scaling_message
 from cluster.capacity import Load, Scaling
 from control_plane.capacity.scaling_rules import COOLDOWN_S_MAX, READERS_MAX
+from proto import clusters_pb2
 from proto.capacity_pb2 import CapacityReply, SetScalingRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
@@ -40,38 +41,46 @@ def _seconds(text: str) -> int:
     return min(seconds, COOLDOWN_S_MAX + 1)  # the control plane rejects values above the maximum
 
 
+Off = Annotated[
+    str | None,
+    typer.Argument(metavar="[off]", help="Disable auto scaling, and keep the current readers."),
+]
+MinReaders = Annotated[
+    int | None,
+    typer.Option(min=0, max=READERS_MAX, metavar="N", help="Minimum number of readers. Default: 0."),
+]
+MaxReaders = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=READERS_MAX,
+        metavar="N",
+        help="Maximum number of readers, including those added manually.",
+    ),
+]
+Target = Annotated[
+    str | None,
+    typer.Option(
+        metavar="LOAD",
+        help="Target for the readers' average load: 'cpu 70%' (the default) or 'connections 100'.",
+    ),
+]
+OutCooldown = Annotated[
+    str | None, typer.Option(metavar="TIME", help="Cooldown before a reader is added. Default: 1 minute.")
+]
+InCooldown = Annotated[
+    str | None,
+    typer.Option(metavar="TIME", help="Cooldown before a reader is removed. Default: 5 minutes."),
+]
+
+
 def autoscale(
-    off: Annotated[
-        str | None,
-        typer.Argument(metavar="[off]", help="Disable auto scaling, and keep the current readers."),
-    ] = None,
-    min_readers: Annotated[
-        int | None,
-        typer.Option(min=0, max=READERS_MAX, metavar="N", help="Minimum number of readers. Default: 0."),
-    ] = None,
-    max_readers: Annotated[
-        int | None,
-        typer.Option(
-            min=1,
-            max=READERS_MAX,
-            metavar="N",
-            help="Maximum number of readers, including those added manually.",
-        ),
-    ] = None,
-    target: Annotated[
-        str | None,
-        typer.Option(
-            metavar="LOAD",
-            help="Target for the readers' average load: 'cpu 70%' (the default) or 'connections 100'.",
-        ),
-    ] = None,
-    out_cooldown: Annotated[
-        str | None, typer.Option(metavar="TIME", help="Cooldown before a reader is added. Default: 1 minute.")
-    ] = None,
-    in_cooldown: Annotated[
-        str | None,
-        typer.Option(metavar="TIME", help="Cooldown before a reader is removed. Default: 5 minutes."),
-    ] = None,
+    off: Off = None,
+    min_readers: MinReaders = None,
+    max_readers: MaxReaders = None,
+    target: Target = None,
+    out_cooldown: OutCooldown = None,
+    in_cooldown: InCooldown = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
@@ -92,19 +101,7 @@ def autoscale(
             "`autoscale off` takes no options: use either `off` or options such as --max-readers 4"
         )
     with ControlClient(control_address(dir, control)) as client:
-        clusters = client.describe()
-        found = next((each for each in clusters if each.name == cluster and not each.is_snapshot), None)
-        if found is None:
-            raise CommandFailed(no_such_cluster(cluster))
-        scaling = scaling_from(found.scaling) if found.HasField("scaling") else None
-        if changes and scaling is None and max_readers is None:
-            raise CommandFailed("auto scaling needs a maximum number of readers, such as --max-readers 4")
-        if changes or off:
-            scaling = None if off else replace(scaling or Scaling(), **changes)
-            request = SetScalingRequest(
-                cluster=cluster, scaling=scaling_message(scaling) if scaling else None
-            )
-            client.ask(request, CapacityReply)
+        found, scaling = _apply(client, cluster, changes, off=bool(off))
     added = [each.name for each in found.instance if each.scaled]
     if as_json:
         typer.echo(json.dumps({"cluster": cluster, "scaling": scaling and asdict(scaling), "added": added}))
@@ -115,6 +112,24 @@ def autoscale(
     )
     if added:
         console.out(f"Added by auto scaling: {', '.join(added)}.")
+
+
+def _apply(
+    client: ControlClient, cluster: str, changes: dict[str, Any], *, off: bool
+) -> tuple[clusters_pb2.Cluster, Scaling | None]:
+    """Apply the changes, if there are any. Return the cluster, and its policy from now on."""
+    clusters = client.describe()
+    found = next((each for each in clusters if each.name == cluster and not each.is_snapshot), None)
+    if found is None:
+        raise CommandFailed(no_such_cluster(cluster))
+    scaling = scaling_from(found.scaling) if found.HasField("scaling") else None
+    if changes and scaling is None and "max_readers" not in changes:
+        raise CommandFailed("auto scaling needs a maximum number of readers, such as --max-readers 4")
+    if changes or off:
+        scaling = None if off else replace(scaling or Scaling(), **changes)
+        request = SetScalingRequest(cluster=cluster, scaling=scaling_message(scaling) if scaling else None)
+        client.ask(request, CapacityReply)
+    return found, scaling
 
 
 def _in_words(cluster: str, scaling: Scaling) -> str:

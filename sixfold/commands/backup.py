@@ -57,59 +57,66 @@ def _period(text: str) -> int:
     return seconds
 
 
+Location = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[URL|off|verify|snapshots|delete-snapshot]",
+        help="Backup location: a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.",
+    ),
+]
+Arguments = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[URL] [NAME]",
+        help="The backup to inspect, if not the cluster's own, and the snapshot to delete.",
+    ),
+]
+Keep = Annotated[
+    int | None,
+    typer.Option(
+        parser=_period,
+        metavar="LENGTH",
+        help="Retention period for point-in-time restore. Default: '7 days'.",
+    ),
+]
+NoRestore = Annotated[bool, typer.Option("--no-restore", help="With `verify`: skip the test restore.")]
+PostgresToVerify = Annotated[
+    str | None,
+    typer.Option(
+        metavar="BINDIR",
+        help="With `verify`: directory of the PostgreSQL binaries, if not the deployment's.",
+    ),
+]
+MySqlToVerify = Annotated[
+    str | None,
+    typer.Option(
+        metavar="BINDIR", help="With `verify`: directory of the MySQL binaries, if not the deployment's."
+    ),
+]
+Rate = Annotated[
+    int | None,
+    typer.Option(
+        parser=_rate,
+        metavar="SIZE",
+        help="Upload limit per second for base backups; the log is not limited. Default: 64MiB.",
+    ),
+]
+Wait = Annotated[bool, typer.Option("--wait", help="Wait until the backup contains all commits made so far.")]
+AsJson = Annotated[
+    bool, typer.Option("--json", help="Print one JSON object, or null if no backup is configured.")
+]
+
+
 def backup(
-    where: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[URL|off|verify|snapshots|delete-snapshot]",
-            help="Backup location: a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.",
-        ),
-    ] = None,
-    words: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="[URL] [NAME]",
-            help="The backup to inspect, if not the cluster's own, and the snapshot to delete.",
-        ),
-    ] = None,
-    keep: Annotated[
-        int | None,
-        typer.Option(
-            parser=_period,
-            metavar="LENGTH",
-            help="Retention period for point-in-time restore. Default: '7 days'.",
-        ),
-    ] = None,
-    no_restore: Annotated[
-        bool, typer.Option("--no-restore", help="With `verify`: skip the test restore.")
-    ] = False,
-    postgres: Annotated[
-        str | None,
-        typer.Option(
-            metavar="BINDIR",
-            help="With `verify`: directory of the PostgreSQL binaries, if not the deployment's.",
-        ),
-    ] = None,
-    mysql: Annotated[
-        str | None,
-        typer.Option(
-            metavar="BINDIR", help="With `verify`: directory of the MySQL binaries, if not the deployment's."
-        ),
-    ] = None,
-    rate: Annotated[
-        int | None,
-        typer.Option(
-            parser=_rate,
-            metavar="SIZE",
-            help="Upload limit per second for base backups; the log is not limited. Default: 64MiB.",
-        ),
-    ] = None,
-    wait: Annotated[
-        bool, typer.Option("--wait", help="Wait until the backup contains all commits made so far.")
-    ] = False,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print one JSON object, or null if no backup is configured.")
-    ] = False,
+    where: Location = None,
+    words: Arguments = None,
+    keep: Keep = None,
+    no_restore: NoRestore = False,
+    postgres: PostgresToVerify = None,
+    mysql: MySqlToVerify = None,
+    rate: Rate = None,
+    wait: Wait = False,
+    as_json: AsJson = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -145,22 +152,34 @@ def backup(
             "omit the master key: a backup is encrypted if and only if its deployment is"
         )
     with ControlClient(control_address(dir, control)) as client:
-        if wait and where != "off":
-            catch_up(client, cluster)
-        before = client.status(cluster)
-        if not before.HasField("volume"):
-            raise CommandFailed(no_such_cluster(cluster))
-        if where == "off":
-            client.change(pb.SetBackupRequest(cluster=cluster, off=True))
-        elif where is not None:
-            client.change(
-                pb.SetBackupRequest(
-                    cluster=cluster, access=_access(where, dir), bytes_per_s=rate or 0, keep_s=keep or 0
-                )
-            )
-        if wait and where != "off":
-            _wait(client, cluster, before.vdl, quietly=as_json)
-        found = client.status(cluster).backup
+        request = pb.SetBackupRequest(cluster=cluster, bytes_per_s=rate or 0, keep_s=keep or 0)
+        _configure(client, request, where, dir, wait=wait and where != "off", as_json=as_json)
+
+
+def _configure(
+    client: ControlClient,
+    request: pb.SetBackupRequest,
+    where: str | None,
+    dir: Path,
+    *,
+    wait: bool,
+    as_json: bool,
+) -> None:
+    """Start, move or stop the backup if `where` says so, and print its status."""
+    cluster = request.cluster
+    if wait:
+        catch_up(client, cluster)
+    before = client.status(cluster)
+    if not before.HasField("volume"):
+        raise CommandFailed(no_such_cluster(cluster))
+    if where == "off":
+        client.change(pb.SetBackupRequest(cluster=cluster, off=True))
+    elif where is not None:
+        request.access.CopyFrom(_access(where, dir))
+        client.change(request)
+    if wait:
+        _wait(client, cluster, before.vdl, quietly=as_json)
+    found = client.status(cluster).backup
     if as_json:
         typer.echo(json.dumps(json_object(found) if found.url else None))
     else:

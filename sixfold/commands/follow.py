@@ -44,26 +44,31 @@ _TO_MACHINES: Final = (
 )
 
 
+PrimaryUrl = Annotated[
+    str, typer.Argument(metavar="CLUSTER_URL", help="The primary region: HOST:PORT, or its URL.")
+]
+PrimaryBackup = Annotated[
+    str, typer.Option("--from", metavar="URL", help="The primary region's backup location.")
+]
+RegionName = Annotated[
+    str, typer.Option(metavar="REGION", help="This region's name. Default: region2, region3, ...")
+]
+PrimaryName = Annotated[str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")]
+OwnUrl = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        help="The address at which other regions reach this one. Default: its cluster endpoint.",
+    ),
+]
+
+
 def follow(
-    cluster_url: Annotated[
-        str, typer.Argument(metavar="CLUSTER_URL", help="The primary region: HOST:PORT, or its URL.")
-    ],
-    backup: Annotated[
-        str, typer.Option("--from", metavar="URL", help="The primary region's backup location.")
-    ],
-    name: Annotated[
-        str, typer.Option(metavar="REGION", help="This region's name. Default: region2, region3, ...")
-    ] = "",
-    primary_name: Annotated[
-        str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")
-    ] = "",
-    own_url: Annotated[
-        str | None,
-        typer.Option(
-            metavar="URL",
-            help="The address at which other regions reach this one. Default: its cluster endpoint.",
-        ),
-    ] = None,
+    cluster_url: PrimaryUrl,
+    backup: PrimaryBackup,
+    name: RegionName = "",
+    primary_name: PrimaryName = "",
+    own_url: OwnUrl = None,
     readers: Annotated[int, typer.Option(min=0, max=15, help="Start this many readers.")] = 0,
     dir: Dir = DEFAULT_DIR,
     base_port: BasePort = None,
@@ -103,12 +108,7 @@ def follow(
         if password:
             write_password(folder.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings)
-        with ControlClient(control_address(dir)) as client:
-            until_regions(
-                client,
-                _streams,
-                f"nothing is being replicated: check that the backup is a recent one of {primary.sql}",
-            )
+        _wait_for_replication(dir, primary)
     except (CommandFailed, VolumeError, OSError) as error:
         if not folder.exists():
             file.unlink(missing_ok=True)
@@ -173,6 +173,15 @@ def _save(region_state: RegionState, path: Path) -> None:
         file.write(pb.Standing(**asdict(region_state)).SerializeToString())
         file.flush()
         os.fsync(file.fileno())
+
+
+def _wait_for_replication(dir: Path, primary: Region) -> None:
+    with ControlClient(control_address(dir)) as client:
+        until_regions(
+            client,
+            _streams,
+            f"nothing is being replicated: check that the backup is a recent one of {primary.sql}",
+        )
 
 
 def _streams(found: pb.GlobalStatus) -> bool:
