@@ -9,6 +9,7 @@ from typing import Final
 
 from clients.control import take_snapshot
 from cluster.engine import EngineUpgrade
+from cluster.volume_names import as_user_name
 from db_instance.engines.engine import EngineError
 from db_instance.roles.role import InstanceContext, events
 from volume.errors import InvalidRequest, NotAllowed, VolumeError
@@ -23,7 +24,7 @@ def snapshot_name(volume: str, upgrade: EngineUpgrade, now_s: float) -> str:
     suffix = (
         f"-before-{upgrade.to_version.replace('.', '-')}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(now_s))}"
     )
-    return volume.replace("@", "-")[: _NAME_MAX - len(suffix)] + suffix
+    return as_user_name(volume)[: _NAME_MAX - len(suffix)] + suffix
 
 
 async def snapshot_before(

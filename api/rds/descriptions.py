@@ -16,6 +16,7 @@ from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
 from api.resume import is_resuming
 from cluster.engine import Login
+from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 
@@ -23,6 +24,14 @@ DAY_S: Final = 86_400
 ZONES: Final = ("az1", "az2", "az3")
 CERTIFICATE: Final = {"CAIdentifier": "rds-ca-rsa2048-g1", "ValidTill": 2_884_000_000}
 """A placeholder, because Terraform needs one. The engines use the deployment's own certificate."""
+
+_STATUSES: Final = {
+    Phase.RESTARTING: "modifying",
+    Phase.STOPPING: "stopping",
+    Phase.STOPPED: "stopped",
+    Phase.DELETING: "deleting",
+    **dict.fromkeys(PAUSED_PHASES, "available"),
+}
 
 _DEFAULTS: Final[Fields] = {
     "AllocatedStorage": 1,
@@ -147,22 +156,20 @@ def cluster_status(cluster: pb.Cluster) -> str:
     """Return the RDS status. A failover is not shown, because Terraform fails on a status that it does not
     expect.
     """
-    if cluster.deleting:
-        return "deleting"
-    if not cluster.ready:
+    if (phase := _phase(cluster)) is not Phase.DELETING and not cluster.ready:
         return "creating"
-    if cluster.stopped:
-        return "stopping" if cluster.stopping else "stopped"
-    if cluster.paused:
-        return "available"
     changing = (each.serves and each.applying and not each.failure for each in cluster.instance)
-    return "modifying" if cluster.stopping or any(changing) else "available"
+    return _STATUSES.get(phase, "modifying" if any(changing) else "available")
+
+
+def _phase(cluster: pb.Cluster) -> Phase:
+    return phase_of(Flags(cluster.stopped, cluster.stopping, cluster.paused, cluster.deleting))
 
 
 def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
-    if instance.leaving or cluster.deleting:
+    if (phase := _phase(cluster)) is Phase.DELETING or instance.leaving:
         return "deleting"
-    if cluster.stopped or cluster.paused:
+    if phase in (*STOPPED_PHASES, *PAUSED_PHASES):
         return cluster_status(cluster)
     if instance.failure and (
         instance.serves or instance.writes

@@ -16,12 +16,12 @@ from backup.contents import BackupIndex
 from backup.locks import RENEW_S, hold, release
 from backup.restore_plan import RestorePlan, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
+from cluster.volume_names import restoring
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.fan_out import gather_responses
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.model import (
-    RESTORING,
     Group,
     NodeId,
     PlacedVolume,
@@ -178,14 +178,14 @@ class RestoreController:
         state = await self._metadata.change(
             lambda it: restore_rules.begin_restore(it, spec, holder, restore_plan, fit, now_us)
         )
-        self._restore_plans[state.volume(spec.name + RESTORING).id] = restore_plan
+        self._restore_plans[state.volume(restoring(spec.name)).id] = restore_plan
         events.info("restore.begun", cluster=spec.name, url=spec.url, lsn=restore_plan.mark.lsn)
 
     async def _prepare(self, name: str) -> None:
         """Prepare the volume until the cluster exists, the restore has failed, or a user has deleted it."""
         attempts = 0
-        while (state := await self._metadata.state()).has_volume(name + RESTORING):
-            volume = state.volume(name + RESTORING)
+        while (state := await self._metadata.state()).has_volume(restoring(name)):
+            volume = state.volume(restoring(name))
             try:
                 if volume.id not in self._restore_plans:
                     await self._begin_again(volume)

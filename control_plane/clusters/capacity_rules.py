@@ -7,9 +7,10 @@ from typing import Final
 from cluster.capacity import Capacity, GatewayCounts, check_capacity
 from cluster.endpoint import WRITER_ENDPOINT
 from cluster.engine import EngineName
+from cluster.phase import Transition
 from control_plane.state.cluster_specs import change_instance
 from control_plane.state.model import InstanceReport
-from control_plane.state.rules import change_profile
+from control_plane.state.rules import change_profile, transition
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
@@ -64,15 +65,13 @@ def why_no_gateway(state: State, name: str) -> str:
 
 
 def pause(state: State, name: str, now_s: float) -> State:
-    return change_profile(state, name, paused=True, paused_s=now_s)
+    return transition(state, name, Transition.PAUSE, paused_s=now_s)
 
 
 def resume(state: State, name: str, who: str, now_s: float) -> State:
     """Resume an auto-paused cluster. `who` is untrusted text from a client."""
-    if not state.profile(name).paused:
-        return state
     who = "".join(each if each.isprintable() else "?" for each in who[:_WHO_MAX]) or "a client"
-    return change_profile(state, name, paused=False, woken_s=now_s, woken_by=who)
+    return transition(state, name, Transition.RESUME, woken_s=now_s, woken_by=who)
 
 
 def pause_blocker(

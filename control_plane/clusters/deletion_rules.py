@@ -2,8 +2,9 @@
 
 from typing import Any
 
+from cluster.phase import Phase, Transition
 from cluster.protection import check_unprotected, cluster_in_key, cluster_record, is_protected
-from control_plane.state.rules import change_profile
+from control_plane.state.rules import transition
 from control_plane.state.state import State
 
 
@@ -12,15 +13,16 @@ def begin_deletion(state: State, name: str) -> State:
 
     Nothing can change the cluster after this step, so a deletion that has started always completes.
     """
-    if not state.profile(name).deleting:
+    if state.phase(name) is not Phase.DELETING:
         check_unprotected(name, _record_of(state, name))
-    return change_profile(state, name, deleting=True)
+    return transition(state, name, Transition.DELETE)
 
 
 def is_due(state: State, name: str, now_s: float) -> bool:
     """Has the deletion started, or the TTL expired? A cluster with deletion protection outlives its TTL."""
-    profile = state.profile(name)
-    return profile.is_over(now_s) and (profile.deleting or not is_protected(_record_of(state, name)))
+    if state.phase(name) is Phase.DELETING:
+        return True
+    return state.profile(name).is_over(now_s) and not is_protected(_record_of(state, name))
 
 
 def _record_of(state: State, name: str) -> dict[str, Any]:

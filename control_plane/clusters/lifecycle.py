@@ -11,7 +11,9 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from typing import Final
 from weakref import WeakValueDictionary
 
+from cluster import volume_names
 from cluster.engine import EngineName
+from cluster.phase import Phase
 from control_plane.clusters.capacity_rules import why_no_gateway, with_gateway_for_tokens
 from control_plane.clusters.deletion_rules import begin_deletion
 from control_plane.failover.controller import FailoverController
@@ -25,7 +27,7 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
 from control_plane.state.backups import needed_by_backups
 from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
-from control_plane.state.model import RESTORING, UNFINISHED, WriterTerm
+from control_plane.state.model import WriterTerm
 from control_plane.state.retention import is_pending
 from control_plane.state.rules import check_free, rename
 from control_plane.state.state import Rule, State
@@ -194,13 +196,13 @@ class Clusters:
         After an error, the volume is deleted.
         """
         async with self.turn(name):
-            for taken in (name, name + UNFINISHED):
+            for taken in (name, volume_names.creating(name)):
                 check_free(await self._metadata.state(), taken, action)
             try:
-                yield name + UNFINISHED
+                yield volume_names.creating(name)
             except VolumeError:
                 with suppress(InvalidRequest):  # it was not created, or already has its final name
-                    await self._metadata.change(rules.delete_volume, name + UNFINISHED)
+                    await self._metadata.change(rules.delete_volume, volume_names.creating(name))
                 raise
         self.directory.note_change()
         self.wake()
@@ -217,14 +219,18 @@ class Clusters:
             await self._metadata.change(lambda state: finish(give_name(state, name)))
         else:
             await start_cluster(
-                self._metadata, self._machines, name, name + RESTORING, ClusterStartOptions(finish=finish)
+                self._metadata,
+                self._machines,
+                name,
+                volume_names.restoring(name),
+                ClusterStartOptions(finish=finish),
             )
         self.wake()
 
     async def delete(self, name: str) -> None:
         """Remove the cluster's instances and delete its volumes, or delete a snapshot. Safe to retry."""
-        if (await self._metadata.state()).has_volume(name + RESTORING):
-            await self._metadata.change(rules.delete_volume, name + RESTORING)
+        if (await self._metadata.state()).has_volume(volume_names.restoring(name)):
+            await self._metadata.change(rules.delete_volume, volume_names.restoring(name))
             return
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
@@ -279,7 +285,7 @@ class Clusters:
         if isinstance(keeper, MultiWriterController):
             return await keeper.backtrack(Bound(ANY_LSN, time_us))
         until_s = math.ceil(self._clock.now())
-        old_name, fork = f"{name}~{until_s}", f"{name}{UNFINISHED}{until_s}"
+        old_name, fork = volume_names.retired(name, until_s), volume_names.creating(name, str(until_s))
         restore_point = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
         try:
             await self._metadata.change(rules.replace_volume, name, fork, old_name, until_s)
@@ -297,9 +303,9 @@ class Clusters:
 
     async def _delete_unfinished(self) -> None:
         """Delete the forks of clones and backtracks that were interrupted when a control plane stopped."""
-        for volume in (await self._metadata.state()).volumes():
-            if UNFINISHED in volume.name:
-                await self._metadata.change(rules.delete_volume, volume.name)
+        for record in (await self._metadata.state()).records.values():
+            if record.phase is Phase.CREATING:
+                await self._metadata.change(rules.delete_volume, record.volume.name)
 
     async def _forget_past(self) -> None:
         """Delete the volumes left by backtracks, once they are past their retention window and backed up."""

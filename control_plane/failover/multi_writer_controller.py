@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 
+from cluster import volume_names
 from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.multi_writer_rules import (
@@ -31,7 +32,7 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import setup_of
 from control_plane.state.fork_points import Bound, RestorePoint
-from control_plane.state.model import UNFINISHED, ClusterAssignment, GroupMember, Instance, WriterTerm
+from control_plane.state.model import ClusterAssignment, GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
 from control_plane.volumes.forks import Forks, landed_at
 from launcher.data_directory import LocalClusterError
@@ -94,7 +95,7 @@ class MultiWriterController:
                 raise VolumeBusy(
                     f"cannot backtrack: all writers must be available, but {away[0]} is not; {_start(away)}"
                 )
-            forks = [(each, each.volume + UNFINISHED) for each in state.members_with_volume()]
+            forks = [(each, volume_names.creating(each.volume)) for each in state.members_with_volume()]
             try:
                 restore_point = await self._forks.fork(MAIN_VOLUME, forks[0][1], bound)
                 for _, fork in forks[1:]:
@@ -195,7 +196,7 @@ class MultiWriterController:
                     self._joins = {group.generation: run}
 
     async def _copy(self, state: State, member: GroupMember) -> None:
-        is_new, fork = not state.has_volume(member.volume), member.volume + UNFINISHED
+        is_new, fork = not state.has_volume(member.volume), volume_names.creating(member.volume)
         reason = "a new writer" if is_new else f"{member.id}: it could not catch up, and began as a copy"
 
         def adopt(now: State) -> State:

@@ -14,6 +14,7 @@ from cluster.endpoint import (
     Endpoint,
     Target,
 )
+from cluster.phase import PAUSED_PHASES
 from cluster.regions import GlobalTopology
 from control_plane.machines.placement_rules import endpoint_at, port_of
 from control_plane.metadata.metadata import Metadata
@@ -97,7 +98,7 @@ class RoutingTable:
         return [
             ClusterRoute(
                 name,
-                record.profile.paused,
+                record.phase in PAUSED_PHASES,
                 record.profile.capacity.quiet_clients,
                 *self.gateways.hold_of(name),
                 may_pause=record.profile.capacity.pauses,

@@ -3,7 +3,8 @@
 from dataclasses import dataclass, replace
 
 from backup.contents import BackupIndex, ClusterProperties
-from control_plane.state.model import UNFINISHED, Backup, PlacedVolume
+from cluster.phase import Phase
+from control_plane.state.model import Backup, PlacedVolume
 from control_plane.state.retention import is_incomplete_fork
 from control_plane.state.rules import cluster_of
 from control_plane.state.state import State
@@ -83,7 +84,7 @@ def snapshots_to_archive(state: State, cluster: str, index: BackupIndex) -> list
             volume.writer
             or volume.name in in_use
             or state.is_cluster(volume.name)
-            or UNFINISHED in volume.name
+            or state.phase(volume.name) is Phase.CREATING
         )
         if is_snapshot and volume.origin and volume.origin.source in sources:
             sources.add(volume.id)  # a snapshot of a snapshot counts, too

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from cluster import volume_names
 from cluster.regions import RegionState
 from cluster.writer_group import GroupBootstrap
 from control_plane.state import rules
@@ -36,7 +37,7 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         )
     known = {each.id: each for each in group.members}
     members = (
-        replace(known.get(id) or GroupMember(id, f"{MAIN_VOLUME}@{id}"), address=address)
+        replace(known.get(id) or GroupMember(id, volume_names.of_member(MAIN_VOLUME, id)), address=address)
         for id, address in addresses.items()
     )
     region_state = RegionState(
@@ -65,7 +66,8 @@ def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s
     An earlier volume is kept for the retention window, as after a backtrack.
     """
     if state.has_volume(member.volume):
-        state = rules.replace_volume(state, member.volume, fork, f"{member.volume}~{now_s:.0f}", now_s)
+        retired = volume_names.retired(member.volume, now_s)
+        state = rules.replace_volume(state, member.volume, fork, retired, now_s)
     else:
         state = rules.rename(state, fork, member.volume)
     return begin_term(state, member, reason, now_s)

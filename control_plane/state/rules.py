@@ -7,8 +7,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from cluster import volume_names
 from cluster.endpoint import Endpoint
 from cluster.engine import EngineName
+from cluster.phase import TRANSITIONS, Transition, flags_for
 from control_plane.state.model import (
     WINDOW_S,
     ClusterSpec,
@@ -24,7 +26,7 @@ from control_plane.state.model import (
     segments_by_node,
 )
 from control_plane.state.retention import VdlSample, is_pending
-from control_plane.state.state import NAME, State, VolumeRecord
+from control_plane.state.state import State, VolumeRecord, flags_of
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES
@@ -111,7 +113,7 @@ def remove_endpoint(state: State, name: str, cluster: str = MAIN_VOLUME) -> Stat
 
 def check_name(name: str, action: str) -> None:
     """May a user give this name to a cluster or a snapshot?"""
-    if not NAME.fullmatch(name):
+    if not volume_names.USER_NAME.fullmatch(name):
         raise InvalidRequest(
             f"{action}: {name!r} is not a valid name; use up to 63 letters, digits, `_`, `.` and `-`"
         )
@@ -162,12 +164,22 @@ def cluster_of(record: VolumeRecord) -> str:
 
     A volume left by a backtrack, or that of a multi-writer member, has none of its own.
     """
-    return (record.left[0] if record.left else record.volume.name).partition("@")[0]
+    return volume_names.without_member(record.left[0] if record.left else record.volume.name)
 
 
 def change_profile(state: State, name: str, **fields: Any) -> State:
     record = state.record(name)
     return _with(state, replace(record, profile=replace(record.profile, **fields)))
+
+
+def transition(state: State, name: str, event: Transition, **fields: Any) -> State:
+    """Move a cluster to its next phase, and set these fields of its spec with it.
+
+    Nothing changes if the transition has no effect in the current phase.
+    """
+    if (phase := TRANSITIONS[event].get(state.phase(name))) is None:
+        return state
+    return change_profile(state, name, **flags_for(phase, flags_of(state.profile(name)))._asdict(), **fields)
 
 
 def begin_cluster(
@@ -204,7 +216,7 @@ def delete_volume(state: State, name: str) -> State:
         if is_pending(other, old.volume):
             raise InvalidRequest(f"cannot delete volume {name}: {other.name} is still being created from it")
     groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
-    gone = replace(old.volume, name=f"~{old.volume.id}", groups=groups)  # no user can choose such a name
+    gone = replace(old.volume, name=volume_names.deleted(old.volume.id), groups=groups)
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
     state = _with(
         state, *later, VolumeRecord(gone, deleted=True, profile=ClusterSpec(number=old.profile.number))

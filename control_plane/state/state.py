@@ -1,13 +1,13 @@
 """The control plane's whole persistent state as one immutable value, with its queries. Pure."""
 
-import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
 
 from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
+from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
 from cluster.regions import NO_REGION_STATE, RegionState
+from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.etcd_model import EtcdCluster
@@ -38,9 +38,6 @@ from control_plane.state.usage_model import MeterState
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
 
-NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-"""A valid name of a cluster or snapshot. The names of all other volumes do not match."""
-
 
 @dataclass(frozen=True, slots=True)
 class VolumeRecord:
@@ -67,6 +64,10 @@ class VolumeRecord:
     def number(self) -> int:
         """An id that distinguishes a cluster or snapshot from all others that have ever had its name."""
         return self.profile.number or self.volume.id
+
+    @property
+    def phase(self) -> Phase:
+        return phase_of(flags_of(self.profile), self.volume.name)
 
     @property
     def created_s(self) -> float:
@@ -134,15 +135,20 @@ class State:
 
     def named(self) -> dict[str, VolumeRecord]:
         """The clusters and snapshots."""
-        return {it.volume.name: it for it in self.records.values() if NAME.fullmatch(it.volume.name)}
+        return {it.volume.name: it for it in self.records.values() if USER_NAME.fullmatch(it.volume.name)}
 
     def profile(self, name: str) -> ClusterSpec:
         return next((it.profile for it in self.records.values() if it.volume.name == name), NO_PROFILE)
 
+    def phase(self, name: str) -> Phase:
+        """Return the phase of a volume. A cluster whose instances still wait for their volume is RUNNING."""
+        return phase_of(flags_of(self.profile(name)), name)
+
     @property
     def rests(self) -> bool:
         """Is every cluster that has instances paused or stopped?"""
-        resting = {it.volume.name for it in self.records.values() if it.profile.paused or it.profile.stopped}
+        idle = (*PAUSED_PHASES, *STOPPED_PHASES)
+        resting = {it.volume.name for it in self.records.values() if not it.deleted and it.phase in idle}
         return bool(resting) and all(each.cluster in resting for each in self.instances)
 
     def is_cluster(self, name: str) -> bool:
@@ -157,7 +163,7 @@ class State:
         found = source.left[0] if source.left else source.volume.name
         if source.deleted:  # it may be a volume that the source has left in a backtrack
             found = next((it for it, each in self.named().items() if each.number == source.number), "")
-        found = found.partition("@")[0]  # a member's volume represents its multi-writer cluster
+        found = without_member(found)  # a member's volume represents its multi-writer cluster
         return "" if found == name else found
 
     def instances_of(self, cluster: str) -> tuple[Instance, ...]:
@@ -216,6 +222,10 @@ class State:
             before.append(earlier.volume.name)
         region_state = self.standing if name == MAIN_VOLUME else NO_REGION_STATE
         return Database(record.volume.id, record.owner, record.histories_used, tuple(before), region_state)
+
+
+def flags_of(spec: ClusterSpec) -> Flags:
+    return Flags(spec.stopped, spec.halting, spec.paused, spec.deleting)
 
 
 Rule = Callable[[State], State]

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
+from cluster import volume_names
 from control_plane.state.model import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
 from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.restore_rules import first_ancestor, unfinished
@@ -68,7 +69,7 @@ def prune_records(state: State) -> State:
 def skip_volume_ids(state: State) -> State:
     """Leave a gap in the ids. After `take-over`, the metadata may lack the newest volumes that nodes know."""
     id = VolumeId(state.highest_volume_id + _IDS_SKIPPED)
-    marker = VolumeRecord(PlacedVolume(id, f"~{id}", 0, Epoch(0), "", ()), deleted=True)
+    marker = VolumeRecord(PlacedVolume(id, volume_names.deleted(id), 0, Epoch(0), "", ()), deleted=True)
     return replace(state, records={**state.records, id: marker})
 
 

@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from backup.restore_plan import RestorePlan
+from cluster.volume_names import restoring
 from control_plane.state.model import (
-    RESTORING,
     ClusterSpec,
     Group,
     NodeId,
@@ -41,7 +41,7 @@ def begin_restore(
     """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
     if state.has_volume(spec.name):
         raise InvalidRequest(f"cannot restore: {spec.name!r} is already the name of a cluster or snapshot")
-    name, facts = spec.name + RESTORING, restore_plan.facts
+    name, facts = restoring(spec.name), restore_plan.facts
     if any(each.cluster == spec.name and each.engine is not facts.engine for each in state.instances):
         raise InvalidRequest(
             f"cannot restore: the backup is of {facts.engine.label}, but the instances of {spec.name}"
@@ -81,7 +81,7 @@ def is_begun(state: State, spec: RestoreSpec) -> bool:
     """Is this restore already in progress? Raises InvalidRequest if another one is preparing that cluster."""
     for volume in state.volumes():
         if (
-            volume.name in (spec.name, spec.name + RESTORING)
+            volume.name in (spec.name, restoring(spec.name))
             and volume.restored
             and not volume.restored.complete
         ):
@@ -116,9 +116,9 @@ def note_restore(state: State, id: VolumeId, **fields: Any) -> State:
 
 
 def fail_restore(state: State, name: str, why: str) -> State:
-    if not state.has_volume(name + RESTORING):
+    if not state.has_volume(restoring(name)):
         return state
-    volume = state.volume(name + RESTORING)
+    volume = state.volume(restoring(name))
     return delete_volume(note_restore(state, volume.id, problem=why, failed=True), volume.name)
 
 
@@ -126,7 +126,7 @@ def give_name(state: State, name: str) -> State:
     """Finish the preparation of a cluster whose instances already exist, by giving the volume its name."""
     if state.has_volume(name):
         raise InvalidRequest(f"cannot restore: {name!r} is already the name of a cluster or snapshot")
-    return _changed(state, state.volume(name + RESTORING).id, name=name)
+    return _changed(state, state.volume(restoring(name)).id, name=name)
 
 
 def _changed(state: State, id: VolumeId, **fields: Any) -> State:

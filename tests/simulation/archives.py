@@ -28,10 +28,11 @@ from backup.restore_plan import chunks_from, earliest_us, plan_restore
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from backup.verification import BackupVerifier
+from cluster.volume_names import restoring
 from control_plane.state import rules
 from control_plane.state.backups import snapshots_to_archive
 from control_plane.state.fork_points import ANY_LSN, Bound
-from control_plane.state.model import RESTORING, RestoreSpec
+from control_plane.state.model import RestoreSpec
 from runtime.objects.access import ObjectStoreAccess
 from tests.simulation.archive_faults import BackupFaultInjector, store_is_full
 from tests.simulation.archive_ledger import Entry
@@ -238,7 +239,7 @@ class Auditor:
         world, name = self.world, self.users.name("restored")
         spec = RestoreSpec(name, f"/{cluster}", time_us, snapshot)
         await self.users.ask(lambda: world.restores.begin(ObjectStoreAccess(spec.url), spec))
-        await _until(lambda: not world.state.has_volume(name + RESTORING))
+        await _until(lambda: not world.state.has_volume(restoring(name)))
         if not world.state.has_volume(name):
             return None
         found = await self._open(name)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.volume_names import restoring
 from control_plane.backup.restore_rpc import restore_status
 from control_plane.machines.join_rules import leave
 from control_plane.machines.loopback import endpoints_at
@@ -16,7 +17,6 @@ from control_plane.state.api_records import put_api_records
 from control_plane.state.event_log import EVENTS_KEPT, with_events
 from control_plane.state.machine_model import Machine
 from control_plane.state.model import (
-    RESTORING,
     ApiRecord,
     Group,
     Instance,
@@ -52,8 +52,8 @@ def forked(state, source, name):
 
 
 def restored(state, name):
-    state = rules.create_volume(state, name + RESTORING, 1)
-    record = state.record(name + RESTORING)
+    state = rules.create_volume(state, restoring(name), 1)
+    record = state.record(restoring(name))
     volume = replace(
         record.volume, restored=RestoreState(RestoreSpec(name, "/backup"), f"{record.volume.id}", 1, 1)
     )
@@ -168,8 +168,8 @@ def test_records_of_older_releases_are_removed_in_batches():
 
 def test_work_that_outlasts_its_volume_changes_nothing():
     state = restored(forked(MAIN, "main", "source"), "new")
-    source, id = state.volume("source"), state.volume("new" + RESTORING).id
-    state = rules.delete_volume(rules.delete_volume(state, "source"), "new" + RESTORING)
+    source, id = state.volume("source"), state.volume(restoring("new")).id
+    state = rules.delete_volume(rules.delete_volume(state, "source"), restoring("new"))
     state = prune_records(completed(forked(state, "main", "later")))
     assert (
         restore_rules.note_made(state, id, ())
