@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
-from cluster.endpoint import Target
+from cluster.endpoint import ClusterRoute, Target
 from endpoints.gateway.connection import Connection
 from runtime.logs import get_logger
 from volume.errors import VolumeError
@@ -55,20 +55,6 @@ class GatewaySession(Protocol):
         """Called every TICK_S while ATTACHED or PINNED, so that the session can detect that it is idle."""
 
 
-class Route(NamedTuple):
-    """A cluster's route, as the control plane reports it."""
-
-    writer: Target | None = None
-    """The writer, which may not be serving yet."""
-    paused: bool = False
-    quiet_clients: tuple[str, ...] = ()
-    hold: int = 0
-    pausing: bool = False
-    may_pause: bool = False
-    stopped: bool = False
-    volume: int = 0
-
-
 class NoWriter(ConnectionError):
     """No writer will become available for this client. The message is sent to the client."""
 
@@ -89,7 +75,9 @@ class ClusterProxy:
         may be something to report.
         """
         self.cluster: Final = cluster
-        self.route = Route()
+        self.route = ClusterRoute(cluster)
+        self.known_writer: Target | None = None
+        """The writer that the control plane has named, which may not be serving yet."""
         self.holds = False
         self.in_use = False
         """Whether auto-pause is enabled and a client was active within the last second."""
@@ -136,15 +124,16 @@ class ClusterProxy:
             loop.call_at(self._used_s + _USE_S + TICK_S, self._check_use)
         self._on_change()
 
-    def take(self, route: Route) -> None:
-        before, self.route = self.route, route
-        if route == before:
+    def take(self, route: ClusterRoute, writer: Target | None) -> None:
+        before, old_writer = self.route, self.known_writer
+        if (route, writer) == (before, old_writer):
             return
-        if route.writer != before.writer:
+        self.route, self.known_writer = route, writer
+        if writer != old_writer:
             self.changes += 1
-        if route.writer and not (before.writer and is_same_writer(before.writer, route.writer)):
+        if writer and not (old_writer and is_same_writer(old_writer, writer)):
             for session in self._with_server():
-                session.on_writer(route.writer)
+                session.on_writer(writer)
         if route.hold != before.hold:
             self._set_hold(route.hold != 0)
         self._tell()
@@ -206,7 +195,7 @@ class ClusterProxy:
         VolumeReplaced if the cluster now has another volume.
         """
         while True:
-            writer, paused = self.route.writer, self.route.paused
+            writer, paused = self.known_writer, self.route.paused
             if self.route.stopped:
                 raise NoWriter("the cluster is stopped or deleted")
             if self.has_left(volume):

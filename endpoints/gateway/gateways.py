@@ -10,7 +10,7 @@ from clients.control import Routes
 from cluster.capacity import GatewayCounts
 from cluster.endpoint import ClusterRoute, Endpoint
 from cluster.engine import EngineName
-from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, Route, StartupHandler
+from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, StartupHandler
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.mysql.startup import MysqlStartupHandler
 from endpoints.gateway.postgres.startup import PostgresStartupHandler
@@ -53,7 +53,7 @@ class Gateway:
     def take(self, routes: Routes) -> None:
         names = {each.cluster for each in routes.endpoints if each.gateway}
         for gone in self.gates.keys() - names:
-            self.gates.pop(gone).take(Route(stopped=True))
+            self.gates.pop(gone).take(ClusterRoute(gone, stopped=True), None)
         self._startup_handlers = {
             key: startup_handler for key, startup_handler in self._startup_handlers.items() if key[0] in names
         }
@@ -63,19 +63,7 @@ class Gateway:
             if name not in self.gates:
                 waking = partial(wake, self._transport, self._control, name)
                 self.gates[name] = ClusterProxy(name, waking, self._changed.set)
-            it = told.get(name, ClusterRoute(name))
-            self.gates[name].take(
-                Route(
-                    writers.get(name),
-                    it.paused,
-                    it.quiet_clients,
-                    it.hold,
-                    it.pausing,
-                    it.may_pause,
-                    it.stopped,
-                    it.volume,
-                )
-            )
+            self.gates[name].take(told.get(name, ClusterRoute(name)), writers.get(name))
         if routes.wants_report:
             self._reported = None
             self._changed.set()

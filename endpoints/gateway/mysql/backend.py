@@ -277,7 +277,7 @@ class Backend:
                     self.credentials = await tokens.redeem(self._transport, writer, self.credentials)
                 rules = await self._rules.refresh() if self._client.has_tls else None
                 tls = self._tls.for_engines(verifies=not (rules and rules.is_users_own))
-                if self._gate.route.writer != writer:
+                if self._gate.known_writer != writer:
                     return None
                 link = self.link = ServerConnection(
                     await connect_to_engine(writer.sql, self._client.host), writer
@@ -337,7 +337,7 @@ class Backend:
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_WRITER_IS_GONE_S):
-                while self._gate.route.writer == writer:
+                while self._gate.known_writer == writer:
                     await self._gate.news(_WRITER_IS_GONE_S)
             self._gate.counts["ended"] += 1
             self._gate.forget(self)  # triggers a report of the counts

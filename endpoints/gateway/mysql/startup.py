@@ -65,7 +65,7 @@ class MysqlStartupHandler:
         """Read the writer's greeting if it serves. A connection without a login neither waits for a writer
         nor resumes the cluster.
         """
-        if (writer := self._gate.route.writer) and writer.serves:
+        if (writer := self._gate.known_writer) and writer.serves:
             with suppress(OSError, Refused, ValueError):
                 async with asyncio.timeout(_LOOK_S):
                     with closing(await connect_to_engine(writer.sql, client.host)) as wire:

@@ -132,12 +132,12 @@ class Backend:
             if (
                 rules is None
                 or self._shared_state.gate.holds
-                or self._shared_state.gate.route.writer != writer
+                or self._shared_state.gate.known_writer != writer
             ):
                 raise ConnectionRefusedError("the writer is not responding, or a failover is in progress")
             self._place(PinState.ATTACHED)
             self.writer, self.wire = writer, await connect_to_engine(writer.sql, self._client.host)
-            if self._shared_state.gate.route.writer != writer:
+            if self._shared_state.gate.known_writer != writer:
                 raise ConnectionRefusedError("the writer has changed")
             await self._login.greet(self.wire, verifies=not rules.is_users_own)
             await self.wire.peek(1)

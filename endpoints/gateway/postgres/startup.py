@@ -88,7 +88,7 @@ class PostgresStartupHandler:
         """Forward a cancel request. An unknown key may belong to a pass-through session."""
         if cancel := self._shared_state.cancellers.get(key):
             await cancel(host)
-        elif (writer := self._gate.route.writer) and writer.serves:
+        elif (writer := self._gate.known_writer) and writer.serves:
             await send_cancel(writer, key, host)
 
     def _who(self, startup: Startup, client: Connection) -> str:
