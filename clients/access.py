@@ -13,7 +13,7 @@ from volume.errors import VolumeError
 
 RIGHTS: Final = Service(pb.DESCRIPTOR)
 
-_ASK_S_MAX: Final = 3.0
+_TIMEOUT_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class AccessClient:
         Raises BadSignature if the token is invalid, or VolumeError.
         """
         request = pb.GetKeyRequest(key_id=key_id)
-        key = await RIGHTS.ask(self.transport, self.control, request, pb.GetKeyReply, _ASK_S_MAX)
+        key = await RIGHTS.ask(self.transport, self.control, request, pb.GetKeyReply, _TIMEOUT_S)
         if not key.right:
             raise BadSignature("InvalidClientTokenId", key.problem)
         return Principal(key.name, AccessRole(key.right), key_id=key_id), AccessKey(key_id, key.secret)
@@ -42,4 +42,4 @@ class AccessClient:
         behalf = pb.Behalf(key_id=who.key_id, address=address, via=via, unproven=who.right is None)
         request = pb.NoteRequest(behalf=behalf, what=what, refusal=refusal)
         with suppress(VolumeError):
-            await RIGHTS.ask(self.transport, self.control, request, pb.NoteReply, _ASK_S_MAX)
+            await RIGHTS.ask(self.transport, self.control, request, pb.NoteReply, _TIMEOUT_S)

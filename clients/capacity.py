@@ -20,11 +20,11 @@ def capacity_message(capacity: Capacity) -> pb.Capacity:
     return pb.Capacity(**fields)
 
 
-def capacity_from(told: pb.Capacity, before: Capacity = NO_CAPACITY) -> Capacity:
+def capacity_from(message: pb.Capacity, before: Capacity = NO_CAPACITY) -> Capacity:
     """Convert a message. Fields that it does not set keep their values from `before`."""
-    changes: dict[str, Any] = {field.name: value for field, value in told.ListFields()}
-    if told.HasField("quiet_clients"):
-        changes["quiet_clients"] = tuple(told.quiet_clients.all)
+    changes: dict[str, Any] = {field.name: value for field, value in message.ListFields()}
+    if message.HasField("quiet_clients"):
+        changes["quiet_clients"] = tuple(message.quiet_clients.all)
     return replace(before, **changes)
 
 
@@ -32,12 +32,12 @@ def scaling_message(scaling: Scaling) -> pb.Scaling:
     return pb.Scaling(**asdict(scaling))
 
 
-def scaling_from(told: pb.Scaling) -> Scaling:
+def scaling_from(message: pb.Scaling) -> Scaling:
     """Convert a message. Raises InvalidRequest."""
-    if told.load not in list(Load):
-        raise InvalidRequest(f"cannot scale readers on {told.load[:40]!r}: choose {' or '.join(Load)}")
-    cooldowns = told.out_cooldown_s, told.in_cooldown_s
-    return Scaling(told.min_readers, told.max_readers, Load(told.load), told.target, *cooldowns)
+    if message.load not in list(Load):
+        raise InvalidRequest(f"cannot scale readers on {message.load[:40]!r}: choose {' or '.join(Load)}")
+    cooldowns = message.out_cooldown_s, message.in_cooldown_s
+    return Scaling(message.min_readers, message.max_readers, Load(message.load), message.target, *cooldowns)
 
 
 async def wake(transport: Transport, control: str, cluster: str, who: str) -> None:

@@ -68,21 +68,23 @@ async def survey(
 
 async def ask_login(transport: Transport, instance: str, user: str, timeout_s: float) -> LoginRules:
     """Fetch the login rules for a user. Raises VolumeError."""
-    told = await INSTANCE.ask(transport, instance, pb.GetLoginRequest(user=user), pb.GetLoginReply, timeout_s)
+    message = await INSTANCE.ask(
+        transport, instance, pb.GetLoginRequest(user=user), pb.GetLoginReply, timeout_s
+    )
     return LoginRules(
-        told.is_users_own,
-        told.has_tls,
-        told.max_connections,
-        told.verifier,
-        told.tls_versions,
-        told.tls_ciphers,
-        told.tls_curve,
+        message.is_users_own,
+        message.has_tls,
+        message.max_connections,
+        message.verifier,
+        message.tls_versions,
+        message.tls_ciphers,
+        message.tls_curve,
     )
 
 
-def login_from(told: pb.Login) -> Login:
+def login_from(message: pb.Login) -> Login:
     """Convert a message. An instance that reports no login has the default one."""
-    return Login(told.user, told.database) if told.user else Login()
+    return Login(message.user, message.database) if message.user else Login()
 
 
 def options_message(options: ClusterParameters) -> pb.Options:
@@ -92,9 +94,13 @@ def options_message(options: ClusterParameters) -> pb.Options:
     )
 
 
-def options_from(told: pb.Options) -> ClusterParameters:
-    admin = Admin(told.admin.user, told.admin.database, told.admin.verifier) if told.admin.user else None
-    return ClusterParameters(told.version, tuple(sorted(told.settings.items())), admin, told.tokens)
+def options_from(message: pb.Options) -> ClusterParameters:
+    admin = (
+        Admin(message.admin.user, message.admin.database, message.admin.verifier)
+        if message.admin.user
+        else None
+    )
+    return ClusterParameters(message.version, tuple(sorted(message.settings.items())), admin, message.tokens)
 
 
 def group_message(assignment: GroupAssignment) -> pb.GroupOrders:
@@ -110,7 +116,11 @@ def group_message(assignment: GroupAssignment) -> pb.GroupOrders:
     )
 
 
-def group_from(told: pb.GroupOrders) -> GroupAssignment:
-    peers = tuple(Peer(each.id, each.sql, each.address) for each in told.peer)
-    founding = GroupBootstrap(told.founds, tuple(sorted(told.positions.items()))) if told.founds else None
-    return GroupAssignment(told.identity, told.generation, told.volume, peers, founding, told.joins)
+def group_from(message: pb.GroupOrders) -> GroupAssignment:
+    peers = tuple(Peer(each.id, each.sql, each.address) for each in message.peer)
+    founding = (
+        GroupBootstrap(message.founds, tuple(sorted(message.positions.items()))) if message.founds else None
+    )
+    return GroupAssignment(
+        message.identity, message.generation, message.volume, peers, founding, message.joins
+    )

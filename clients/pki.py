@@ -25,15 +25,15 @@ CONTROL_FILE: Final = "control"
 """The file with the control plane's address, in a TLS directory that no machine's agent keeps current."""
 
 RENEW_S: Final = 3600.0
-_AGAIN_S: Final = 10.0
+_RETRY_S: Final = 10.0
 
 
 def policy_message(policy: Policy) -> pb.Policy:
     return pb.Policy(**asdict(policy))
 
 
-def policy_from(told: pb.Policy) -> Policy:
-    return Policy(told.accepts_plain, tuple(told.removed), tuple(told.hosts))
+def policy_from(message: pb.Policy) -> Policy:
+    return Policy(message.accepts_plain, tuple(message.removed), tuple(message.hosts))
 
 
 async def certify_engine(
@@ -53,7 +53,7 @@ async def keep_renewed(transport: Transport, tls: Tls, control: str) -> None:
             write_whole(path, renewed)
             events.info("tls.renewed")
 
-    await _repeat(renew, RENEW_S, _AGAIN_S)
+    await _repeat(renew, RENEW_S, _RETRY_S)
 
 
 def with_tls_renewal(
@@ -70,8 +70,8 @@ def with_tls_renewal(
         transport = SocketTransport(tls)
 
         async def follow_policy() -> None:
-            told = await TRUST.ask(transport, control, pb.GetPolicyRequest(), pb.Policy)
-            write_policy(tls.folder, policy_from(told))
+            message = await TRUST.ask(transport, control, pb.GetPolicyRequest(), pb.Policy)
+            write_policy(tls.folder, policy_from(message))
 
         controller = asyncio.gather(
             keep_renewed(transport, tls, control), _repeat(follow_policy, LOOK_S, LOOK_S)
@@ -86,6 +86,6 @@ def with_tls_renewal(
     return both
 
 
-async def _repeat(step: Callable[[], Awaitable[None]], every_s: float, again_s: float) -> None:
+async def _repeat(step: Callable[[], Awaitable[None]], interval_s: float, retry_s: float) -> None:
     errors = ErrorLog("tls.not_current", VolumeError, OSError)
-    await run_loop(step, lambda: until_tick(again_s if errors.reason else every_s), errors=errors)
+    await run_loop(step, lambda: until_tick(retry_s if errors.reason else interval_s), errors=errors)

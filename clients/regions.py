@@ -32,35 +32,37 @@ async def meet(
     return topology_from(reply.charter), progress_from(reply.progress), reply.lacks_backup
 
 
-def region_from(told: pb.Region) -> Region:
-    if not _NAME.fullmatch(told.name):
+def region_from(message: pb.Region) -> Region:
+    if not _NAME.fullmatch(message.name):
         raise InvalidRequest(
             "a region's name must have up to 40 lowercase letters, digits and '-', such as eu-west"
         )
     try:
-        host_and_port(told.sql)
-        host_and_port(told.control)
+        host_and_port(message.sql)
+        host_and_port(message.control)
     except ValueError as error:
         raise InvalidRequest(f"the address of a region: {error}") from None
-    return Region(told.name, told.sql, told.control)
+    return Region(message.name, message.sql, message.control)
 
 
-def topology_from(told: pb.Charter) -> GlobalTopology:
-    regions = tuple(map(region_from, told.regions))
-    primary_terms = tuple(PrimaryTerm(**json_object(each)) for each in told.reigns)
+def topology_from(message: pb.Charter) -> GlobalTopology:
+    regions = tuple(map(region_from, message.regions))
+    primary_terms = tuple(PrimaryTerm(**json_object(each)) for each in message.reigns)
     if not primary_terms or all(each.name != primary_terms[-1].primary for each in regions):
         raise InvalidRequest("the topology of the global database has no primary")
-    return GlobalTopology(told.id, regions, primary_terms, told.user, told.revision, told.max_lag_s)
+    return GlobalTopology(
+        message.id, regions, primary_terms, message.user, message.revision, message.max_lag_s
+    )
 
 
-def region_state_from(told: pb.Standing) -> RegionState:
-    topology = topology_from(told.charter) if told.HasField("charter") else None
-    return RegionState(told.own, topology, told.serial, told.pause, told.back_to_s)
+def region_state_from(message: pb.Standing) -> RegionState:
+    topology = topology_from(message.charter) if message.HasField("charter") else None
+    return RegionState(message.own, topology, message.serial, message.pause, message.back_to_s)
 
 
 def region_state_message(region_state: RegionState) -> pb.Standing | None:
     return pb.Standing(**asdict(region_state)) if region_state.charter else None
 
 
-def progress_from(told: pb.Progress) -> Progress:
-    return Progress(**json_object(told))
+def progress_from(message: pb.Progress) -> Progress:
+    return Progress(**json_object(message))

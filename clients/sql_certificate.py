@@ -14,7 +14,7 @@ from runtime.tls.directory import LOOK_S, Tls
 from volume.errors import VolumeError
 
 _RENEW_S: Final = 30 * 86_400
-_AGAIN_S: Final = 0.2
+_RETRY_S: Final = 0.2
 
 
 class SqlCertificate:
@@ -48,7 +48,7 @@ class SqlCertificate:
                     named, due_s = hosts, clock.now() + _RENEW_S
                     self.is_ready.set()
                     self._renewed.set()
-            await clock.sleep(until_tick(LOOK_S) if self.certificate else _AGAIN_S)
+            await clock.sleep(until_tick(LOOK_S) if self.certificate else _RETRY_S)
 
     def _hosts(self) -> list[str]:
         self._tls.refresh()

@@ -28,15 +28,15 @@ def url_of(address: str) -> str:
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
 
-def lines_to_paste(spec: DeploymentSpec, folder: DataDirectory) -> list[str]:
+def api_usage_lines(spec: DeploymentSpec, data_dir: DataDirectory) -> list[str]:
     """Return shell lines for using the API, or none if it is not running. The secret stays in its file."""
     lines = []
     for api in spec.of_role("api"):
-        if pids.find(folder, api.id) is not None:
+        if pids.find(data_dir, api.id) is not None:
             lines += [
-                f"Web console: {command('console', dir=folder.path)}",
+                f"Web console: {command('console', dir=data_dir.path)}",
                 "For Terraform, boto3 and the AWS CLI:",
-                f"  export AWS_SHARED_CREDENTIALS_FILE={shlex.quote(str(folder.data_dir(api.id) / KEY_FILE))}",
+                f"  export AWS_SHARED_CREDENTIALS_FILE={shlex.quote(str(data_dir.data_dir(api.id) / KEY_FILE))}",
                 f"  export AWS_ENDPOINT_URL={shlex.quote(url_of(api.address))} AWS_REGION={REGION} AWS_DEFAULT_REGION={REGION}",
             ]
     return lines

@@ -78,16 +78,16 @@ def check_new_capacity(spec: Capacity | None) -> None:
             raise CommandFailed("--pause-after and --quiet-clients require auto-pause: add --min-acu 0")
 
 
-def apply(
+def apply_capacity(
     client: ControlClient, cluster: str, spec: Capacity, *, is_here: bool, restart: bool = False
 ) -> None:
     """Change the capacity, and wait until clients can connect again. `is_here` means that the cluster runs on
     this machine.
     """
     client.change(SetCapacityRequest(cluster=cluster, capacity=spec, restart=restart))
-    give_up_at = time.monotonic() + READY_S_MAX
+    deadline_s = time.monotonic() + READY_S_MAX
     while not _is_settled(client, cluster, is_here=is_here):
-        if time.monotonic() > give_up_at:
+        if time.monotonic() > deadline_s:
             raise CommandFailed(
                 f"the capacity of {cluster} was changed, but the cluster is not available yet: see"
                 " `sixfold status`"

@@ -32,9 +32,9 @@ def client_program(package: Package, name: str, bindir: str) -> str:
     return str(found)
 
 
-def typed_program(package: Package, name: str, bindir: str) -> str:
+def program_command(package: Package, name: str, bindir: str) -> str:
     found = _find(package, name, bindir)
-    return how_to_type(found) if found else name
+    return shortest_invocation(found) if found else name
 
 
 def _find(package: Package, name: str, bindir: str) -> Path | None:
@@ -51,7 +51,7 @@ def _find(package: Package, name: str, bindir: str) -> Path | None:
     return Path(found) if found else None
 
 
-def how_to_type(program: Path) -> str:
+def shortest_invocation(program: Path) -> str:
     """The shortest way to type the program: by name if the shell finds it, else by a relative path if there is one."""
     found = shutil.which(program.name)
     if found is not None and Path(found).resolve() == program.resolve():
@@ -126,5 +126,5 @@ def whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield b"".join(begun)
 
 
-def tell(line: str) -> None:
+def print_notice(line: str) -> None:
     print(f"sixfold: {line}", file=sys.stderr)

@@ -15,11 +15,11 @@ from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_disabled, print_json, text_output
 from sixfold.display.output import console
-from sixfold.engines import how_to_reach
+from sixfold.engines import writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
 from sixfold.options import control_address
-from sixfold.parsing.times import moment_us, to_millisecond, to_second
+from sixfold.parsing.times import format_time, format_time_us, moment_us
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
 
@@ -55,24 +55,26 @@ def clone_and_report(
     as_json: bool,
 ) -> None:
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
-    began_s, source = time.monotonic(), source or MAIN_VOLUME
+    started_s, source = time.monotonic(), source or MAIN_VOLUME
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
         catch_up(client, source, at)
         request = MakeClusterRequest(
             name=new, source=source, at=Moment(time_us=moment_us(at)), ttl_s=ttl_s, capacity=capacity
         )
-        made = make_cluster(client, request)
-        ends = [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
-        found = wait_for_new_cluster(client, made.instance, new, dir, control)
-        landed, took_s = to_millisecond(made.landed.time_us), time.monotonic() - began_s
-        console.out(f"Created {new}, a clone of {source} as of {landed}, in {took_s:.1f} s.")
-        for end_s in ends:
-            console.out(f"It will be deleted at {to_second(end_s)}.")
-        print_disabled(found)
-        for line in how_to_reach(found, DataDirectory(dir)):
+        created = make_cluster(client, request)
+        expiry_times = (
+            [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
+        )
+        status = wait_for_new_cluster(client, created.instance, new, dir, control)
+        restore_point, elapsed_s = format_time_us(created.landed.time_us), time.monotonic() - started_s
+        console.out(f"Created {new}, a clone of {source} as of {restore_point}, in {elapsed_s:.1f} s.")
+        for expires_s in expiry_times:
+            console.out(f"It will be deleted at {format_time(expires_s)}.")
+        print_disabled(status)
+        for line in writer_connection_lines(status, DataDirectory(dir)):
             console.out(line)
     if as_json:
-        print_json(new, made.landed.time_us, found)
+        print_json(new, created.landed.time_us, status)
 
 
 @contextmanager
@@ -81,13 +83,13 @@ def explaining_early_times(client: ControlClient, source: str) -> Iterator[None]
     try:
         yield
     except LsnCollected as error:
-        begins = [
+        earliest_times = [
             each.volume.readable_since_s
             for each in client.clusters()
             if source in (each.volume.name, each.past_of) and each.volume.readable_since_s
         ]
-        if not begins:
+        if not earliest_times:
             raise
         raise CommandFailed(
-            f"the earliest restorable time of {source} is {to_second(min(begins))}"
+            f"the earliest restorable time of {source} is {format_time(min(earliest_times))}"
         ) from error

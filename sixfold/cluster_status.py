@@ -16,56 +16,56 @@ INSTANCE_S_MAX: Final = 2.0
 
 
 def status_of(
-    folder: DataDirectory, cluster: str = MAIN_VOLUME, address: str | None = None
+    data_dir: DataDirectory, cluster: str = MAIN_VOLUME, address: str | None = None
 ) -> pb.ClusterStatus:
     """Return the status, from pid files and the instances if the control plane is down. `address` is
     --control.
     """
     if address is not None:
-        with ControlClient(control_address(folder.path, address)) as control:
+        with ControlClient(control_address(data_dir.path, address)) as control:
             return control.status(cluster)
-    spec = folder.load()
-    foreign_hosts = ConflictFiles(folder).foreign_hosts() if spec.machine else []
-    if spec.machine or _runs(folder, spec.control):
+    spec = data_dir.load()
+    foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
+    if spec.machine or _is_running(data_dir, spec.control):
         try:
-            with ControlClient(control_address(folder.path)) as control:
+            with ControlClient(control_address(data_dir.path)) as control:
                 return control.status(cluster)
         except (NotTrusted, NotAllowed):
             if not foreign_hosts:
                 raise
         except VolumeError:
             pass
-    alive = pids.search_all(folder, [process.id for process in spec.processes])
-    processes = [_process(process, alive.get(process.id)) for process in spec.processes]
-    found = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
-    found.foreign_hosts.extend(foreign_hosts)
-    found.engine, found.encrypted = spec.engine_of(cluster), folder.is_encrypted
-    writers = [each for each in ask_instances(folder, cluster) if each.report.role == "writer"]
+    alive = pids.search_all(data_dir, [process.id for process in spec.processes])
+    processes = [_process_status(process, alive.get(process.id)) for process in spec.processes]
+    status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")
+    status.foreign_hosts.extend(foreign_hosts)
+    status.engine, status.encrypted = spec.engine_of(cluster), data_dir.is_encrypted
+    writers = [each for each in ask_instances(data_dir, cluster) if each.report.role == "writer"]
     if spec.is_group and cluster == MAIN_VOLUME:
-        found.writer_group.members.extend(spec.group_addresses)
-        found.writer_group.writing.extend(each.id for each in writers if each.report.serves)
+        status.writer_group.members.extend(spec.group_addresses)
+        status.writer_group.writing.extend(each.id for each in writers if each.report.serves)
     elif writer := next(iter(writers), None):
-        found.writer, found.epoch, found.vdl = writer.id, writer.report.epoch, writer.report.vdl
-    return found
+        status.writer, status.epoch, status.vdl = writer.id, writer.report.epoch, writer.report.vdl
+    return status
 
 
-def ask_instances(folder: DataDirectory, cluster: str) -> list[pb.Instance]:
+def ask_instances(data_dir: DataDirectory, cluster: str) -> list[pb.Instance]:
     """The names and reports of the instances that run, without the control plane."""
-    spec = folder.load()
-    with ControlClient(control_address(folder.path)) as client:
+    spec = data_dir.load()
+    with ControlClient(control_address(data_dir.path)) as client:
         return [
             pb.Instance(id=each.id, report=client.instance_status(each.address, INSTANCE_S_MAX))
             for each in spec.instances_of(cluster)
-            if _runs(folder, each)
+            if _is_running(data_dir, each)
         ]
 
 
-def _runs(folder: DataDirectory, process: ProcessSpec) -> bool:
-    alive = pids.search(folder, process.id)
+def _is_running(data_dir: DataDirectory, process: ProcessSpec) -> bool:
+    alive = pids.search(data_dir, process.id)
     return alive is not None and not alive.paused
 
 
-def _process(process: ProcessSpec, alive: pids.LiveProcess | None) -> pb.Process:
+def _process_status(process: ProcessSpec, alive: pids.LiveProcess | None) -> pb.Process:
     row = pb.Process(
         id=process.id, role=process.role, az=process.az, address=process.address, wanted=process.wanted
     )

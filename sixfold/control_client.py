@@ -38,7 +38,7 @@ unreachable machine.
 """
 
 LONG_POLL_S_MAX: Final = 0.5
-AWAY_S: Final = 0.1
+RETRY_S: Final = 0.1
 
 _RESTART: Final = (
     "the deployment still runs an older release of Sixfold: restart it with `sixfold down` and `sixfold up`"
@@ -68,12 +68,12 @@ class ControlClient:
     the user.
     """
 
-    def __init__(self, where: ControlTarget | str) -> None:
-        self._where = ControlTarget(where) if isinstance(where, str) else where
-        self._address = self._where.address
+    def __init__(self, target: ControlTarget | str) -> None:
+        self._target = ControlTarget(target) if isinstance(target, str) else target
+        self._address = self._target.address
         self._runner = asyncio.Runner()
         self._transport: Transport | None = None
-        self._left_s = 0.0
+        self._idle_since_s = 0.0
         """When the event loop stopped, by the monotonic clock."""
         self._version = 0
         """The last known version of the directory of endpoints and instances."""
@@ -102,7 +102,7 @@ class ControlClient:
     def status(self, cluster: str = MAIN_VOLUME) -> ClusterStatus:
         """Return the cluster's status. Also raises OlderCluster."""
         timeout_s = (
-            CHANGE_S_MAX if self._where.tls or self._where.token else QUICK_S_MAX
+            CHANGE_S_MAX if self._target.tls or self._target.token else QUICK_S_MAX
         )  # the leader may change
         reply = self.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply, timeout_s)
         if not reply.HasField("status"):
@@ -119,7 +119,7 @@ class ControlClient:
         """Verify that the peer belongs to the join token's deployment, without sending the token's secret."""
         from runtime.rpc.tls_by_token import TlsByToken
 
-        self._run(lambda _: TlsByToken(self._where.token).client_context(self._address))
+        self._run(lambda _: TlsByToken(self._target.token).client_context(self._address))
 
     def describe(self) -> Sequence[Cluster]:
         """Return all clusters and snapshots, with their specs and instances."""
@@ -155,7 +155,7 @@ class ControlClient:
                 )
             ).version
         except VolumeError:
-            time.sleep(AWAY_S)  # the control plane may be restarting
+            time.sleep(RETRY_S)  # the control plane may be restarting
 
     def ask_region(self, request: Message) -> RegionState:
         """Send a request of proto/regions.proto, and return the region state."""
@@ -172,7 +172,7 @@ class ControlClient:
             return None
 
     def _run(self, ask: Callable[[Transport], Awaitable[T]]) -> T:
-        if self._where.must_confirm:
+        if self._target.must_confirm:
             self._run_with_transport(self._confirm_deployment)
         return self._run_with_transport(ask)
 
@@ -181,7 +181,7 @@ class ControlClient:
             answer = await transport.call(self._address, ID_METHOD, b"", timeout_s=QUICK_S_MAX)
         except InvalidRequest:
             answer = b""  # an older release
-        if answer != self._where.deployment.encode():
+        if answer != self._target.deployment.encode():
             raise wrong_deployment(self._address)
 
     def _run_with_transport(self, ask: Callable[[Transport], Awaitable[T]]) -> T:
@@ -192,22 +192,22 @@ class ControlClient:
         from runtime.tls.directory import Tls
 
         async def run() -> T:
-            if self._transport is not None and time.monotonic() - self._left_s > PING_S:
+            if self._transport is not None and time.monotonic() - self._idle_since_s > PING_S:
                 # The event loop has not answered pings since then, so the other end may have closed the connection.
                 await self._transport.close()
                 self._transport = None
-            tls, token = self._where.tls, self._where.token
+            tls, token = self._target.tls, self._target.token
             self._transport = self._transport or SocketTransport(
-                Tls.load(tls) if tls else None, token, deployment=self._where.deployment
+                Tls.load(tls) if tls else None, token, deployment=self._target.deployment
             )
             try:
                 return await ask(self._transport)
             finally:
-                self._left_s = time.monotonic()
+                self._idle_since_s = time.monotonic()
 
         try:
             return self._runner.run(run())
         except NotTrusted:
             raise
         except (PeerUnavailable, DeadlineExceeded) as error:
-            raise PeerUnavailable(self._where.silence) from error
+            raise PeerUnavailable(self._target.silence) from error

@@ -92,11 +92,11 @@ EngineOption = Annotated[
 ]
 
 
-def bindir_of(folder: DataDirectory, engine: EngineName) -> str:
+def bindir_of(data_dir: DataDirectory, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`; empty for the bundled binaries."""
-    if not folder.exists():
+    if not data_dir.exists():
         return ""
-    return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres
+    return data_dir.load().mysql if engine is EngineName.MYSQL else data_dir.load().postgres
 
 
 def fetch(engine: EngineName) -> None:
@@ -112,9 +112,9 @@ def fetch(engine: EngineName) -> None:
         )
 
 
-def fetch_for(folder: DataDirectory, engine: EngineName) -> None:
+def fetch_for(data_dir: DataDirectory, engine: EngineName) -> None:
     """Download the engine unless the deployment uses the user's own binaries."""
-    if not bindir_of(folder, engine):
+    if not bindir_of(data_dir, engine):
         fetch(engine)
 
 
@@ -125,16 +125,16 @@ def login_of(instances: Iterable[pb.Instance]) -> Login:
     )
 
 
-def how_to_connect(engine: EngineName, address: str, login: Login, folder: DataDirectory) -> list[str]:
+def connection_lines(engine: EngineName, address: str, login: Login, data_dir: DataDirectory) -> list[str]:
     """A command that opens a prompt, and a URL for drivers."""
     client = CLIENTS[engine]
     return [
-        f"  {client.typed_command(address, login, bindir_of(folder, engine))}",
+        f"  {client.typed_command(address, login, bindir_of(data_dir, engine))}",
         f"  {client.URL_SCHEME}://{quote(login.user, safe='')}@{address}/{quote(login.database, safe='')}",
     ]
 
 
-def _how_to_reach_machines(found: pb.ClusterStatus, folder: DataDirectory) -> list[str]:
+def _machine_connection_lines(found: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
     """Return connection instructions. Every machine routes the endpoint's port to the writer, so a client
     needs only one reachable machine.
     """
@@ -146,28 +146,30 @@ def _how_to_reach_machines(found: pb.ClusterStatus, folder: DataDirectory) -> li
     addresses = [
         address_at(each.host, port) for each in found.machines if each.state not in ("leaving", "lost")
     ]
-    lines = CLIENTS[engine].lines_for_machines(addresses, login, bindir_of(folder, engine))
+    lines = CLIENTS[engine].lines_for_machines(addresses, login, bindir_of(data_dir, engine))
     where = (
-        folder.password_file
-        if folder.password_file.exists()
+        data_dir.password_file
+        if data_dir.password_file.exists()
         else "the file `password` in each machine's data directory"
     )
     return [*lines, f"  The password is in {where}"]
 
 
-def use_password(folder: DataDirectory) -> None:
+def use_password(data_dir: DataDirectory) -> None:
     """Pass the deployment's password, if any, to the clients that this command starts. Other users cannot
     read its environment.
     """
-    if folder.password_file.exists():
-        password = read_password(folder.password_file)
+    if data_dir.password_file.exists():
+        password = read_password(data_dir.password_file)
         os.environ.update(PGPASSWORD=password, MYSQL_PWD=password)
-        if folder.load().machine:  # otherwise this is a secondary region of a deployment on several machines
+        if (
+            data_dir.load().machine
+        ):  # otherwise this is a secondary region of a deployment on several machines
             os.environ.setdefault("PGSSLMODE", "require")
 
 
-def how_to_reach(found: pb.ClusterStatus, folder: DataDirectory) -> list[str]:
+def writer_connection_lines(found: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
     """How to connect to the writer of this cluster."""
     if found.machines and found.endpoint:
-        return _how_to_reach_machines(found, folder)
-    return how_to_connect(engine_called(found.engine), found.endpoint, login_of(found.instances), folder)
+        return _machine_connection_lines(found, data_dir)
+    return connection_lines(engine_called(found.engine), found.endpoint, login_of(found.instances), data_dir)

@@ -46,61 +46,61 @@ def key_source(file: Path | None, command: str | None) -> KeySource | None:
     return KeySource(command=command, runs_in=os.getcwd()) if command else None
 
 
-def source_of(folder: DataDirectory) -> KeySource | None:
+def key_source_of(data_dir: DataDirectory) -> KeySource | None:
     """Return the source of the data directory's master key, or None if it is not encrypted."""
-    return Encryption.load(folder.encryption_file).source if folder.is_encrypted else None
+    return Encryption.load(data_dir.encryption_file).source if data_dir.is_encrypted else None
 
 
-def use_master_key(folder: DataDirectory, source: KeySource | None) -> None:
+def use_master_key(data_dir: DataDirectory, source: KeySource | None) -> None:
     """Before a start, encrypt a new data directory or verify an encrypted one's key. The key's source is
     saved.
     """
-    if source is None and not folder.is_encrypted:
+    if source is None and not data_dir.is_encrypted:
         return
-    check_outside(folder, source)
-    with folder.lock("encryption.lock"):
-        if source is not None and not _has_data(folder):
+    check_outside(data_dir, source)
+    with data_dir.lock("encryption.lock"):
+        if source is not None and not _has_data(data_dir):
             make_if_missing(source)
-            Encryption(source, WrappedKey.of(Key.random(), source.read())).save(folder.encryption_file)
+            Encryption(source, WrappedKey.of(Key.random(), source.read())).save(data_dir.encryption_file)
             return
-        if not folder.is_encrypted:
-            raise not_encrypted(folder)
-        found = Encryption.load(folder.encryption_file)
-        found.key.unwrap(source or found.source, f"the deployment in {folder.path}")
+        if not data_dir.is_encrypted:
+            raise not_encrypted(data_dir)
+        found = Encryption.load(data_dir.encryption_file)
+        found.key.unwrap(source or found.source, f"the deployment in {data_dir.path}")
         if source not in (None, found.source):
-            replace(found, source=source).save(folder.encryption_file)
+            replace(found, source=source).save(data_dir.encryption_file)
 
 
-def store_data_key(folder: DataDirectory, source: KeySource | None, wrapped: bytes) -> None:
+def store_data_key(data_dir: DataDirectory, source: KeySource | None, wrapped: bytes) -> None:
     """Store the data key on a joining machine. `wrapped` comes from the control plane, which has compared the
     master key IDs.
     """
     if source is None:
-        folder.encryption_file.unlink(missing_ok=True)  # a failed start may have left it
+        data_dir.encryption_file.unlink(missing_ok=True)  # a failed start may have left it
         return
     key = WrappedKey.decode(wrapped, "the key that the control plane has sent")
     key.unwrap(source, "the deployment")
-    Encryption(source, key).save(folder.encryption_file)
+    Encryption(source, key).save(data_dir.encryption_file)
 
 
-def _has_data(folder: DataDirectory) -> bool:
-    return folder.exists() or any(
-        any(folder.path.glob(pattern)) for pattern in ("*/metadata.db", "*/node", "*/segments")
+def _has_data(data_dir: DataDirectory) -> bool:
+    return data_dir.exists() or any(
+        any(data_dir.path.glob(pattern)) for pattern in ("*/metadata.db", "*/node", "*/segments")
     )
 
 
-def not_encrypted(folder: DataDirectory) -> CommandFailed:
+def not_encrypted(data_dir: DataDirectory) -> CommandFailed:
     return CommandFailed(
-        f"{folder.path} is not encrypted, and cannot be encrypted in place. Create an encrypted copy"
+        f"{data_dir.path} is not encrypted, and cannot be encrypted in place. Create an encrypted copy"
         " with `sixfold backup URL --wait`, and then `sixfold restore --from URL --dir NEW"
         " --master-key-file FILE main`"
     )
 
 
-def check_outside(folder: DataDirectory, source: KeySource | None) -> None:
-    if source is not None and source.file and Path(source.file).resolve().is_relative_to(folder.path):
+def check_outside(data_dir: DataDirectory, source: KeySource | None) -> None:
+    if source is not None and source.file and Path(source.file).resolve().is_relative_to(data_dir.path):
         raise CommandFailed(
-            f"the master key must not be stored with the data: choose a file outside {folder.path}"
+            f"the master key must not be stored with the data: choose a file outside {data_dir.path}"
         )
 
 

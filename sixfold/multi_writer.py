@@ -61,9 +61,9 @@ def check_tables(client: ControlClient) -> None:
     writer.
     """
     try:
-        found = client.status()
+        status = client.status()
         writer = next(
-            (each for each in found.instances if each.id == found.writer and each.report.serves), None
+            (each for each in status.instances if each.id == status.writer and each.report.serves), None
         )
         if writer is None:
             raise CommandFailed(
@@ -84,7 +84,7 @@ def check_tables(client: ControlClient) -> None:
         )
 
 
-def who_writes(found: pb.ClusterStatus) -> str:
+def writer_summary(found: pb.ClusterStatus) -> str:
     if found.HasField("writer_group"):
         return f"writers {' '.join(found.writer_group.writing) or 'none'}"
     return "paused" if found.paused else f"writer {found.writer or 'none'}"

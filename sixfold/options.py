@@ -27,11 +27,11 @@ Dir = Annotated[
 ]
 
 
-def _unless_dir_is_typed(context: typer.Context, address: str | None) -> str | None:
+def _unless_dir_is_given(context: typer.Context, address: str | None) -> str | None:
     """Ignore SIXFOLD_CONTROL if --dir is on the command line."""
     source = context.get_parameter_source("dir")
-    is_typed = source is not None and source.name == "COMMANDLINE"
-    return None if is_typed and address == os.environ.get("SIXFOLD_CONTROL") else address
+    is_given = source is not None and source.name == "COMMANDLINE"
+    return None if is_given and address == os.environ.get("SIXFOLD_CONTROL") else address
 
 
 Control = Annotated[
@@ -39,25 +39,25 @@ Control = Annotated[
     typer.Option(
         metavar="HOST:PORT",
         envvar="SIXFOLD_CONTROL",
-        callback=_unless_dir_is_typed,
+        callback=_unless_dir_is_given,
         help="Address of a remote control plane. SIXFOLD_TOKEN provides the access token.",
     ),
 ]
 
 
-def _is_elsewhere(context: typer.Context) -> bool:
+def _is_remote(context: typer.Context) -> bool:
     """Return whether the command targets a remote control plane. --control may follow the option that is
     being parsed.
     """
     typed = any(word.startswith("--control") for word in sys.argv)
-    return typed or bool(_unless_dir_is_typed(context, os.environ.get("SIXFOLD_CONTROL")))
+    return typed or bool(_unless_dir_is_given(context, os.environ.get("SIXFOLD_CONTROL")))
 
 
-def own_name(context: typer.Context, name: str) -> str:
-    folder = DataDirectory(Path(context.params.get("dir", DEFAULT_DIR)))
-    if name == MAIN_VOLUME or _is_elsewhere(context) or not folder.exists():
+def resolve_cluster_name(context: typer.Context, name: str) -> str:
+    data_dir = DataDirectory(Path(context.params.get("dir", DEFAULT_DIR)))
+    if name == MAIN_VOLUME or _is_remote(context) or not data_dir.exists():
         return name
-    return folder.load().cluster_called(name)
+    return data_dir.load().cluster_called(name)
 
 
 Cluster = Annotated[
@@ -65,7 +65,7 @@ Cluster = Annotated[
     typer.Option(
         metavar="NAME",
         envvar="SIXFOLD_CLUSTER",
-        callback=own_name,
+        callback=resolve_cluster_name,
         help="The cluster: `main`, or another one such as a clone.",
     ),
 ]
@@ -84,18 +84,18 @@ def control_address(dir: Path, control: str | None = None) -> ControlTarget:
         tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
         addresses = ",".join(_with_port(each) for each in control.split(","))
         return ControlTarget(addresses, Path(tls) if tls else None, token_in_environment(), silence)
-    folder = DataDirectory(dir)
-    spec = folder.load()
+    data_dir = DataDirectory(dir)
+    spec = data_dir.load()
     if spec.machine is None:
-        is_ours = pids.search(folder, spec.control.id) is not None
+        is_ours = pids.search(data_dir, spec.control.id) is not None
         return ControlTarget(
-            spec.control.address, deployment=folder.deployment_id(), must_confirm=not is_ours
+            spec.control.address, deployment=data_dir.deployment_id(), must_confirm=not is_ours
         )
     check_has_not_left(spec)
-    check_no_conflict(folder)
-    known = folder.control_planes_file.read_text().strip().replace(",", ", ")
+    check_no_conflict(data_dir)
+    known = data_dir.control_planes_file.read_text().strip().replace(",", ", ")
     silence = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
-    return ControlTarget(str(folder.control_planes_file), folder.tls_dir, silence=silence)
+    return ControlTarget(str(data_dir.control_planes_file), data_dir.tls_dir, silence=silence)
 
 
 def check_has_not_left(spec: DeploymentSpec) -> None:
@@ -106,11 +106,11 @@ def check_has_not_left(spec: DeploymentSpec) -> None:
         )
 
 
-def check_no_conflict(folder: DataDirectory) -> None:
-    files = ConflictFiles(folder)
+def check_no_conflict(data_dir: DataDirectory) -> None:
+    files = ConflictFiles(data_dir)
     if claimant := files.claimant():
         raise CommandFailed(
-            f"the new deployment in {folder.path} has stopped, because {claimant} says that this address belongs to a"
+            f"the new deployment in {data_dir.path} has stopped, because {claimant} says that this address belongs to a"
             " machine of its own deployment. If this machine has lost its data directory, clients would have found"
             " an empty database here. To replace the lost machine, run `sixfold status` on another machine, and follow"
             f" its advice. To keep the new deployment instead, delete {files.conflict}, and run `sixfold up`"

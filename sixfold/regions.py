@@ -29,10 +29,12 @@ def leave_region(client: ControlClient, region: str | None) -> None:
         )
 
 
-def until_regions(client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str) -> None:
-    give_up_at = time.monotonic() + READY_S_MAX
+def wait_for_regions(
+    client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str
+) -> None:
+    deadline_s = time.monotonic() + READY_S_MAX
     while not condition(found := status_with_retry(client).regions):
-        if found.trouble or time.monotonic() > give_up_at:
+        if found.trouble or time.monotonic() > deadline_s:
             states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
             raise CommandFailed(f"{failure} ({found.trouble or states})")
         client.wait_for_change()

@@ -34,13 +34,13 @@ from sixfold.local.settings import Settings, check_engines, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
-from sixfold.master_key import backup_access, source_of, use_master_key
+from sixfold.master_key import backup_access, key_source_of, use_master_key
 from sixfold.options import INTERRUPTED, control_address
-from sixfold.parsing.times import moment_us, to_millisecond
+from sixfold.parsing.times import format_time_us, moment_us
 from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
 
-_STUCK_S: Final = 180.0
+_STALL_TIMEOUT_S: Final = 180.0
 """How long the command waits for a stalled restore. The restore itself continues afterwards."""
 NO_SETTINGS: Final = Settings()
 
@@ -59,10 +59,10 @@ def restore_from(
     directory.
     """
     check_name(new, "restore")
-    folder, cluster = DataDirectory(dir), new
-    if key and control is None and folder.exists() and not folder.is_encrypted:
-        raise CommandFailed(f"the deployment in {folder.path} is not encrypted: restore into a new --dir")
-    access = backup_access(url, key or source_of(folder))
+    data_dir, cluster = DataDirectory(dir), new
+    if key and control is None and data_dir.exists() and not data_dir.is_encrypted:
+        raise CommandFailed(f"the deployment in {data_dir.path} is not encrypted: restore into a new --dir")
+    access = backup_access(url, key or key_source_of(data_dir))
     if key and control is not None and ARCHIVE_KEY not in access.keys:
         raise CommandFailed(
             "omit the master key: this backup needs none, and a running deployment accepts none"
@@ -70,120 +70,128 @@ def restore_from(
     time_us = moment_us(at) if at else None
     if time_us is not None and time_us > 1e6 * time.time():
         raise CommandFailed(
-            f"{to_millisecond(time_us)} is in the future; omit --at to restore to the latest restorable time"
+            f"{format_time_us(time_us)} is in the future; omit --at to restore to the latest restorable time"
         )
     if control is None:
         restore_plan = asyncio.run(inspect_backup(access, time_us, snapshot))
-        if not folder.exists():
+        if not data_dir.exists():
             settings = with_source_binaries(settings, restore_plan.facts.engine, access.url)
-        use_master_key(folder, None if folder.exists() and folder.is_encrypted else key)
-        cluster = _start(folder, new, restore_plan.facts, settings)
+        use_master_key(data_dir, None if data_dir.exists() and data_dir.is_encrypted else key)
+        cluster = _start_deployment(data_dir, new, restore_plan.facts, settings)
     elif settings != NO_SETTINGS:
         raise CommandFailed(
             "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
         )
-    watch = command("status", dir=dir, control=control, cluster=cluster)
+    status_command = command("status", dir=dir, control=control, cluster=cluster)
     with ControlClient(control_address(dir, control)) as client:
         status_with_retry(client)  # raises if the control plane is too old for this
         location = ObjectAccess(url=access.url, keys=access.keys)
         client.change(RestoreRequest(access=location, name=cluster, time_us=time_us, snapshot=snapshot))
         try:
-            return _until_it_answers(client, folder, cluster, watch)
+            return _wait_until_serving(client, data_dir, cluster, status_command)
         except KeyboardInterrupt:
-            console.out(f"The restore continues in the background. `{watch}` shows its progress.")
+            console.out(f"The restore continues in the background. `{status_command}` shows its progress.")
             raise typer.Exit(INTERRUPTED) from None
         except CommandFailed:
             if control is None and status_with_retry(client).restore.state == "failed":
-                stop(folder, folder.load())  # the deployment has no cluster
+                stop(data_dir, data_dir.load())  # the deployment has no cluster
             raise
 
 
 async def inspect_backup(access: ObjectStoreAccess, time_us: int | None, snapshot: str) -> RestorePlan:
     """Print the backup's contents and the restore point, and return the restore plan."""
-    archive = BackupStore(open_objects(access))
-    index = await archive.index()
-    _tell_contents(access.url, index)
+    store = BackupStore(open_objects(access))
+    index = await store.index()
+    _print_contents(access.url, index)
     restore_plan = await (
-        plan_snapshot_restore(archive, index, snapshot)
+        plan_snapshot_restore(store, index, snapshot)
         if snapshot
-        else plan_restore(archive, index, time_us, round(1e6 * time.time()))
+        else plan_restore(store, index, time_us, round(1e6 * time.time()))
     )
     layers = sum(layer.size_bytes for group in restore_plan.base.layers for layer in group)
-    size = size_text(layers + sum(piece.size_bytes for piece in restore_plan.pieces))
-    moment = to_millisecond(wall_us(restore_plan.mark.time_us))
+    size = size_text(layers + sum(chunk.size_bytes for chunk in restore_plan.pieces))
+    restore_point = format_time_us(wall_us(restore_plan.mark.time_us))
     which = "The latest restorable time is" if restore_plan.is_end else "The restore point is"
-    console.out(f"{which} {moment}: {size} per copy.")
+    console.out(f"{which} {restore_point}: {size} per copy.")
     return restore_plan
 
 
-def _tell_contents(url: str, index: BackupIndex) -> None:
+def _print_contents(url: str, index: BackupIndex) -> None:
     first_us = min((earliest_us(span) for span in index.spans if span.bases), default=None)
-    since = f", restorable from {to_millisecond(first_us + 999)}" if first_us else ""
+    since = f", restorable from {format_time_us(first_us + 999)}" if first_us else ""
     console.out(f"{url} contains the backup of {index.cluster}{since}.")
     for each in index.snapshots:
-        console.out(f"  snapshot {each.name}: {to_millisecond(wall_us(each.base.time_us))}")
+        console.out(f"  snapshot {each.name}: {format_time_us(wall_us(each.base.time_us))}")
 
 
-def _start(folder: DataDirectory, new: str, facts: ClusterProperties, settings: Settings) -> str:
+def _start_deployment(
+    data_dir: DataDirectory, new: str, properties: ClusterProperties, settings: Settings
+) -> str:
     """Start the deployment unless it is running, and return the control plane's name for the new cluster."""
-    engine = facts.engine
-    if folder.exists():
-        start_processes(folder, settings)
-        spec = folder.load()
-        with ControlClient(control_address(folder.path)) as client:
-            found = status_with_retry(client)
-        if not spec.awaits_restore or found.HasField("volume") or found.restore.state == "preparing":
-            fetch_for(folder, engine)
+    engine = properties.engine
+    if data_dir.exists():
+        start_processes(data_dir, settings)
+        spec = data_dir.load()
+        with ControlClient(control_address(data_dir.path)) as client:
+            status = status_with_retry(client)
+        if not spec.awaits_restore or status.HasField("volume") or status.restore.state == "preparing":
+            fetch_for(data_dir, engine)
             return spec.cluster_called(new)
-        stop(folder, spec)  # an earlier restore left no cluster
+        stop(data_dir, spec)  # an earlier restore left no cluster
         spec = spec.with_engine(engine)
-        folder.save(spec)
+        data_dir.save(spec)
     else:
         spec = new_spec(engine, settings)
-        _check_empty(folder, spec)
+        _check_empty(data_dir, spec)
         spec = spec.without(spec.control.id).with_process(replace(spec.control, options=(AWAITS_RESTORE,)))
-    check_engines(folder, replace(settings, engine=engine))
-    folder.make()
-    folder.save(
-        replace(spec, name=new, segment_size=facts.segment_size, settings=facts.settings, locale=facts.locale)
+    check_engines(data_dir, replace(settings, engine=engine))
+    data_dir.make()
+    data_dir.save(
+        replace(
+            spec,
+            name=new,
+            segment_size=properties.segment_size,
+            settings=properties.settings,
+            locale=properties.locale,
+        )
     )
-    start_processes(folder, settings)
+    start_processes(data_dir, settings)
     return MAIN_VOLUME
 
 
-def _check_empty(folder: DataDirectory, spec: DeploymentSpec) -> None:
+def _check_empty(data_dir: DataDirectory, spec: DeploymentSpec) -> None:
     """Reject leftover files, because old segments could have the new volume's number."""
     for process in spec.processes:
-        if any((folder.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
+        if any((data_dir.data_dir(process.id) / name).exists() for name in ("segments", "metadata.db")):
             raise CommandFailed(
-                f"{folder.path} contains files of an earlier deployment in {process.id}: choose another --dir"
+                f"{data_dir.path} contains files of an earlier deployment in {process.id}: choose another --dir"
             )
 
 
-def _until_it_answers(
-    client: ControlClient, folder: DataDirectory, cluster: str, watch: str
+def _wait_until_serving(
+    client: ControlClient, data_dir: DataDirectory, cluster: str, status_command: str
 ) -> ClusterStatus:
-    give_up_at = time.monotonic() + _STUCK_S
+    deadline_s = time.monotonic() + _STALL_TIMEOUT_S
     with console.status("restoring") as spinner:
         while True:
-            found = status_with_retry(client, cluster)
-            state, problem = found.restore.state, found.restore.problem
+            status = status_with_retry(client, cluster)
+            state, problem = status.restore.state, status.restore.problem
             if state in ("", "failed"):
                 raise CommandFailed(f"nothing was restored: {problem or 'the restore was deleted'}")
             if state != "preparing":
                 waits = [
-                    problem_of(folder, each, found) for each in found.processes if each.role == "instance"
+                    problem_of(data_dir, each, status) for each in status.processes if each.role == "instance"
                 ]
                 if waits and not any(waits):
-                    return found
+                    return status
                 problem = problem or next(filter(None, waits), "no instance has started")
-            if found.restore.damaged:
+            if status.restore.damaged:
                 raise CommandFailed(f"{problem}. Put the object back, or restore to another point in time")
             if not problem:
-                give_up_at = time.monotonic() + _STUCK_S
-            elif time.monotonic() > give_up_at:
+                deadline_s = time.monotonic() + _STALL_TIMEOUT_S
+            elif time.monotonic() > deadline_s:
                 raise CommandFailed(
-                    f"the restore is stalled: {problem}. It keeps retrying; `{watch}` shows its progress"
+                    f"the restore is stalled: {problem}. It keeps retrying; `{status_command}` shows its progress"
                 )
             spinner.update(problem.replace("[", r"\[") or "storage nodes are reading the backup's log")
             client.wait_for_change()

@@ -13,36 +13,36 @@ from backup.retention import without_ended_holds
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from sixfold.display.output import console, size_text
-from sixfold.parsing.times import to_millisecond
+from sixfold.parsing.times import format_time_us
 from volume.commit_stamps import wall_us
 
 
-async def list_snapshots(archive: BackupStore, *, as_json: bool) -> None:
+async def list_snapshots(store: BackupStore, *, as_json: bool) -> None:
     found = []
-    for each in (await archive.index()).snapshots:
-        size = sum(layer.size_bytes for layers in (await archive.base(each.base)).layers for layer in layers)
+    for each in (await store.index()).snapshots:
+        size = sum(layer.size_bytes for layers in (await store.base(each.base)).layers for layer in layers)
         found.append({"name": each.name, "time_s": wall_us(each.base.time_us) / 1e6, "size_bytes": size})
         if not as_json:
-            console.out(f"{each.name:24} {to_millisecond(wall_us(each.base.time_us))} {size_text(size):>10}")
+            console.out(f"{each.name:24} {format_time_us(wall_us(each.base.time_us))} {size_text(size):>10}")
     if as_json:
-        typer.echo(json.dumps({"url": archive.url, "snapshots": found}))
+        typer.echo(json.dumps({"url": store.url, "snapshots": found}))
     elif not found:
-        console.out(f"{archive.url} contains no snapshots. Create one with `sixfold snapshot NAME`.")
+        console.out(f"{store.url} contains no snapshots. Create one with `sixfold snapshot NAME`.")
 
 
-async def delete_snapshot(archive: BackupStore, name: str, *, as_json: bool) -> None:
-    index = await archive.index()
-    old = snapshot_called(archive, index, name)
-    index = await archive.change(
+async def delete_snapshot(store: BackupStore, name: str, *, as_json: bool) -> None:
+    index = await store.index()
+    old = snapshot_called(store, index, name)
+    index = await store.change(
         index.identity, lambda it: without_ended_holds(without_snapshot(it, old), time.time())
     )
-    freed = await delete_unused(archive, index.identity)
+    freed = await delete_unused(store, index.identity)
     if as_json:
-        typer.echo(json.dumps({"url": archive.url, "deleted": name, "freed_bytes": freed}))
+        typer.echo(json.dumps({"url": store.url, "deleted": name, "freed_bytes": freed}))
     else:
-        room = (
+        space = (
             "Its objects are kept while a restore reads the backup"
             if index.holds
             else f"Freed {size_text(freed)}"
         )
-        console.out(f"Deleted {name} from {archive.url}. {room}.")
+        console.out(f"Deleted {name} from {store.url}. {space}.")

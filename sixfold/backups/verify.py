@@ -29,13 +29,13 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry
 from sixfold.master_key import use_master_key
 from sixfold.options import control_address
-from sixfold.parsing.times import to_millisecond
+from sixfold.parsing.times import format_time_us
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
 from volume.quorum import COPIES
 
-_LOOK_S: Final = 0.5
-_STUCK_S: Final = 180.0
+_POLL_S: Final = 0.5
+_STALL_TIMEOUT_S: Final = 180.0
 _RELEASE_S: Final = 10.0
 
 
@@ -52,10 +52,10 @@ class RestoreTest(NamedTuple):
 
 
 def verify(
-    archive: BackupStore,
+    store: BackupStore,
     reported: BackupStatus,
     key: KeySource | None,
-    trial: RestoreTest | None,
+    restore_test: RestoreTest | None,
     *,
     as_json: bool,
 ) -> None:
@@ -63,11 +63,9 @@ def verify(
 
     `reported` is the backup's progress according to its cluster, if the cluster was queried.
     """
-    tell: Callable[[str], None] = (lambda _: None) if as_json else console.out
-    found = asyncio.run(_read_back(archive))
-    restore_plan = (
-        None if found.problems else asyncio.run(plan_restore(archive, asyncio.run(archive.index())))
-    )
+    report: Callable[[str], None] = (lambda _: None) if as_json else console.out
+    found = asyncio.run(_verify_objects(store))
+    restore_plan = None if found.problems else asyncio.run(plan_restore(store, asyncio.run(store.index())))
     reported_us = round(1e6 * reported.last_commit_s)
     if (
         restore_plan is not None
@@ -75,18 +73,18 @@ def verify(
         and wall_us(restore_plan.mark.time_us) < reported_us
     ):
         found.problems.append(
-            f"the backup ends at {to_millisecond(wall_us(restore_plan.mark.time_us))}, but the cluster has uploaded commits"
-            f" up to {to_millisecond(reported_us)}: the newest objects in log/ are missing"
+            f"the backup ends at {format_time_us(wall_us(restore_plan.mark.time_us))}, but the cluster has uploaded commits"
+            f" up to {format_time_us(reported_us)}: the newest objects in log/ are missing"
         )
     kinds = f"{counted(found.bases, 'base backup')}, {counted(found.layers, 'layer')} and {counted(found.pieces, 'log chunk')}"
-    tell("\n".join([*found.problems, f"Verified {size_text(found.size_bytes)}: {kinds} are intact."]))
+    report("\n".join([*found.problems, f"Verified {size_text(found.size_bytes)}: {kinds} are intact."]))
     restored_s = None
-    if restore_plan is not None and trial is not None and not found.problems:
-        time_us = _restore_once(archive, key, restore_plan, trial.bindir(restore_plan.facts.engine))
+    if restore_plan is not None and restore_test is not None and not found.problems:
+        time_us = _test_restore(store, key, restore_plan, restore_test.bindir(restore_plan.facts.engine))
         restored_s = time_us / 1e6
-        tell(f"A test restore to {to_millisecond(time_us)} answered a query, and was removed.")
+        report(f"A test restore to {format_time_us(time_us)} answered a query, and was removed.")
     if as_json:
-        typer.echo(json.dumps({"url": archive.url, **asdict(found), "restored_s": restored_s}))
+        typer.echo(json.dumps({"url": store.url, **asdict(found), "restored_s": restored_s}))
     if found.problems:
         raise CommandFailed(
             f"the backup has {counted(len(found.problems), 'problem')}. Put these objects back, or start"
@@ -94,25 +92,25 @@ def verify(
         )
 
 
-async def _read_back(archive: BackupStore) -> VerificationResult:
-    holder, check = f"verify {secrets.token_hex(8)}", BackupVerifier(archive)
-    reading = asyncio.create_task(check.run(await hold(archive, holder, time.time())))
+async def _verify_objects(store: BackupStore) -> VerificationResult:
+    holder, verifier = f"verify {secrets.token_hex(8)}", BackupVerifier(store)
+    reading = asyncio.create_task(verifier.run(await hold(store, holder, time.time())))
     renew_at_s = time.monotonic() + RENEW_S
     try:
         with console.status("reading") as spinner:
             while not reading.done():
-                await asyncio.wait([reading], timeout=_LOOK_S)
-                spinner.update(f"{size_text(check.found.size_bytes)} read")
+                await asyncio.wait([reading], timeout=_POLL_S)
+                spinner.update(f"{size_text(verifier.found.size_bytes)} read")
                 if time.monotonic() > renew_at_s:
-                    await hold(archive, holder, time.time())
+                    await hold(store, holder, time.time())
                     renew_at_s += RENEW_S
         return reading.result()
     finally:
         reading.cancel()
-        await release(archive, holder)
+        await release(store, holder)
 
 
-def _restore_once(archive: BackupStore, key: KeySource | None, restore_plan: RestorePlan, bindir: str) -> int:
+def _test_restore(store: BackupStore, key: KeySource | None, restore_plan: RestorePlan, bindir: str) -> int:
     """Run the test restore, and return the time of the last restored commit.
 
     The engine does not serve unless it has replayed its whole log.
@@ -120,7 +118,7 @@ def _restore_once(archive: BackupStore, key: KeySource | None, restore_plan: Res
     engine = restore_plan.facts.engine
     size_bytes = sum(each.size_bytes for group in restore_plan.base.layers for each in group)
     size_bytes += sum(each.size_bytes for each in restore_plan.pieces)
-    others = _holders(archive)
+    others = _lock_holders(store)
     with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
         if shutil.disk_usage(commands.folder).free < COPIES * size_bytes:
             raise CommandFailed(
@@ -129,30 +127,28 @@ def _restore_once(archive: BackupStore, key: KeySource | None, restore_plan: Res
             )
         if key is not None:
             use_master_key(DataDirectory(commands.folder), key)
-        commands.run(
-            "restore", "--from", archive.url, "--base-port", str(port), f"--{engine}={bindir}", "main"
-        )
+        commands.run("restore", "--from", store.url, "--base-port", str(port), f"--{engine}={bindir}", "main")
         commands.run("sql", stdin=f"{CLIENTS[engine].CATALOG_QUERY};")
         with ControlClient(control_address(commands.folder, None)) as client:
-            time_us = _until_fetched(client).restore.time_us
-        give_up_at = time.monotonic() + _RELEASE_S
-        while _holders(archive) - others and time.monotonic() < give_up_at:
-            time.sleep(_LOOK_S)  # a leftover retention lock would block pruning for a day
+            time_us = _wait_until_fetched(client).restore.time_us
+        deadline_s = time.monotonic() + _RELEASE_S
+        while _lock_holders(store) - others and time.monotonic() < deadline_s:
+            time.sleep(_POLL_S)  # a leftover retention lock would block pruning for a day
         return time_us
 
 
-def _holders(archive: BackupStore) -> set[str]:
-    return {holder for holder, _ in asyncio.run(archive.index()).holds}
+def _lock_holders(store: BackupStore) -> set[str]:
+    return {holder for holder, _ in asyncio.run(store.index()).holds}
 
 
-def _until_fetched(client: ControlClient) -> ClusterStatus:
-    last, moved_s = None, time.monotonic()
-    while (found := status_with_retry(client)).restore.state != "complete":
-        if found.restore != last and not found.restore.problem:
-            last, moved_s = found.restore, time.monotonic()
-        if time.monotonic() - moved_s > _STUCK_S:
+def _wait_until_fetched(client: ControlClient) -> ClusterStatus:
+    last, progress_s = None, time.monotonic()
+    while (status := status_with_retry(client)).restore.state != "complete":
+        if status.restore != last and not status.restore.problem:
+            last, progress_s = status.restore, time.monotonic()
+        if time.monotonic() - progress_s > _STALL_TIMEOUT_S:
             raise CommandFailed(
-                f"the test restore is stalled: {found.restore.problem or 'no data is being fetched'}"
+                f"the test restore is stalled: {status.restore.problem or 'no data is being fetched'}"
             )
-        time.sleep(_LOOK_S)
-    return found
+        time.sleep(_POLL_S)
+    return status

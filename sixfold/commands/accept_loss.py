@@ -8,7 +8,7 @@ import typer
 from proto.control_pb2 import AcceptLossReply, AcceptLossRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
-from sixfold.display.status_warnings import offer_of_restore, without_read_quorum
+from sixfold.display.status_warnings import restore_advice, without_read_quorum
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from volume.ids import MAIN_VOLUME
@@ -32,17 +32,17 @@ def accept_loss(
     commits may be missing, and tables that span other groups may be
     inconsistent. Lost copies are rejected if they return. This cannot be undone.
     """
-    number = group_of(group)
+    number = parse_group(group)
     name = f"pg{number}"
     with ControlClient(control_address(dir, control)) as client:
-        found = client.status(cluster)
-        lost = next((each for each in found.without_read_quorum if each.group == number), None)
+        status = client.status(cluster)
+        lost = next((each for each in status.without_read_quorum if each.group == number), None)
         if lost is None:
             raise CommandFailed(
                 f"{name} has a read quorum, or is not a protection group of this volume: there is no"
                 " loss to accept"
             )
-        for line in offer_of_restore(found):
+        for line in restore_advice(status):
             console.out(line)
         if not lost.copies:
             raise CommandFailed(f"cannot rebuild {name}: none of its copies is available")
@@ -60,7 +60,7 @@ def accept_loss(
     console.out(f"Rebuilding {name} from the remaining copies. `sixfold status` shows the progress.")
 
 
-def group_of(text: str) -> int:
+def parse_group(text: str) -> int:
     """The number in "pg3" or "3"."""
     match = re.fullmatch(r"(?:pg)?(\d+)", text)
     if match is None:

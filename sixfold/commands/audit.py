@@ -11,7 +11,7 @@ from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
-from sixfold.parsing.times import parse_duration, parse_time, to_second
+from sixfold.parsing.times import format_time, parse_duration, parse_time
 
 
 def audit(
@@ -33,7 +33,7 @@ def audit(
     if as_json:
         print(json.dumps([json_object(each) for each in lines], indent=2))
     else:
-        print("\n".join(map(_in_words, lines)) or "The audit log has no matching entries.")
+        print("\n".join(map(_format_entry, lines)) or "The audit log has no matching entries.")
 
 
 def _since_s(text: str) -> float:
@@ -44,8 +44,8 @@ def _since_s(text: str) -> float:
         return parse_time(text, now).timestamp()
 
 
-def _in_words(line: pb.Line) -> str:
+def _format_entry(line: pb.Line) -> str:
     what = f"{line.via}: {line.what}" if line.via else line.what
     result = line.result + f" {line.count} times" * (line.count > 1) + f": {line.reason}" * bool(line.reason)
     who = line.who or "(unauthenticated)"
-    return f"{to_second(line.time_s)}  {who}  {line.address or '-'}  {what}  {result}"
+    return f"{format_time(line.time_s)}  {who}  {line.address or '-'}  {what}  {result}"

@@ -108,7 +108,9 @@ def autoscale(
         return
     begin = command("autoscale", "--max-readers", "4", dir=dir, control=control, cluster=cluster)
     console.out(
-        _in_words(cluster, scaling) if scaling else f"Auto scaling is disabled. Enable it with `{begin}`."
+        _describe_policy(cluster, scaling)
+        if scaling
+        else f"Auto scaling is disabled. Enable it with `{begin}`."
     )
     if added:
         console.out(f"Added by auto scaling: {', '.join(added)}.")
@@ -132,7 +134,7 @@ def _apply(
     return found, scaling
 
 
-def _in_words(cluster: str, scaling: Scaling) -> str:
+def _describe_policy(cluster: str, scaling: Scaling) -> str:
     unit = "% CPU" if scaling.load is Load.CPU else " connections"
     return (
         f"{cluster} scales between {scaling.min_readers} and {scaling.max_readers} readers, with a"

@@ -25,7 +25,7 @@ from sixfold.display.backup_status import backup_line
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import parse_size
-from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, source_of
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, key_source_of
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from sixfold.parsing.times import format_duration, parse_duration
 from volume.errors import no_such_cluster
@@ -34,12 +34,12 @@ from volume.limits import MIB
 
 _ACTIONS: Final = ("verify", "snapshots", "delete-snapshot")
 _USAGE: Final = "expected `verify [URL] [--no-restore]`, `snapshots [URL]` or `delete-snapshot [URL] NAME`"
-_LOOK_S: Final = 0.25
-_TELL_S: Final = 5.0
-_HELD_S_MAX: Final = 60.0
+_POLL_S: Final = 0.25
+_PROGRESS_INTERVAL_S: Final = 5.0
+_STALL_TIMEOUT_S: Final = 60.0
 
 
-def _rate(text: str) -> int:
+def _parse_rate(text: str) -> int:
     try:
         rate = parse_size(text.strip().removesuffix("/s"))
     except ValueError as error:
@@ -49,7 +49,7 @@ def _rate(text: str) -> int:
     return rate
 
 
-def _period(text: str) -> int:
+def _parse_retention(text: str) -> int:
     if not (seconds := int(parse_duration(text).total_seconds())):
         raise typer.BadParameter(
             f"invalid retention period {text}: use a duration of at least one second, such as '7 days'"
@@ -74,7 +74,7 @@ Arguments = Annotated[
 Keep = Annotated[
     int | None,
     typer.Option(
-        parser=_period,
+        parser=_parse_retention,
         metavar="LENGTH",
         help="Retention period for point-in-time restore. Default: '7 days'.",
     ),
@@ -96,7 +96,7 @@ MySqlToVerify = Annotated[
 Rate = Annotated[
     int | None,
     typer.Option(
-        parser=_rate,
+        parser=_parse_rate,
         metavar="SIZE",
         help="Upload limit per second for base backups; the log is not limited. Default: 64MiB.",
     ),
@@ -143,9 +143,9 @@ def backup(
         raise typer.BadParameter("--postgres and --mysql apply only to the test restore of `verify`")
     key = key_source(master_key_file, master_key_command)
     if where in _ACTIONS:
-        key = key or source_of(DataDirectory(dir))
-        trial = None if no_restore else RestoreTest(DataDirectory(dir), postgres, mysql)
-        _act(where, words or [], lambda: _backup_of(cluster, dir, control), key, trial, as_json)
+        key = key or key_source_of(DataDirectory(dir))
+        restore_test = None if no_restore else RestoreTest(DataDirectory(dir), postgres, mysql)
+        _run_action(where, words or [], lambda: _backup_of(cluster, dir, control), key, restore_test, as_json)
         return
     if key is not None:
         raise typer.BadParameter(
@@ -178,15 +178,17 @@ def _configure(
         request.access.CopyFrom(_access(where, dir))
         client.change(request)
     if wait:
-        _wait(client, cluster, before.vdl, quietly=as_json)
+        _wait_until_uploaded(client, cluster, before.vdl, quietly=as_json)
     found = client.status(cluster).backup
     if as_json:
         typer.echo(json.dumps(json_object(found) if found.url else None))
     else:
-        _tell(cluster, before.backup.url, found, has_just_begun=where not in (None, "off") and not wait)
+        _print_status(
+            cluster, before.backup.url, found, has_just_begun=where not in (None, "off") and not wait
+        )
 
 
-def _tell(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun: bool) -> None:
+def _print_status(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun: bool) -> None:
     if old_url not in ("", found.url):
         console.out(f"Stopped the backup to {old_url}. Its data was not deleted.")
     if has_just_begun:
@@ -198,12 +200,12 @@ def _tell(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun:
         console.print(backup_line(found), soft_wrap=True)
 
 
-def _act(
+def _run_action(
     action: str,
     words: list[str],
     own_backup: Callable[[], pb.BackupStatus],
     key: KeySource | None,
-    trial: RestoreTest | None,
+    restore_test: RestoreTest | None,
     as_json: bool,
 ) -> None:
     urls = len(words) - (action == "delete-snapshot")
@@ -211,13 +213,13 @@ def _act(
         raise typer.BadParameter(_USAGE)
     reported = pb.BackupStatus(url=words[0]) if urls else own_backup()
     access = backup_access(reported.url, key)
-    archive = BackupStore(open_objects(access))
+    store = BackupStore(open_objects(access))
     if action == "verify":
-        verify(archive, reported, key if ARCHIVE_KEY in access.keys else None, trial, as_json=as_json)
+        verify(store, reported, key if ARCHIVE_KEY in access.keys else None, restore_test, as_json=as_json)
     elif action == "snapshots":
-        asyncio.run(list_snapshots(archive, as_json=as_json))
+        asyncio.run(list_snapshots(store, as_json=as_json))
     else:
-        asyncio.run(delete_snapshot(archive, words[-1], as_json=as_json))
+        asyncio.run(delete_snapshot(store, words[-1], as_json=as_json))
 
 
 def _backup_of(cluster: str, dir: Path, control: str | None) -> pb.BackupStatus:
@@ -255,19 +257,19 @@ def _access(typed: str, dir: Path) -> pb.ObjectAccess:
     return pb.ObjectAccess(url=access.url, keys=access.keys)
 
 
-def _wait(client: ControlClient, cluster: str, vdl: int, *, quietly: bool) -> None:
-    began_s = told_s = moved_s = time.monotonic()
+def _wait_until_uploaded(client: ControlClient, cluster: str, vdl: int, *, quietly: bool) -> None:
+    started_s = printed_s = progress_s = time.monotonic()
     while (found := client.status(cluster).backup).url:
         now_s = time.monotonic()
-        has_commits = found.lsn == vdl or (found.lsn > vdl and found.behind_s < now_s - began_s)
+        has_commits = found.lsn == vdl or (found.lsn > vdl and found.behind_s < now_s - started_s)
         if found.lsn and has_commits and not found.lacks_options:
             return
         if not found.held_by:
-            moved_s = now_s
-        if now_s - moved_s > _HELD_S_MAX:
+            progress_s = now_s
+        if now_s - progress_s > _STALL_TIMEOUT_S:
             raise CommandFailed(f"the backup is stalled, and keeps retrying: {found.held_by}")
-        if now_s - told_s >= _TELL_S and not quietly:
+        if now_s - printed_s >= _PROGRESS_INTERVAL_S and not quietly:
             console.print(backup_line(found), soft_wrap=True)
-            told_s = now_s
-        time.sleep(_LOOK_S)
+            printed_s = now_s
+        time.sleep(_POLL_S)
     raise CommandFailed(f"{cluster} has no backup configured: start one with `sixfold backup URL`")

@@ -22,7 +22,7 @@ from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 
-USUAL_CLASS: Final = "db.r6g.large"
+DEFAULT_CLASS: Final = "db.r6g.large"
 _ACUS_MAX: Final = 256
 _TARIFFS: Final = ("standard", "io_optimized")
 
@@ -45,7 +45,7 @@ def bill(
             metavar="CLASS",
             help="Instance class to assume where none was set through the RDS API.",
         ),
-    ] = USUAL_CLASS,
+    ] = DEFAULT_CLASS,
     acus: Annotated[
         float,
         typer.Option(
@@ -62,29 +62,29 @@ def bill(
     if show_prices:
         print(OWN_PRICES.read_text(), end="")
         return
-    rates, size = _read(prices or OWN_PRICES), size.strip()
+    rates, size = _load_prices(prices or OWN_PRICES), size.strip()
     if size not in (known := [*rates.instance_hour, SERVERLESS]):
         raise CommandFailed(f"the price list has no class {size!r}: set --class to one of {', '.join(known)}")
     if not 0 <= acus <= _ACUS_MAX:
         raise CommandFailed(f"--acus must be between 0 and {_ACUS_MAX}")
-    month = _month(month)
+    month = _parse_month(month)
     with ControlClient(control_address(dir, control)) as client:
         reply = client.ask(GetUsageRequest(month=month), GetUsageReply, SLOW_S_MAX)
-    found = _bill(reply, _chosen(reply, cluster, dir, control), rates, size, Decimal(str(acus)))
+    found = _bill(reply, _selected_usage(reply, cluster, dir, control), rates, size, Decimal(str(acus)))
     if as_json:
         print(json.dumps(found, indent=2, default=lambda number: f"{number:f}"))
     else:
         _print(found)
 
 
-def _read(path: Path) -> Prices:
+def _load_prices(path: Path) -> Prices:
     try:
         return read_prices(path)
     except BadPrices as error:
         raise CommandFailed(str(error)) from None
 
 
-def _month(text: str) -> str:
+def _parse_month(text: str) -> str:
     if found := re.fullmatch(r"([0-9]{4})[-/](0?[1-9]|1[0-2])", text.strip()):
         return f"{found[1]}-{found[2]:0>2}"
     if text:
@@ -92,7 +92,7 @@ def _month(text: str) -> str:
     return ""
 
 
-def _chosen(reply: GetUsageReply, cluster: str, dir: Path, control: str | None) -> list[Usage]:
+def _selected_usage(reply: GetUsageReply, cluster: str, dir: Path, control: str | None) -> list[Usage]:
     if not reply.usage:
         raise CommandFailed(
             f"no usage was recorded in {reply.month}; months with usage: {', '.join(reply.months) or 'none'}"
@@ -107,12 +107,12 @@ def _chosen(reply: GetUsageReply, cluster: str, dir: Path, control: str | None) 
 
 
 def _bill(
-    reply: GetUsageReply, chosen: list[Usage], prices: Prices, usual: str, acus: Decimal
+    reply: GetUsageReply, chosen: list[Usage], prices: Prices, default_class: str, acus: Decimal
 ) -> dict[str, Any]:
     def class_of(size: str) -> str:
         if size in (SERVERLESS, SCALED):
             return SERVERLESS
-        return size if size in prices.instance_hour else usual
+        return size if size in prices.instance_hour else default_class
 
     clusters: list[dict[str, Any]] = [
         {
@@ -161,13 +161,13 @@ def _note(size: str, billed_as: str, acus: Decimal) -> str:
 def _period(used: Quantities, prices: Prices) -> dict[str, Any]:
     lines = charges(used, prices)
     return {
-        "lines": [each._replace(quantity=_short(each.quantity))._asdict() for each in lines],
-        "high_water_gib_months": _short(used.high_water_gib_months),
+        "lines": [each._replace(quantity=_rounded(each.quantity))._asdict() for each in lines],
+        "high_water_gib_months": _rounded(used.high_water_gib_months),
         **dict(zip(_TARIFFS, totals(lines), strict=True)),
     }
 
 
-def _short(quantity: Decimal) -> Decimal:
+def _rounded(quantity: Decimal) -> Decimal:
     return round(quantity, 9).normalize()
 
 

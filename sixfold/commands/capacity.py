@@ -13,7 +13,7 @@ from sixfold.capacity import (
     Gateway,
     PauseAfter,
     QuietClients,
-    apply,
+    apply_capacity,
     capacity_request,
 )
 from sixfold.control_client import ControlClient
@@ -51,11 +51,11 @@ def capacity(
         if all(each.name != cluster or each.is_snapshot for each in client.describe()):
             raise CommandFailed(no_such_cluster(cluster))
         if spec is not None:
-            apply(client, cluster, spec, is_here=control is None)
-        found = client.status(cluster)
-    for line in _summary(found):
+            apply_capacity(client, cluster, spec, is_here=control is None)
+        status = client.status(cluster)
+    for line in _summary(status):
         console.out(line)
-    if gateway is False and found.gateway.at_endpoint:
+    if gateway is False and status.gateway.at_endpoint:
         console.out(
             f"The gateway stays enabled, because auto-pause needs it. `--min {ACU_STEP}` disables auto-pause."
         )

@@ -26,7 +26,7 @@ from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
 _BACKUPS_S: Final = 15.0
-_LOOK_S: Final = 0.25
+_POLL_S: Final = 0.25
 
 
 def change_key(
@@ -62,29 +62,29 @@ def change_key(
     if new is None:
         raise typer.BadParameter("specify the new key with --master-key-file or --master-key-command")
     if backup is not None:
-        asyncio.run(_change_backup(backup, old, new))
+        asyncio.run(_rotate_backup_key(backup, old, new))
         return
-    master_id = _change_folder(DataDirectory(dir), old, new)
+    master_id = _rotate_deployment_key(DataDirectory(dir), old, new)
     console.out(f"Changed the master key of {dir} to {master_id}.")
-    _tell_what_is_left(dir, master_id)
+    _report_backup_keys(dir, master_id)
 
 
-def _change_folder(folder: DataDirectory, old: KeySource | None, new: KeySource) -> str:
-    if not folder.is_encrypted:
-        folder.load()  # raises if there is no deployment
-        raise not_encrypted(folder)
-    check_outside(folder, new)
-    with folder.lock("encryption.lock"):
-        found, what = Encryption.load(folder.encryption_file), f"the deployment in {folder.path}"
+def _rotate_deployment_key(data_dir: DataDirectory, old: KeySource | None, new: KeySource) -> str:
+    if not data_dir.is_encrypted:
+        data_dir.load()  # raises if there is no deployment
+        raise not_encrypted(data_dir)
+    check_outside(data_dir, new)
+    with data_dir.lock("encryption.lock"):
+        found, what = Encryption.load(data_dir.encryption_file), f"the deployment in {data_dir.path}"
         if new.file and not Path(new.file).exists():
             found.key.unwrap(old or found.source, what)  # so that a rejected change creates no file
             make_if_missing(new)
         key = found.key.rewrapped(old or found.source, new, what)
-        Encryption(new, key).save(folder.encryption_file)
+        Encryption(new, key).save(data_dir.encryption_file)
     return key.master_id
 
 
-async def _change_backup(url: str, old: KeySource | None, new: KeySource) -> None:
+async def _rotate_backup_key(url: str, old: KeySource | None, new: KeySource) -> None:
     if old is None:
         raise typer.BadParameter("specify the backup's current key with --old-key-file or --old-key-command")
     objects = open_objects(access_from_environment(url))
@@ -96,16 +96,16 @@ async def _change_backup(url: str, old: KeySource | None, new: KeySource) -> Non
     console.out(f"Changed the master key of the backup at {objects.url} to {key.master_id}.")
 
 
-def _tell_what_is_left(dir: Path, master_id: str) -> None:
+def _report_backup_keys(dir: Path, master_id: str) -> None:
     """Wait for the leading control plane to rotate the active backups, and report which key each needs."""
-    give_up_at = time.monotonic() + _BACKUPS_S
+    deadline_s = time.monotonic() + _BACKUPS_S
     try:
         with ControlClient(control_address(dir, None)) as client:
             leader_has_it = client.status().master_key == master_id
-            while (backups := _backups(client)) and leader_has_it and time.monotonic() < give_up_at:
+            while (backups := _backup_keys(client)) and leader_has_it and time.monotonic() < deadline_s:
                 if set(backups.values()) == {master_id}:
                     break
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
     except VolumeError:
         console.out("The deployment is not responding. Its backups need the old key until it runs again.")
         return
@@ -122,7 +122,7 @@ def _tell_what_is_left(dir: Path, master_id: str) -> None:
     )
 
 
-def _backups(client: ControlClient) -> dict[str, str]:
+def _backup_keys(client: ControlClient) -> dict[str, str]:
     """Return the ID of each backup's master key, by URL."""
     names = {MAIN_VOLUME, *(each.volume.name for each in client.clusters() if each.is_cluster)}
     found = (client.status(name).backup for name in sorted(names))

@@ -12,7 +12,7 @@ from proto.control_pb2 import ClusterFacts, VolumeFacts
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, size_text
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
-from sixfold.parsing.times import to_second
+from sixfold.parsing.times import format_time
 
 
 def clusters(
@@ -24,7 +24,7 @@ def clusters(
     with ControlClient(control_address(dir, control)) as client:
         found = client.clusters()
     if as_json:
-        typer.echo(json.dumps([_object(each) for each in found]))
+        typer.echo(json.dumps([_json_object(each) for each in found]))
         return
     ends = ["expires"] if any(each.expires_s for each in found) else []
     headings = (
@@ -50,7 +50,7 @@ def _row(facts: ClusterFacts) -> list[str]:
     volume, kind = facts.volume, _kind(facts)
     words = {
         "member": f"volume of {facts.member}",
-        "past": f"{facts.past_of} until {to_second(facts.past_until_s)}",
+        "past": f"{facts.past_of} until {format_time(facts.past_until_s)}",
         "cluster": "stopped" if facts.stopped else facts.endpoint + " (paused)" * facts.paused,
     }
     return [
@@ -62,11 +62,11 @@ def _row(facts: ClusterFacts) -> list[str]:
         size_text(volume.own_bytes),
         size_text(volume.shared_bytes),
         *("" if size is None else size_text(size) for size in _live_and_history(volume).values()),
-        *(to_second(each) if each else "" for each in (volume.readable_since_s, facts.expires_s)),
+        *(format_time(each) if each else "" for each in (volume.readable_since_s, facts.expires_s)),
     ]
 
 
-def _object(facts: ClusterFacts) -> dict[str, Any]:
+def _json_object(facts: ClusterFacts) -> dict[str, Any]:
     volume = facts.volume
     return {
         "name": volume.name,

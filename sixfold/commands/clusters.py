@@ -30,11 +30,11 @@ from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console
-from sixfold.engines import fetch_for, how_to_reach, parse_engine
+from sixfold.engines import fetch_for, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, until_writer_serves
 from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, control_address
-from sixfold.parsing.times import format_duration, moment_us, parse_duration, to_millisecond, to_second
+from sixfold.parsing.times import format_duration, format_time, format_time_us, moment_us, parse_duration
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
@@ -58,16 +58,16 @@ def create(
     quiet_clients: QuietClients = None,
 ) -> None:
     """Create an empty cluster on the same storage nodes, with either engine."""
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client:
         chosen = engine or engine_called(client.status().engine)
         if control is None:
             fetch_for(DataDirectory(dir), chosen)
-        made = make_cluster(client, MakeClusterRequest(name=new, engine=chosen, capacity=spec))
-        found = wait_for_new_cluster(client, made.instance, new, dir, control)
-    console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - began_s:.1f} s.")
-    for line in how_to_reach(found, DataDirectory(dir)):
+        created = make_cluster(client, MakeClusterRequest(name=new, engine=chosen, capacity=spec))
+        status = wait_for_new_cluster(client, created.instance, new, dir, control)
+    console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
+    for line in writer_connection_lines(status, DataDirectory(dir)):
         console.out(line)
 
 
@@ -116,8 +116,8 @@ def snapshot(
         catch_up(client, cluster, at)
         # MakeSnapshot has no point in time. An older control plane would ignore a new field for it.
         request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=moment_us(at)))
-        landed = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
-    console.out(f"Created snapshot {name} of {cluster} as of {to_millisecond(landed)}.")
+        restore_point = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
+    console.out(f"Created snapshot {name} of {cluster} as of {format_time_us(restore_point)}.")
 
 
 def delete(
@@ -156,7 +156,7 @@ def backtrack(
     must be rebuilt. Subscriptions are disabled, because they would skip the
     undone rows.
     """
-    time_us, began_s = moment_us(to), time.monotonic()
+    time_us, started_s = moment_us(to), time.monotonic()
     if dry_run and as_json:
         raise typer.BadParameter("--json cannot be combined with --dry-run")
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
@@ -164,20 +164,22 @@ def backtrack(
         with explaining_early_times(client, cluster):
             if dry_run:
                 request = pb.FindPointRequest(volume=cluster, at=pb.Moment(time_us=time_us))
-                landed = client.ask(request, pb.FindPointReply, SLOW_S_MAX).landed.time_us
-                console.out(f"Would backtrack {cluster} to {to_millisecond(landed)}.")
+                restore_point = client.ask(request, pb.FindPointReply, SLOW_S_MAX).landed.time_us
+                console.out(f"Would backtrack {cluster} to {format_time_us(restore_point)}.")
                 return
-            done = client.ask(
+            reply = client.ask(
                 pb.BacktrackRequest(cluster=cluster, time_us=time_us), pb.BacktrackReply, SLOW_S_MAX
             )
-        until_writer_serves(client, done.term, cluster)
-        found, took_s = status_with_retry(client, cluster), time.monotonic() - began_s
-        back = command("backtrack", _with_offset(int(done.left_s)), dir=dir, control=control, cluster=cluster)
-        console.out(f"Backtracked {cluster} to {to_millisecond(done.landed.time_us)} in {took_s:.1f} s.")
-        print_disabled(found)
-        console.out(f"To undo the backtrack: {back}")
+        until_writer_serves(client, reply.term, cluster)
+        status, elapsed_s = status_with_retry(client, cluster), time.monotonic() - started_s
+        undo = command(
+            "backtrack", _with_offset(int(reply.left_s)), dir=dir, control=control, cluster=cluster
+        )
+        console.out(f"Backtracked {cluster} to {format_time_us(reply.landed.time_us)} in {elapsed_s:.1f} s.")
+        print_disabled(status)
+        console.out(f"To undo the backtrack: {undo}")
     if as_json:
-        print_json(cluster, done.landed.time_us, found)
+        print_json(cluster, reply.landed.time_us, status)
 
 
 def window(
@@ -206,7 +208,7 @@ def window(
     kept = f"{format_duration(found.window_s)} of history" if found.window_s else "no history"
     console.out(f"{cluster} retains {kept}.")
     if found.readable_since_s:
-        console.out(f"The earliest restorable time is {to_second(found.readable_since_s)}.")
+        console.out(f"The earliest restorable time is {format_time(found.readable_since_s)}.")
 
 
 def _with_offset(time_s: float) -> str:

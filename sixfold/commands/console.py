@@ -30,7 +30,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.settings import is_taken
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, token_in_environment
 
-ANSWER_S_MAX: Final = 30.0
+RESPONSE_TIMEOUT_S: Final = 30.0
 """This is generous because the API server imports its libraries when its first client connects."""
 
 
@@ -52,14 +52,21 @@ def console(
     With --control, the console has the role of the access token in
     SIXFOLD_TOKEN.
     """
-    folder, token = DataDirectory(dir), token_in_environment() if control else ""
+    data_dir, token = DataDirectory(dir), token_in_environment() if control else ""
     if control and not token:
         raise CommandFailed(
             "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold token`"
         )
-    url, own = url_of(parse_api(api) if api else _api_address(folder, control)), folder.data_dir("api")
+    url, api_dir = (
+        url_of(parse_api(api) if api else _api_address(data_dir, control)),
+        data_dir.data_dir("api"),
+    )
     try:
-        keys = AccessKey(key_id_of(token), aws_secret_of(token)) if token else read_access_key(own / KEY_FILE)
+        keys = (
+            AccessKey(key_id_of(token), aws_secret_of(token))
+            if token
+            else read_access_key(api_dir / KEY_FILE)
+        )
         link, valid_s = _new_link(url, keys)
     except PermissionError as error:
         raise CommandFailed(
@@ -77,25 +84,25 @@ def console(
     except ValueError as error:
         raise CommandFailed(str(error)) from error
     if not only_print:
-        lead = "If no browser opens, use" if _open_browser(None if token else own, link) else "Open"
+        lead = "If no browser opens, use" if _open_browser(None if token else api_dir, link) else "Open"
         typer.echo(f"{lead} this link. It works once, within {valid_s // 60} minutes:")
     typer.echo(link)
 
 
-def _api_address(folder: DataDirectory, control: str | None) -> str:
+def _api_address(data_dir: DataDirectory, control: str | None) -> str:
     if control:
-        where = control_address(folder.path, control)
+        where = control_address(data_dir.path, control)
         with ControlClient(where) as client:
             found = [each.address for each in client.status().processes if each.role == "api"]
         if not found:
             raise CommandFailed("the control plane knows no API server: specify one with --api HOST:PORT")
         return address_at(host_and_port(where.address.split(",")[0])[0], host_and_port(found[0])[1])
-    processes = folder.load().of_role("api")
+    processes = data_dir.load().of_role("api")
     if not processes:
         raise CommandFailed(
             "this deployment has no console yet: add it by running `sixfold down` and `sixfold up`"
         )
-    if pids.search(folder, processes[0].id) is None and is_taken(processes[0].address):
+    if pids.search(data_dir, processes[0].id) is None and is_taken(processes[0].address):
         # A copy of a data directory has the same access key as its original.
         raise wrong_deployment(processes[0].address)
     return processes[0].address
@@ -112,7 +119,7 @@ def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
 
     request = AWSRequest("POST", f"{url}/")
     SigV4Auth(Credentials(keys.id, keys.secret), "console", REGION).add_auth(request)
-    connection = HTTPConnection(url.removeprefix("http://"), timeout=ANSWER_S_MAX)
+    connection = HTTPConnection(url.removeprefix("http://"), timeout=RESPONSE_TIMEOUT_S)
     try:
         connection.request("POST", "/", headers=dict(request.headers))
         host, port = connection.sock.getpeername()[:2]
@@ -124,11 +131,11 @@ def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
                 f"{url} rejected this data directory's access key (HTTP {response.status}): another"
                 " deployment may be using the port, or the key file changed after the API server started"
             )
-        answer = json.load(response)
+        body = json.load(response)
     finally:
         connection.close()
     host = f"[{host}]" if ":" in host else host
-    return f"http://{host}:{port}/#code={answer['code']}", answer["valid_s"]
+    return f"http://{host}:{port}/#code={body['code']}", body["valid_s"]
 
 
 def _open_browser(folder: Path | None, link: str) -> bool:
@@ -141,7 +148,7 @@ def _open_browser(folder: Path | None, link: str) -> bool:
     file = (folder or Path(tempfile.mkdtemp(prefix="sixfold-"))) / "console.html"
     write_privately(file, f'<meta http-equiv="refresh" content="0;url={html.escape(link)}">'.encode())
     # This uses a subprocess, because Python's webbrowser waits for some browsers to exit.
-    words = [sys.executable, "-P", "-m", "webbrowser", "-t", file.as_uri()]
+    args = [sys.executable, "-P", "-m", "webbrowser", "-t", file.as_uri()]
     quiet = subprocess.DEVNULL
-    subprocess.Popen(words, stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)
+    subprocess.Popen(args, stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)
     return True

@@ -49,7 +49,7 @@ def demo(
         pause = _PAUSE_S if console.is_terminal else 0
     engine = engine or EngineName.POSTGRES
     fetch(engine)
-    _say("Starting six storage nodes in three zones, a writer and a reader.")
+    _print_comment("Starting six storage nodes in three zones, a writer and a reader.")
     try:
         with (
             console.status("starting") as spinner,
@@ -57,13 +57,13 @@ def demo(
         ):
             spinner.stop()
             terminal = _Terminal(cluster, pause)
-            for scene in (_undo_a_drop, _lose_a_zone, _clone):
+            for step in (_undo_a_drop, _lose_a_zone, _clone):
                 console.out()
-                scene(cluster, terminal)
+                step(cluster, terminal)
     except DRIVERS[engine].error as error:
         raise CommandFailed(f"the demo's client failed: {error}") from error
     console.out()
-    _say("Removed the demo's deployment. Start your own with `sixfold up`.")
+    _print_comment("Removed the demo's deployment. Start your own with `sixfold up`.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,15 +73,15 @@ class _Terminal:
     cluster: Cluster
     pause_s: int
 
-    def run(self, *words: str, lines: int | None = None) -> None:
+    def run(self, *args: str, lines: int | None = None) -> None:
         """Show a command, run it, and show its output, or only the first `lines` of it."""
-        console.out("$ sixfold", *(f'"{word}"' if " " in word else word for word in words), style="bold")
-        for line in self.cluster.run(*words).rstrip().splitlines()[:lines]:
+        console.out("$ sixfold", *(f'"{word}"' if " " in word else word for word in args), style="bold")
+        for line in self.cluster.run(*args).rstrip().splitlines()[:lines]:
             console.out(line.rstrip())
         time.sleep(self.pause_s)
 
 
-def _say(text: str) -> None:
+def _print_comment(text: str) -> None:
     console.out(f"# {text}", style="cyan")
 
 
@@ -90,7 +90,7 @@ def _wait_for_reader(cluster: Cluster) -> None:
 
 
 def _undo_a_drop(cluster: Cluster, terminal: _Terminal) -> None:
-    _say("1. Drop a table, and recover it with a backtrack.")
+    _print_comment("1. Drop a table, and recover it with a backtrack.")
     terminal.run("sql", _MAKE_ORDERS[cluster.engine])
     before = cluster.now()
     terminal.run("sql", "DROP TABLE orders")
@@ -99,7 +99,7 @@ def _undo_a_drop(cluster: Cluster, terminal: _Terminal) -> None:
 
 
 def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
-    _say("2. Kill the writer's whole zone while a client inserts rows.")
+    _print_comment("2. Kill the writer's whole zone while a client inserts rows.")
     _wait_for_reader(cluster)
     zone = cluster.writer()["az"]
     with Client(cluster, first_id=_ROWS + 1) as client:
@@ -108,7 +108,7 @@ def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
         client.wait_for_rows(_ROWS_AROUND_KILL)
     cluster.wait_for_writer()
     writer, missing = cluster.writer(), client.missing()
-    _say(f"Failed over to {writer['id']} in {writer['az']}. The client checks its rows:")
+    _print_comment(f"Failed over to {writer['id']} in {writer['az']}. The client checks its rows:")
     console.out(
         f"acknowledged {len(client.acknowledged)}   missing {missing}   longest gap {client.longest_gap_s():.1f} s",
         style="bold red" if missing else "bold green",
@@ -121,7 +121,7 @@ def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
 
 
 def _clone(_: Cluster, terminal: _Terminal) -> None:
-    _say("3. Clone the database without copying data, and change only the clone.")
+    _print_comment("3. Clone the database without copying data, and change only the clone.")
     terminal.run("clone", "dev", lines=1)
     terminal.run("sql", "--cluster", "dev", "DELETE FROM orders")
     terminal.run("sql", "--cluster", "main", "SELECT count(*) FROM orders", lines=3)

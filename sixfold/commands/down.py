@@ -19,27 +19,27 @@ def down(
     ] = False,
 ) -> None:
     """Stop the deployment, or only this machine if there are several. The data is kept."""
-    folder = DataDirectory(dir)
-    if not folder.exists():
-        console.out(f"There is no deployment in {folder.path}, so nothing was stopped.")
+    data_dir = DataDirectory(dir)
+    if not data_dir.exists():
+        console.out(f"There is no deployment in {data_dir.path}, so nothing was stopped.")
         return
-    spec = folder.load()
-    alive = running(folder, spec)
+    spec = data_dir.load()
+    alive = running(data_dir, spec)
     if spec.machine and everywhere:
-        _stop_all_machines(folder)
+        _stop_all_machines(data_dir)
     if alive:
-        stop(folder, spec)
+        stop(data_dir, spec)
         console.out(f"Stopped {', '.join(alive)}.")
     else:
-        console.out(f"The deployment in {folder.path} is not running.")
+        console.out(f"The deployment in {data_dir.path} is not running.")
 
 
-def _stop_all_machines(folder: DataDirectory) -> None:
-    with ControlClient(control_address(folder.path)) as client:
+def _stop_all_machines(data_dir: DataDirectory) -> None:
+    with ControlClient(control_address(data_dir.path)) as client:
         machines = client.status().machines
         client.change(ShutdownRequest())
     for each in machines:
-        told = (
+        state = (
             "is unreachable: if it is running, stop it on that machine" if each.state == "silent" else "stops"
         )
-        console.out(f"{each.name} {told}.")
+        console.out(f"{each.name} {state}.")

@@ -22,7 +22,7 @@ from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointR
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
-from sixfold.display.region_status import follows
+from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from volume.errors import no_such_cluster
@@ -81,8 +81,8 @@ def _put(client: ControlClient, spec: Endpoint) -> str:
         )
         client.ask(pb.SetEndpointRequest(endpoint=endpoint), pb.SetEndpointReply)
         return address
-    told = CustomEndpoint(name=spec.name, only=spec.only, besides=spec.besides, spread=spec.spread)
-    client.change(PutEndpointRequest(cluster=spec.cluster, endpoint=told))
+    custom = CustomEndpoint(name=spec.name, only=spec.only, besides=spec.besides, spread=spec.spread)
+    client.change(PutEndpointRequest(cluster=spec.cluster, endpoint=custom))
     return _endpoints_of(client, spec.cluster)[spec.name].address
 
 
@@ -105,15 +105,15 @@ def _table(cluster: str, client: ControlClient) -> Table:
     routes = client.endpoints()
     endpoints, targets = routes.endpoints, routes.targets
     table = Table("endpoint", "address", "routes to", box=box.SIMPLE_HEAD)
-    here = [each for each in targets if each.cluster == cluster]
-    if not here and cluster != MAIN_VOLUME:
+    cluster_targets = [each for each in targets if each.cluster == cluster]
+    if not cluster_targets and cluster != MAIN_VOLUME:
         raise CommandFailed(no_such_cluster(cluster))
-    writer = next((each.id for each in here if each.writes), "no writer")
-    found = client.status(cluster)
-    if found.HasField("writer_group"):
-        writer = ", ".join(found.writer_group.writing) or "nobody"
+    writer = next((each.id for each in cluster_targets if each.writes), "no writer")
+    status = client.status(cluster)
+    if status.HasField("writer_group"):
+        writer = ", ".join(status.writer_group.writing) or "nobody"
     table.add_row(
-        "cluster", found.endpoint, f"the region {found.regions.primary}" if follows(found) else writer
+        "cluster", status.endpoint, f"the region {status.regions.primary}" if is_secondary(status) else writer
     )
     for endpoint in endpoints:
         if endpoint.cluster == cluster and endpoint.name not in (
@@ -121,9 +121,9 @@ def _table(cluster: str, client: ControlClient) -> Table:
             SAME_PORT_READER_ENDPOINT,
             GATEWAY_ENDPOINT,
         ):
-            members = [each for each in rank_targets(endpoint, here, {}) if each.serves]
+            members = [each for each in rank_targets(endpoint, cluster_targets, {}) if each.serves]
             readers = members if endpoint.spread is BalancingPolicy.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")
-    for target in here:
+    for target in cluster_targets:
         table.add_row(target.id, target.sql, target.id if target.serves else "not responding")
     return table

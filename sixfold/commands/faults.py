@@ -23,7 +23,7 @@ from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from volume.errors import NotTrusted, PeerUnavailable
 
 SETTLE_S_MAX: Final = 3.0
-LOOK_EVERY_S: Final = 0.01
+POLL_S: Final = 0.01
 
 Target = Annotated[
     str, typer.Argument(metavar="NODE_OR_AZ", help="A process such as s3, a zone such as az2, or a machine.")
@@ -32,27 +32,27 @@ Target = Annotated[
 
 def kill(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Kill processes with SIGKILL. They stay down until `start`."""
-    _want(dir, control, target, DesiredState.KILLED, "killed")
+    _set_desired_state(dir, control, target, DesiredState.KILLED, "killed")
 
 
 def pause(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Freeze processes with SIGSTOP, until `resume`."""
-    _want(dir, control, target, DesiredState.PAUSED, "paused")
+    _set_desired_state(dir, control, target, DesiredState.PAUSED, "paused")
 
 
 def resume(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Resume frozen processes."""
-    _want(dir, control, target, DesiredState.RUNNING, "running")
+    _set_desired_state(dir, control, target, DesiredState.RUNNING, "running")
 
 
 def start(target: Target, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Restart killed processes."""
-    _want(dir, control, target, DesiredState.RUNNING, "started")
+    _set_desired_state(dir, control, target, DesiredState.RUNNING, "started")
 
 
-def _want(dir: Path, control: str | None, target: str, wanted: DesiredState, done: str) -> None:
+def _set_desired_state(dir: Path, control: str | None, target: str, wanted: DesiredState, done: str) -> None:
     if control is None:
-        changed = _want_here(DataDirectory(dir), target, wanted)
+        changed = _set_locally(DataDirectory(dir), target, wanted)
     else:
         with ControlClient(control_address(dir, control)) as client:
             changed = client.set_wanted(target, wanted)
@@ -60,41 +60,41 @@ def _want(dir: Path, control: str | None, target: str, wanted: DesiredState, don
         typer.echo(f"{id} {done}")
 
 
-def _want_here(folder: DataDirectory, target: str, wanted: DesiredState) -> list[str]:
-    spec = folder.load()
+def _set_locally(data_dir: DataDirectory, target: str, wanted: DesiredState) -> list[str]:
+    spec = data_dir.load()
     if spec.machine:
-        return _want_on_machines(folder, spec.machine.name, target, wanted)
+        return _set_on_machines(data_dir, spec.machine.name, target, wanted)
     processes = spec.for_faults(target)
     if not processes:
         names = [*(process.id for process in spec.processes), *spec.zones]
         raise CommandFailed(f"no process or zone is named {target!r}; choose one of {', '.join(names)}")
     if target == spec.control.id:
-        return _directly(folder, processes, wanted)
+        return _apply_directly(data_dir, processes, wanted)
     try:
-        with ControlClient(control_address(folder.path)) as control:
+        with ControlClient(control_address(data_dir.path)) as control:
             return control.set_wanted(target, wanted)
     except PeerUnavailable:
         typer.echo("the control plane is not responding, so this was done directly", err=True)
-        return _directly(folder, processes, wanted)
+        return _apply_directly(data_dir, processes, wanted)
 
 
-def _want_on_machines(folder: DataDirectory, own: str, target: str, wanted: DesiredState) -> list[str]:
+def _set_on_machines(data_dir: DataDirectory, own: str, target: str, wanted: DesiredState) -> list[str]:
     """Set the desired state in a deployment of several machines.
 
     `control`, `endpoints` and `api` mean those of this machine. Without a control plane, only this machine is
     affected.
     """
-    spec, target = folder.load(), target.removesuffix(f"@{own}")
-    here = [each for each in spec.processes if each.id == target]
-    if here and here[0].role in ("control", "etcd"):
-        return _directly(folder, here, wanted)
+    spec, target = data_dir.load(), target.removesuffix(f"@{own}")
+    local = [each for each in spec.processes if each.id == target]
+    if local and local[0].role in ("control", "etcd"):
+        return _apply_directly(data_dir, local, wanted)
     if target.partition("@")[0] in ("control", "etcd"):
         raise CommandFailed(
             f"run this command on the machine that hosts {target}; `sixfold status` shows which one that is"
         )
-    is_on_each = bool(here) and here[0].role not in ("storage", "instance")
+    is_on_each = bool(local) and local[0].role not in ("storage", "instance")
     try:
-        with ControlClient(control_address(folder.path)) as control:
+        with ControlClient(control_address(data_dir.path)) as control:
             return control.set_wanted(f"{target}@{own}" if is_on_each else target, wanted)
     except PeerUnavailable as error:
         if isinstance(error, NotTrusted) or not (processes := spec.for_faults(target)):
@@ -102,41 +102,43 @@ def _want_on_machines(folder: DataDirectory, own: str, target: str, wanted: Desi
         typer.echo(
             "no control plane is responding: applied on this machine only, until one responds", err=True
         )
-        return _directly(folder, processes, wanted)
+        return _apply_directly(data_dir, processes, wanted)
 
 
-def _directly(folder: DataDirectory, processes: Sequence[ProcessSpec], wanted: DesiredState) -> list[str]:
+def _apply_directly(
+    data_dir: DataDirectory, processes: Sequence[ProcessSpec], wanted: DesiredState
+) -> list[str]:
     """Apply the desired state without the control plane, and return the affected processes."""
     ids = [process.id for process in processes]
-    if wanted is DesiredState.PAUSED and not (ids := list(pids.search_all(folder, ids))):
+    if wanted is DesiredState.PAUSED and not (ids := list(pids.search_all(data_dir, ids))):
         raise CommandFailed("nothing to pause: it is not running")
-    spec = folder.change(lambda spec: spec.with_wanted(set(ids), wanted))
+    spec = data_dir.change(lambda spec: spec.with_wanted(set(ids), wanted))
     changed = [spec.process(id) for id in ids]
-    for id, action in _left_to_do(folder, changed).items():
+    for id, action in _pending_actions(data_dir, changed).items():
         if action is Action.START:
-            if not (spec.machine and pids.find(folder, MACHINE)):  # otherwise the machine's agent starts it
-                _start(folder, spec, spec.process(id))
-        elif (alive := pids.find(folder, id)) is not None:
+            if not (spec.machine and pids.find(data_dir, MACHINE)):  # otherwise the machine's agent starts it
+                _start(data_dir, spec, spec.process(id))
+        elif (alive := pids.find(data_dir, id)) is not None:
             pids.send(alive.pid, pids.SIGNALS[action])
-    poll_until_blocking(lambda: not _left_to_do(folder, changed), LOOK_EVERY_S, SETTLE_S_MAX)
+    poll_until_blocking(lambda: not _pending_actions(data_dir, changed), POLL_S, SETTLE_S_MAX)
     return ids
 
 
-def _start(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> None:
+def _start(data_dir: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> None:
     """Start a process. If the control plane's lock is held, the supervisor or `sixfold up` is already
     starting it.
     """
-    lock = folder.lock(CONTROL_LOCK, wait=False) if process.role == "control" else nullcontext()
+    lock = data_dir.lock(CONTROL_LOCK, wait=False) if process.role == "control" else nullcontext()
     with suppress(BlockingIOError), lock:
-        if pids.find(folder, process.id) is None:
-            pids.start(folder, process.id, command_line(folder, spec, process))
+        if pids.find(data_dir, process.id) is None:
+            pids.start(data_dir, process.id, command_line(data_dir, spec, process))
 
 
-def _left_to_do(folder: DataDirectory, processes: Sequence[ProcessSpec]) -> dict[str, Action]:
+def _pending_actions(data_dir: DataDirectory, processes: Sequence[ProcessSpec]) -> dict[str, Action]:
     """Return the action that each process still needs to reach its desired state."""
-    found, facts = pids.search_all(folder, [each.id for each in processes]), []
+    found, statuses = pids.search_all(data_dir, [each.id for each in processes]), []
     for each in processes:
         alive = found.get(each.id)
         pid, paused = (alive.pid, alive.paused) if alive is not None else (None, False)
-        facts.append(ProcessStatus(each.id, each.role, each.az, each.address, each.wanted, pid, paused))
-    return plan_processes(facts)
+        statuses.append(ProcessStatus(each.id, each.role, each.az, each.address, each.wanted, pid, paused))
+    return plan_processes(statuses)

@@ -31,14 +31,14 @@ from sixfold.local.source_binaries import with_source_binaries
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir, control_address
 from sixfold.parsing.region_urls import parse_region
-from sixfold.regions import until_regions
+from sixfold.regions import wait_for_regions
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
 
 _BACKUP_S: Final = 20.0
-_LOOK_S: Final = 0.5
-_TO_MACHINES: Final = (
+_POLL_S: Final = 0.5
+_CREDENTIALS_HINT: Final = (
     "A primary on several machines requires SIXFOLD_TOKEN (an administrator's access token) and"
     " SIXFOLD_PASSWORD"
 )
@@ -83,52 +83,52 @@ def follow(
     Its reader endpoint serves reads, and its cluster endpoint routes to the
     primary region.
     """
-    began_s, folder = time.monotonic(), DataDirectory(dir)
+    started_s, data_dir = time.monotonic(), DataDirectory(dir)
     primary = parse_region(primary_name, cluster_url)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
-    if folder.exists():
+    if data_dir.exists():
         raise CommandFailed(
-            f"{folder.path} already contains a deployment: choose an empty --dir for the new region"
+            f"{data_dir.path} already contains a deployment: choose an empty --dir for the new region"
         )
     key, password = key_source(master_key_file, master_key_command), password_in_environment()
     access = backup_access(backup, key)
     # Refuse a wrong backup before anything changes.
     with console.status("waiting for the first base backup"):
-        engine = asyncio.run(_until_backed_up(access, 0.0)).facts.engine
+        engine = asyncio.run(_wait_for_backup(access, 0.0)).facts.engine
     settings = with_source_binaries(settings, engine, access.url)
     spec = new_spec(engine, settings)
     own = parse_region(name, own_url or spec.endpoint)
     check_ports(spec, ())
-    check_engines(folder, replace(settings, engine=engine))
-    use_master_key(folder, key)
+    check_engines(data_dir, replace(settings, engine=engine))
+    use_master_key(data_dir, key)
     region_state = _join(primary, own, access)
-    file = folder.data_dir(spec.control.id) / FIRST_REGION_STATE
+    file = data_dir.data_dir(spec.control.id) / FIRST_REGION_STATE
     try:
         _save(region_state, file)
         if password:
-            write_password(folder.password_file, password)
+            write_password(data_dir.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings)
         _wait_for_replication(dir, primary)
     except (CommandFailed, VolumeError, OSError) as error:
-        if not folder.exists():
+        if not data_dir.exists():
             file.unlink(missing_ok=True)
         undo = command("leave", region_state.own, dir=dir, control=primary.control)
         raise CommandFailed(
             f"{error}. The primary retains log for {region_state.own} until you run `{undo}`"
         ) from error
     console.out(
-        f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - began_s:.1f} s."
+        f"Created the secondary region {region_state.own} of {primary.sql} in {time.monotonic() - started_s:.1f} s."
     )
-    _say_what_next(spec, region_state, dir)
+    _print_next_steps(spec, region_state, dir)
 
 
-def _say_what_next(spec: DeploymentSpec, region_state: RegionState, dir: Path) -> None:
+def _print_next_steps(spec: DeploymentSpec, region_state: RegionState, dir: Path) -> None:
     console.out(f"  {spec.process('endpoints').address} serves reads")
     console.out(f"  {spec.endpoint} routes to the primary")
     console.out(f"  {command('regions', dir=dir)}")
     if os.environ.get("SIXFOLD_TOKEN") and region_state.charter:
-        giving = command("region-token", region_state.charter.primary.name, dir=dir)
-        console.out(f"Next, give it an access token of the primary: {giving}")
+        token_command = command("region-token", region_state.charter.primary.name, dir=dir)
+        console.out(f"Next, give it an access token of the primary: {token_command}")
 
 
 def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionState:
@@ -141,30 +141,30 @@ def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionStat
             request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
             region_state = client.ask_region(request)
     except NotTrusted as error:
-        raise CommandFailed(f"{error}. {_TO_MACHINES}") from error
+        raise CommandFailed(f"{error}. {_CREDENTIALS_HINT}") from error
     except PeerUnavailable as error:
         raise CommandFailed(
             f"no control plane is responding at {primary.control}: start the primary, or add"
             " ?control=HOST:PORT to its URL"
         ) from error
     with console.status("waiting for the backup's next upload"):
-        asyncio.run(_until_backed_up(backup, joined_s))
+        asyncio.run(_wait_for_backup(backup, joined_s))
     return region_state
 
 
-async def _until_backed_up(access: ObjectStoreAccess, time_s: float) -> RestorePlan:
+async def _wait_for_backup(access: ObjectStoreAccess, time_s: float) -> RestorePlan:
     """Wait until the backup reaches `time_s`. After a timeout an older one is accepted, because the primary
     may have been idle.
     """
-    give_up_at = time.monotonic() + _BACKUP_S
-    archive = BackupStore(open_objects(access))
+    deadline_s = time.monotonic() + _BACKUP_S
+    store = BackupStore(open_objects(access))
     while True:
-        index, is_late = await archive.index(), time.monotonic() > give_up_at
+        index, is_late = await store.index(), time.monotonic() > deadline_s
         if is_late or any(span.bases for span in index.spans):
-            restore_plan = await plan_restore(archive, index)
+            restore_plan = await plan_restore(store, index)
             if is_late or wall_us(restore_plan.mark.time_us) >= 1e6 * time_s:
                 return restore_plan
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
 
 
 def _save(region_state: RegionState, path: Path) -> None:
@@ -177,12 +177,12 @@ def _save(region_state: RegionState, path: Path) -> None:
 
 def _wait_for_replication(dir: Path, primary: Region) -> None:
     with ControlClient(control_address(dir)) as client:
-        until_regions(
+        wait_for_regions(
             client,
-            _streams,
+            _is_replicating,
             f"nothing is being replicated: check that the backup is a recent one of {primary.sql}",
         )
 
 
-def _streams(found: pb.GlobalStatus) -> bool:
+def _is_replicating(found: pb.GlobalStatus) -> bool:
     return any(each.name == found.own and each.state == "ok" for each in found.members)

@@ -10,7 +10,7 @@ from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
 from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
-from sixfold.display.region_status import changes_of_primary
+from sixfold.display.region_status import primary_changes
 from sixfold.local.readiness import until_writer_serves, wait_until_ready
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from volume.ids import MAIN_VOLUME
@@ -38,16 +38,16 @@ def add_reader(
     database size. If the writer is lost, a reader is promoted. In a cluster
     without instances, the new instance becomes the writer.
     """
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         client.status()  # raises if the control plane is too old for this
         # Unlike MakeInstance, AddInstance returns the name that the control plane chooses.
         request = AddInstanceRequest(cluster=cluster, az=az or "", tier=tier)
         added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
-        found = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
-    role = "writer" if found.writer == added.instance else "reader"
+        status = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
+    role = "writer" if status.writer == added.instance else "reader"
     console.out(
-        f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - began_s:.1f} s."
+        f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - started_s:.1f} s."
     )
 
 
@@ -72,10 +72,10 @@ def failover(
 ) -> None:
     """Switch over: promote another instance to writer. The old writer becomes a reader."""
     with ControlClient(control_address(dir, control)) as client:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         _, term = client.fail_over(to or "", cluster)
         writer = until_writer_serves(client, term, cluster)
-    console.out(f"Promoted {writer} to writer in {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Promoted {writer} to writer in {time.monotonic() - started_s:.1f} s.")
 
 
 def events(
@@ -92,14 +92,14 @@ def events(
             found = client.ask(GetEventsRequest(), GetEventsReply).event
             lines = [(each.time_s, f"{each.subject}: {each.message}") for each in found]
         else:
-            lines = _changes_of_writer(client, cluster)
+            lines = _writer_changes(client, cluster)
     for time_s, line in sorted(lines, key=lambda each: each[0]):
         console.out(f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time_s))}  {line}")
 
 
-def _changes_of_writer(client: ControlClient, cluster: str) -> list[tuple[float, str]]:
+def _writer_changes(client: ControlClient, cluster: str) -> list[tuple[float, str]]:
     writers = client.writers(cluster)
-    lines = changes_of_primary(client.status(cluster).regions)
+    lines = primary_changes(client.status(cluster).regions)
     for each in reversed(writers):
         took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
         lines.append((each.lost_at_s, f"{each.writer:6} writer  {took:>8}  {each.reason}"))

@@ -9,9 +9,9 @@ from launcher.data_directory import DataDirectory, MachineSpec, Stage
 from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.control_client import SLOW_S_MAX, ControlClient
-from sixfold.display.machine_status import how_to_replace
+from sixfold.display.machine_status import replacement_advice
 from sixfold.display.output import console, counted
-from sixfold.display.region_status import follows
+from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed
 from sixfold.local.stop import stop
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
@@ -97,13 +97,13 @@ def leave(
     console.out(_NEW_SECRETS)
     if lost:
         gone = next(each for each in found.machines if each.name == machine)
-        console.out("\n".join(how_to_replace(gone, found)))
+        console.out("\n".join(replacement_advice(gone, found)))
 
 
 def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
     """Return the machine that the user means, or None if the name means a region."""
     if name is None:
-        if found.machines and follows(found) and own:
+        if found.machines and is_secondary(found) and own:
             raise CommandFailed(
                 f"specify what to remove: this machine (`sixfold leave {own.name}`), or this whole"
                 f" region (`sixfold leave {found.regions.own}`)"

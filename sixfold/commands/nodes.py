@@ -12,14 +12,14 @@ from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest, RemoveNodeRequest
 from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.display.output import console, counted
-from sixfold.display.status_tables import copied, segment_name
+from sixfold.display.status_tables import copy_progress, segment_name
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import HOST, next_storage
 from sixfold.local.readiness import status_with_retry, wait_until_ready
 from sixfold.local.settings import is_taken
 from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
 
-LOOK_EVERY_S: Final = 0.25
+POLL_S: Final = 0.25
 STUCK_S: Final = 3.0
 """The command stops waiting if no segment could move for this long.
 
@@ -51,14 +51,14 @@ def add_node(
     If you manage the processes yourself, start the node first. Then register it
     with --id, --az, --address and --control.
     """
-    folder = DataDirectory(dir)
-    if (id, address, control) == (None, None, None) and not folder.load().machine:
-        added = _start_node(folder, az)
+    data_dir = DataDirectory(dir)
+    if (id, address, control) == (None, None, None) and not data_dir.load().machine:
+        added = _start_node(data_dir, az)
         console.out(f"Added storage node {added.id} in {added.az} at {added.address}.")
     elif (id, address) == (None, None) and _has_machines(control_address(dir, control)):
         with ControlClient(control_address(dir, control)) as client:
             placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
-            wait_until_ready(folder, placed.node, client)
+            wait_until_ready(data_dir, placed.node, client)
         console.out(f"Added storage node {placed.node} in {placed.az} at {placed.address}.")
     elif id and az and address and control:
         with ControlClient(control_address(dir, control)) as client:
@@ -73,20 +73,20 @@ def _has_machines(where: ControlTarget) -> bool:
         return bool(client.status().machines)
 
 
-def _start_node(folder: DataDirectory, az: str | None) -> ProcessSpec:
+def _start_node(data_dir: DataDirectory, az: str | None) -> ProcessSpec:
     """Start another storage node in a local deployment, and return once it responds."""
 
     def add(spec: DeploymentSpec) -> DeploymentSpec:
         zone = az or emptiest_zone(spec, "storage")
         return spec.with_process(next_storage(spec, zone, lambda port: not is_taken(f"{HOST}:{port}")))
 
-    spec = folder.load()
+    spec = data_dir.load()
     check_zone(spec, az)
-    with ControlClient(control_address(folder.path)) as control:
+    with ControlClient(control_address(data_dir.path)) as control:
         control.status()  # raises if no control plane would start the process
-        added = folder.change(add).of_role("storage")[-1]
+        added = data_dir.change(add).of_role("storage")[-1]
         control.ask(AddNodeRequest(node=added.id, az=added.az, address=added.address), AddNodeReply)
-        wait_until_ready(folder, added.id, control)
+        wait_until_ready(data_dir, added.id, control)
     return added
 
 
@@ -139,53 +139,53 @@ def remove_node(
 
 def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
     """Return when the node holds no segment. Raises CommandFailed if none of its segments can move."""
-    told: dict[str, str] = {}
+    printed: dict[str, str] = {}
     stuck_since = time.monotonic()
     while True:
-        found = status_with_retry(control)
-        for each in found.changes:
-            if each.from_ == node and told.get(name := segment_name(each)) != each.to:
-                told[name] = each.to
+        status = status_with_retry(control)
+        for each in status.changes:
+            if each.from_ == node and printed.get(name := segment_name(each)) != each.to:
+                printed[name] = each.to
                 console.out(f"  {name}  {node} -> {each.to}")
-        own = next((each for each in found.nodes if each.id == node), None)
-        if own is None or not own.segments:
+        node_status = next((each for each in status.nodes if each.id == node), None)
+        if node_status is None or not node_status.segments:
             return
-        if not own.draining:
+        if not node_status.draining:
             raise CommandFailed(
-                f"the drain of {node} was cancelled; {counted(own.segments, 'segment')} left there"
+                f"the drain of {node} was cancelled; {counted(node_status.segments, 'segment')} left there"
             )
-        if len(own.stuck) < own.segments:
+        if len(node_status.stuck) < node_status.segments:
             stuck_since = time.monotonic()
         elif time.monotonic() - stuck_since > STUCK_S:
-            raise CommandFailed(no_room_message(own))
-        spinner.update(progress(own, found))
-        time.sleep(LOOK_EVERY_S)
+            raise CommandFailed(no_room_message(node_status))
+        spinner.update(progress(node_status, status))
+        time.sleep(POLL_S)
 
 
-def progress(own: pb.Node, found: pb.ClusterStatus) -> str:
-    changes = [each for each in found.changes if each.from_ == own.id]
-    going = ", ".join(f"{segment_name(each)} -> {each.to}: {copied(each)}" for each in changes)
-    return f"{counted(own.segments, 'segment')} left on {own.id}. {going or waiting_for(own.id, found)}"
+def progress(node_status: pb.Node, found: pb.ClusterStatus) -> str:
+    changes = [each for each in found.changes if each.from_ == node_status.id]
+    moves = ", ".join(f"{segment_name(each)} -> {each.to}: {copy_progress(each)}" for each in changes)
+    return f"{counted(node_status.segments, 'segment')} left on {node_status.id}. {moves or waiting_for(node_status.id, found)}"
 
 
 def waiting_for(node: str, found: pb.ClusterStatus) -> str:
     """Return why no segment is moving at the moment."""
     groups = {each.group for each in found.segments if each.node == node}
-    ill = [
+    unhealthy = [
         f"{segment_name(each)} on {each.node} is {each.state}"
         for each in found.segments
         if each.group in groups and each.state not in ("ok", "behind")
     ]
     return (
-        f"A segment moves only when all segments of its group are healthy: {', '.join(ill[:3])}"
-        if ill
+        f"A segment moves only when all segments of its group are healthy: {', '.join(unhealthy[:3])}"
+        if unhealthy
         else ""
     )
 
 
-def no_room_message(own: pb.Node) -> str:
+def no_room_message(node_status: pb.Node) -> str:
     return (
-        f"cannot move {counted(own.segments, 'segment')} of {own.id}: no other node has room, because a"
-        f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {own.az}`"
-        f" to let the drain continue, or cancel it with `sixfold drain {own.id} --undo`"
+        f"cannot move {counted(node_status.segments, 'segment')} of {node_status.id}: no other node has room, because a"
+        f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {node_status.az}`"
+        f" to let the drain continue, or cancel it with `sixfold drain {node_status.id} --undo`"
     )

@@ -17,7 +17,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
 from sixfold.parsing.times import parse_duration
-from sixfold.regions import until_regions
+from sixfold.regions import wait_for_regions
 
 _NO_LIMIT: Final = ("off", "none")
 
@@ -74,12 +74,12 @@ def switchover(
     control: Control = None,
 ) -> None:
     """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
-        primary_term = _until_begun(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
+        primary_term = _wait_for_primary(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
         warning = backup_warning(status_with_retry(client).regions)
     console.out(
-        f"Switched over to {primary_term.primary} in {time.monotonic() - began_s:.1f} s. No commits were lost."
+        f"Switched over to {primary_term.primary} in {time.monotonic() - started_s:.1f} s. No commits were lost."
     )
     if warning:
         typer.echo(f"Warning: {warning}", err=True)
@@ -95,13 +95,13 @@ def promote(
     When the old primary returns, it saves those commits in a snapshot, and
     becomes a secondary region.
     """
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         before = client.status().regions
         region_state = client.ask_region(pb.PromoteRequest(force=force))
-        primary_term = _until_begun(client, region_state)
+        primary_term = _wait_for_primary(client, region_state)
         after = status_with_retry(client)
-    console.out(f"Promoted {primary_term.primary} to primary in {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Promoted {primary_term.primary} to primary in {time.monotonic() - started_s:.1f} s.")
     console.out(
         f"It has everything that {before.primary} committed up to {exact_time(primary_term.cut_s)}, {max(0.0, primary_term.since_s - primary_term.cut_s):.1f}"
         " s before the promotion. Later commits are missing here."
@@ -117,10 +117,10 @@ def promote(
         typer.echo(f"Warning: {warning}", err=True)
 
 
-def _until_begun(client: ControlClient, region_state: RegionState) -> PrimaryTerm:
+def _wait_for_primary(client: ControlClient, region_state: RegionState) -> PrimaryTerm:
     assert region_state.charter is not None
     primary_term = region_state.charter.primary_term
-    until_regions(
+    wait_for_regions(
         client,
         lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
         f"{primary_term.primary} is the primary, but is not accepting connections yet",

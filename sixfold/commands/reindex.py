@@ -44,7 +44,7 @@ def _rebuild(address: str, user: str, index: StaleIndex) -> bool:
     import psycopg  # slow to import, and `sixfold --help` does not need it
     from psycopg import sql
 
-    (host, port), began_s, name = host_and_port(address), time.monotonic(), ".".join(index)
+    (host, port), started_s, name = host_and_port(address), time.monotonic(), ".".join(index)
     options = "-c default_transaction_read_only=off -c statement_timeout=0"
     try:
         with (
@@ -57,5 +57,5 @@ def _rebuild(address: str, user: str, index: StaleIndex) -> bool:
     except psycopg.Error as error:
         console.out(f"{name}: {' '.join(str(error).split())}")
         return False
-    console.out(f"Rebuilt {name} in {time.monotonic() - began_s:.1f} s.")
+    console.out(f"Rebuilt {name} in {time.monotonic() - started_s:.1f} s.")
     return True

@@ -15,7 +15,7 @@ from sixfold.clones import clone_and_report
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console
-from sixfold.engines import how_to_reach, login_of
+from sixfold.engines import login_of, writer_connection_lines
 from sixfold.local.launch import what_next
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.master_key import (
@@ -23,10 +23,10 @@ from sixfold.master_key import (
     MasterKeyFile,
     backup_access,
     key_source,
-    source_of,
+    key_source_of,
 )
 from sixfold.options import DEFAULT_DIR, At, Control, Dir
-from sixfold.parsing.times import moment_us, to_millisecond
+from sixfold.parsing.times import format_time_us, moment_us
 from volume.ids import MAIN_VOLUME
 
 
@@ -73,20 +73,20 @@ def restore(
     if url is None:
         clone_and_report(names[0], names[1], dir, control, as_json=as_json)
     elif not names:
-        access = backup_access(url, key or source_of(DataDirectory(dir)))
+        access = backup_access(url, key or key_source_of(DataDirectory(dir)))
         asyncio.run(inspect_backup(access, moment_us(at) if at else None, ""))
     else:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         with text_output(as_json=as_json):
             found = restore_from(url, names[-1], dir, settings, control, at, "".join(names[:-1]), key)
-            _tell_result(names[-1], found, time.monotonic() - began_s, dir, control)
+            _print_result(names[-1], found, time.monotonic() - started_s, dir, control)
         if as_json:
             print_json(names[-1], found.restore.time_us, found)
 
 
-def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, control: str | None) -> None:
+def _print_result(new: str, found: ClusterStatus, elapsed_s: float, dir: Path, control: str | None) -> None:
     cluster, login = found.volume.name, login_of(found.instances)
-    console.out(f"Restored {new} to {to_millisecond(found.restore.time_us)} in {took_s:.1f} s.")
+    console.out(f"Restored {new} to {format_time_us(found.restore.time_us)} in {elapsed_s:.1f} s.")
     if found.restore.state != "complete":
         watch = command("status", dir=dir, control=control, cluster=cluster)
         console.out(
@@ -97,7 +97,9 @@ def _tell_result(new: str, found: ClusterStatus, took_s: float, dir: Path, contr
         f"The new cluster has no backup. Start one with `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`."
     )
     print_disabled(found)
-    folder = DataDirectory(dir)
+    data_dir = DataDirectory(dir)
     is_first = cluster == MAIN_VOLUME and control is None
-    for line in what_next(folder.load(), folder, login) if is_first else how_to_reach(found, folder):
+    for line in (
+        what_next(data_dir.load(), data_dir, login) if is_first else writer_connection_lines(found, data_dir)
+    ):
         console.out(line)

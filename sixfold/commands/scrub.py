@@ -16,8 +16,8 @@ from volume.errors import VolumeError
 
 SCRUB_S_MAX: Final = 8.0
 """The control plane waits up to 5 s for a storage node."""
-LOOK_EVERY_S: Final = 0.25
-SILENCE_S_MAX: Final = 15.0
+POLL_S: Final = 0.25
+RESPONSE_TIMEOUT_S: Final = 15.0
 """The command stops waiting for a node, or for the control plane, that has not responded for this long."""
 
 _COLUMNS: Final = (TextColumn("{task.description:6}"), BarColumn(), TextColumn("{task.fields[note]}"))
@@ -45,10 +45,10 @@ def scrub(
     bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
     try:
         with ControlClient(control_address(dir, control)) as client, bars:
-            begun = _request_scrub(client, node or [], start=True)
-            if not begun:
+            started = _request_scrub(client, node or [], start=True)
+            if not started:
                 raise CommandFailed("there are no storage nodes")
-            replies = _until_done(begun, client, bars)
+            replies = _wait_until_done(started, client, bars)
     except KeyboardInterrupt:
         console.out("The scrub continues. `sixfold scrub` shows its progress.")
         raise typer.Exit(INTERRUPTED) from None
@@ -66,31 +66,31 @@ def _request_scrub(client: ControlClient, nodes: Sequence[str], *, start: bool) 
     return dict(reply.node)
 
 
-def _until_done(begun: Replies, control: ControlClient, bars: Progress) -> Replies:
-    replies = dict(begun)
-    tasks = {node: bars.add_task(node, note="") for node in sorted(begun)}
+def _wait_until_done(started: Replies, control: ControlClient, bars: Progress) -> Replies:
+    replies = dict(started)
+    tasks = {node: bars.add_task(node, note="") for node in sorted(started)}
     # The time of the last response from each node that is still scrubbing.
-    heard = {node: time.monotonic() for node, reply in begun.items() if reply.report.running}
-    while heard:
-        _show(replies, bars, tasks)
-        time.sleep(LOOK_EVERY_S)
+    responded_s = {node: time.monotonic() for node, reply in started.items() if reply.report.running}
+    while responded_s:
+        _show_progress(replies, bars, tasks)
+        time.sleep(POLL_S)
         now = time.monotonic()
-        for node, reply in _ask(control, list(heard)).items():
+        for node, reply in _poll(control, list(responded_s)).items():
             if reply.error:
-                if now - heard[node] > SILENCE_S_MAX:
+                if now - responded_s[node] > RESPONSE_TIMEOUT_S:
                     replies[node] = reply
-                    del heard[node]
+                    del responded_s[node]
                 continue
-            if reply.report.number < begun[node].report.number:
+            if reply.report.number < started[node].report.number:
                 reply = NodeScrub(error="the node restarted, which aborted its scrub")
-            replies[node], heard[node] = reply, now
+            replies[node], responded_s[node] = reply, now
             if not reply.report.running:
-                del heard[node]
-    _show(replies, bars, tasks)
+                del responded_s[node]
+    _show_progress(replies, bars, tasks)
     return replies
 
 
-def _ask(control: ControlClient, nodes: Sequence[str]) -> Replies:
+def _poll(control: ControlClient, nodes: Sequence[str]) -> Replies:
     try:
         return _request_scrub(control, nodes, start=False)
     except VolumeError as error:
@@ -99,14 +99,14 @@ def _ask(control: ControlClient, nodes: Sequence[str]) -> Replies:
 
 def lines(replies: Replies) -> list[str]:
     """Return lines about corruption found and repaired, and about nodes that did not respond."""
-    told = []
+    result = []
     for node, reply in sorted(replies.items()):
         if reply.error:
-            told.append(f"{node}  no response  {reply.error}")
+            result.append(f"{node}  no response  {reply.error}")
             continue
-        told += [f"{node}  corrupt   {line}" for line in reply.report.found]
-        told += [f"{node}  repaired  {line}" for line in reply.report.mended]
-    return told
+        result += [f"{node}  corrupt   {line}" for line in reply.report.found]
+        result += [f"{node}  repaired  {line}" for line in reply.report.mended]
+    return result
 
 
 def summary(replies: Replies) -> str:
@@ -115,10 +115,12 @@ def summary(replies: Replies) -> str:
     layers, frames = sum(each.layers for each in done), sum(each.frames for each in done)
     found, repaired = sum(len(each.found) for each in done), sum(len(each.mended) for each in done)
     size = sum(each.bytes_total for each in done)
-    silent = len(replies) - len(done)
+    unreachable = len(replies) - len(done)
     what = f"{counted(layers, 'layer')}, {counted(frames, 'frame')}, {size_text(size)} on {counted(len(done), 'node')}"
     outcome = f"{found} corrupt, {repaired} repaired" if found else "no corruption found"
-    return f"scrubbed {what}: {outcome}" + (f"; {counted(silent, 'node')} did not respond" if silent else "")
+    return f"scrubbed {what}: {outcome}" + (
+        f"; {counted(unreachable, 'node')} did not respond" if unreachable else ""
+    )
 
 
 def is_intact(replies: Replies) -> bool:
@@ -127,7 +129,7 @@ def is_intact(replies: Replies) -> bool:
     )
 
 
-def _show(replies: Replies, bars: Progress, tasks: Mapping[str, TaskID]) -> None:
+def _show_progress(replies: Replies, bars: Progress, tasks: Mapping[str, TaskID]) -> None:
     for node, reply in replies.items():
         if reply.error:
             bars.update(tasks[node], note=reply.error)

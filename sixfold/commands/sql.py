@@ -11,7 +11,7 @@ from proto.status_pb2 import ClusterStatus
 from runtime.addresses import host_and_port
 from sixfold.cluster_status import ask_instances, status_of
 from sixfold.control_client import ControlClient
-from sixfold.display.region_status import follows
+from sixfold.display.region_status import is_secondary
 from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
 from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.local.readiness import resume_and_wait
@@ -39,13 +39,13 @@ def sql(
     The script may come from pg_dump, pg_dumpall or mysqldump. The few
     statements that Sixfold cannot run are rewritten or skipped, with a notice.
     """
-    folder = DataDirectory(dir)
+    data_dir = DataDirectory(dir)
     if control is None:
-        use_password(folder)
+        use_password(data_dir)
 
     def run(name: str) -> bool:
-        engine, address, login = _server(folder, control, name, instance, reader=reader)
-        bindir = bindir_of(folder, engine)
+        engine, address, login = _connection_target(data_dir, control, name, instance, reader=reader)
+        bindir = bindir_of(data_dir, engine)
         return CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
 
     if at is None:
@@ -61,36 +61,38 @@ def sql(
     raise typer.Exit(0 if done else 1)
 
 
-def _server(
-    folder: DataDirectory, control: str | None, cluster: str, instance: str | None, *, reader: bool
+def _connection_target(
+    data_dir: DataDirectory, control: str | None, cluster: str, instance: str | None, *, reader: bool
 ) -> tuple[EngineName, str, Login]:
     """Return the engine, address and login for the cluster's writer, one of its readers, or the named
     instance.
     """
-    if control is not None or folder.load().machine:
-        found = _served(folder, cluster, control, with_readers=reader or instance is not None)
-        if found.control_plane == "down":
-            _add_own_machine(found, folder)
-        elif found.machines:
-            found.endpoint = _nearest(found, folder)
-        if not found.endpoint:
+    if control is not None or data_dir.load().machine:
+        status = _status_after_resume(data_dir, cluster, control, with_readers=reader or instance is not None)
+        if status.control_plane == "down":
+            _add_own_machine(status, data_dir)
+        elif status.machines:
+            status.endpoint = _best_address(status, data_dir)
+        if not status.endpoint:
             raise CommandFailed(
                 f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
             )
-        instances, endpoint, engine = list(found.instances), found.endpoint, engine_called(found.engine)
+        instances, endpoint, engine = list(status.instances), status.endpoint, engine_called(status.engine)
         addresses = {each.id: each.report.sql_address for each in instances if each.report.sql_address}
     else:  # this works while the control plane is down
-        spec = folder.load()
-        if not any(pids.find(folder, each.id) for each in spec.processes):
+        spec = data_dir.load()
+        if not any(pids.find(data_dir, each.id) for each in spec.processes):
             raise CommandFailed("the deployment is not running: start it with `sixfold up`")
         try:
-            found = _served(folder, cluster, None, with_readers=reader or instance is not None)
+            status = _status_after_resume(
+                data_dir, cluster, None, with_readers=reader or instance is not None
+            )
         except OlderCluster:
-            found = ClusterStatus(instances=ask_instances(folder, cluster))
-        instances = list(found.instances)
+            status = ClusterStatus(instances=ask_instances(data_dir, cluster))
+        instances = list(status.instances)
         endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
         if not reader:
-            _check_listener(folder, found, cluster, instance)
+            _check_listener(data_dir, status, cluster, instance)
         engine = spec.engine_of(cluster)
     login = login_of(instances)
     if reader:
@@ -108,21 +110,23 @@ def _server(
     return engine, addresses[instance], login
 
 
-def _check_listener(folder: DataDirectory, found: ClusterStatus, cluster: str, instance: str | None) -> None:
+def _check_listener(
+    data_dir: DataDirectory, found: ClusterStatus, cluster: str, instance: str | None
+) -> None:
     """Raise CommandFailed unless a process of this data directory owns the SQL address.
 
     The engine's client cannot send a deployment ID, and another deployment may have bound a port that this
     one released.
     """
-    spec = folder.load()
+    spec = data_dir.load()
     if instance is not None:
         owners = [each.id for each in spec.instances if each.id == instance]
     else:
         owners = [each.id for each in spec.instances_of(cluster)]
-        is_relayed = found.gateway.at_endpoint or found.HasField("writer_group") or follows(found)
+        is_relayed = found.gateway.at_endpoint or found.HasField("writer_group") or is_secondary(found)
         if is_relayed or found.control_plane == "down":
             owners += [each.id for each in spec.of_role("endpoints")]
-    if owners and not any(pids.search(folder, id) for id in owners):
+    if owners and not any(pids.search(data_dir, id) for id in owners):
         address = spec.endpoint_of(cluster) if instance is None else spec.process(instance).sql
         if is_taken(address):
             raise CommandFailed(
@@ -131,14 +135,14 @@ def _check_listener(folder: DataDirectory, found: ClusterStatus, cluster: str, i
             )
 
 
-def _nearest(found: ClusterStatus, folder: DataDirectory) -> str:
+def _best_address(found: ClusterStatus, data_dir: DataDirectory) -> str:
     """Return the writer's address if it serves. Otherwise return an endpoint, which waits for a writer or
     routes to the primary region.
     """
     for each in found.instances:
         if each.id == found.writer and each.report.serves and not each.report.follows:
             return each.report.sql_address
-    machine = folder.load().machine if folder.exists() else None
+    machine = data_dir.load().machine if data_dir.exists() else None
     is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in found.machines)
     return (
         machine.at(host_and_port(found.endpoint)[1])
@@ -147,29 +151,31 @@ def _nearest(found: ClusterStatus, folder: DataDirectory) -> str:
     )
 
 
-def _add_own_machine(found: ClusterStatus, folder: DataDirectory) -> None:
+def _add_own_machine(found: ClusterStatus, data_dir: DataDirectory) -> None:
     """Complete the status from this machine. Without a control plane, its endpoint still routes to the last
     known writer.
     """
-    spec = folder.load()
+    spec = data_dir.load()
     if not any(each.pid for each in found.processes):
         raise CommandFailed(
             "nothing is running on this machine, and no control plane is responding: start it with"
             " `sixfold up`"
         )
-    found.instances.extend(ask_instances(folder, found.cluster))
+    found.instances.extend(ask_instances(data_dir, found.cluster))
     writers = [each.report.sql_address for each in found.instances if each.report.role == "writer"]
     found.endpoint = next(iter(writers), spec.endpoint if found.cluster == MAIN_VOLUME else "")
 
 
-def _served(folder: DataDirectory, cluster: str, control: str | None, *, with_readers: bool) -> ClusterStatus:
+def _status_after_resume(
+    data_dir: DataDirectory, cluster: str, control: str | None, *, with_readers: bool
+) -> ClusterStatus:
     """Return the status, resuming the cluster if it is paused. Raises CommandFailed if it is stopped or has
     no instance.
     """
-    found = status_of(folder, cluster, control)
-    if found.idle:
-        raise CommandFailed(found.trouble)
-    if not found.paused:
-        return found
-    with ControlClient(control_address(folder.path, control)) as client:
+    status = status_of(data_dir, cluster, control)
+    if status.idle:
+        raise CommandFailed(status.trouble)
+    if not status.paused:
+        return status
+    with ControlClient(control_address(data_dir.path, control)) as client:
         return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)

@@ -17,7 +17,7 @@ from sixfold.display.pause_status import pause_lines
 from sixfold.display.region_status import regions_table
 from sixfold.display.status_tables import changes_table, instances_table, processes_table, segments_table
 from sixfold.display.status_warnings import warnings
-from sixfold.multi_writer import members_table, who_writes
+from sixfold.multi_writer import members_table, writer_summary
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME
 
@@ -33,7 +33,7 @@ def status(
     if as_json:
         typer.echo(json.dumps(status_object(found)))
     else:
-        draw(found)
+        print_status(found)
 
 
 def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
@@ -46,11 +46,11 @@ def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
     return shown
 
 
-def draw(found: pb.ClusterStatus) -> None:
+def print_status(found: pb.ClusterStatus) -> None:
     parts = [
         f"cluster [bold]{found.cluster}[/]",
         engine_called(found.engine).label,
-        who_writes(found),
+        writer_summary(found),
     ]
     parts += [f"epoch {found.epoch}", f"vdl {found.vdl}"] if found.HasField("epoch") else []
     parts += [encryption_label(found.master_key)] if found.encrypted else []
@@ -60,7 +60,7 @@ def draw(found: pb.ClusterStatus) -> None:
     elif found.control_plane == "down":
         console.print("The control plane is down. This status comes from pid files and the instances.")
     if found.HasField("volume"):
-        console.out(size_of(found.volume))
+        console.out(volume_size_line(found.volume))
         console.print(backup_line(found.backup), soft_wrap=True)
     for line in pause_lines(found):
         console.out(line)
@@ -82,7 +82,7 @@ def draw(found: pb.ClusterStatus) -> None:
         console.print(changes_table(found.changes))
 
 
-def size_of(volume: pb.VolumeSize) -> str:
+def volume_size_line(volume: pb.VolumeSize) -> str:
     disks = f"{size_text(volume.disk_bytes)} on disk"
     if volume.HasField("history_bytes"):
         disks += f" ({size_text(volume.live_bytes)} live, {size_text(volume.history_bytes)} history)"

@@ -11,9 +11,11 @@ from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.local.readiness import wait_until_ready
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, own_name
+from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, resolve_cluster_name
 
-Name = Annotated[str, typer.Argument(metavar="NAME", callback=own_name, help="`main`, or another cluster.")]
+Name = Annotated[
+    str, typer.Argument(metavar="NAME", callback=resolve_cluster_name, help="`main`, or another cluster.")
+]
 
 
 def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
@@ -30,13 +32,13 @@ def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) ->
 
 def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Start the instances of a stopped cluster."""
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     with ControlClient(control_address(dir, control)) as client:
         client.change(ChangeClusterRequest(name=name, stopped=False))
-        found = client.status(name)
-        if not found.instances:
-            console.out(f"{found.trouble}.")
+        status = client.status(name)
+        if not status.instances:
+            console.out(f"{status.trouble}.")
             return
-        for each in found.instances:
-            found = wait_until_ready(DataDirectory(dir), each.id, client, name)
-    console.out(f"Started {name} at {found.endpoint} in {time.monotonic() - began_s:.1f} s.")
+        for each in status.instances:
+            status = wait_until_ready(DataDirectory(dir), each.id, client, name)
+    console.out(f"Started {name} at {status.endpoint} in {time.monotonic() - started_s:.1f} s.")

@@ -21,7 +21,7 @@ ELECTION_S_MAX: Final = 10.0
 """Control planes that have a quorum elect a leader within this time."""
 
 STEP_S_MAX: Final = 60.0
-_AGAIN_S: Final = 0.2
+_RETRY_S: Final = 0.2
 
 
 def take_over(
@@ -37,15 +37,15 @@ def take_over(
     The lost machines are removed. They must never start again with their data
     directories.
     """
-    folder = DataDirectory(dir)
-    machine, etcd = folder.load().machine, EtcdFiles(folder.path)
+    data_dir = DataDirectory(dir)
+    machine, etcd = data_dir.load().machine, EtcdFiles(data_dir.path)
     if machine is None or not (etcd.is_authoritative() and etcd.has_data()):
         raise CommandFailed(
             "this machine has no etcd member with a copy of the metadata: run this command on one that has"
         )
     if machine.name in lost:
         raise CommandFailed(f"{machine.name} is this machine: specify the lost machines")
-    if pids.search(folder, MACHINE) is None:
+    if pids.search(data_dir, MACHINE) is None:
         raise CommandFailed("this machine is stopped: run `sixfold up --detach` first")
     with ControlClient(control_address(dir)) as client:
         if _succeeds(client.status, ELECTION_S_MAX):
@@ -58,19 +58,19 @@ def take_over(
                 " (split brain). Continue?",
                 abort=True,
             )
-        _start_alone(folder, etcd, client)
+        _start_alone(data_dir, etcd, client)
         console.out(f"{machine.name} is now the only control plane.")
         for name in lost:
             _remove(client, name)
 
 
-def _start_alone(folder: DataDirectory, etcd: EtcdFiles, client: ControlClient) -> None:
+def _start_alone(data_dir: DataDirectory, etcd: EtcdFiles, client: ControlClient) -> None:
     etcd.alone.touch()
     try:
-        if alive := pids.search(folder, ETCD_ID):
+        if alive := pids.search(data_dir, ETCD_ID):
             pids.terminate(alive)  # the machine's agent restarts it
         if not _succeeds(client.status, STEP_S_MAX):
-            raise CommandFailed(f"the control plane has no leader yet: see {folder.stderr_file(ETCD_ID)}")
+            raise CommandFailed(f"the control plane has no leader yet: see {data_dir.stderr_file(ETCD_ID)}")
     finally:
         etcd.alone.unlink(missing_ok=True)
 
@@ -89,10 +89,10 @@ def _remove(client: ControlClient, name: str) -> None:
 
 
 def _succeeds(ask: Callable[[], object], within_s: float) -> bool:
-    give_up_s = time.monotonic() + within_s
-    while time.monotonic() < give_up_s:
+    deadline_s = time.monotonic() + within_s
+    while time.monotonic() < deadline_s:
         with suppress(VolumeError):
             ask()
             return True
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_S)
     return False

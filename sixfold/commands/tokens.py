@@ -13,7 +13,7 @@ from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted
 from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
-from sixfold.parsing.times import parse_duration, to_second
+from sixfold.parsing.times import format_time, parse_duration
 
 _LIFETIME: Final = "30 days"
 _SECONDS_MAX: Final = 2**63
@@ -66,17 +66,17 @@ def token(
 
 
 def _show_new(reply: pb.MakeTokenReply, as_json: bool) -> None:
-    made, secret = reply.made, aws_secret_of(reply.token)
+    created, secret = reply.made, aws_secret_of(reply.token)
     if as_json:
-        keys = {"token": reply.token, "aws_access_key_id": made.id, "aws_secret_access_key": secret}
-        print(json.dumps(json_object(made) | keys, indent=2))
+        keys = {"token": reply.token, "aws_access_key_id": created.id, "aws_secret_access_key": secret}
+        print(json.dumps(json_object(created) | keys, indent=2))
         return
     print(
-        f"# Access token for {made.name}, with the role {made.right}, valid until {to_second(made.ends_s)}."
+        f"# Access token for {created.name}, with the role {created.right}, valid until {format_time(created.ends_s)}."
         " These lines are shown only once."
     )
     print(f"export SIXFOLD_TOKEN={reply.token}")
-    print(f"export AWS_ACCESS_KEY_ID={made.id} AWS_SECRET_ACCESS_KEY={secret}")
+    print(f"export AWS_ACCESS_KEY_ID={created.id} AWS_SECRET_ACCESS_KEY={secret}")
 
 
 def _show_all(found: pb.TokensReply) -> None:
@@ -85,5 +85,5 @@ def _show_all(found: pb.TokensReply) -> None:
         return
     table = Table("name", "role", "expires", "state", "id", box=None, pad_edge=False)
     for each in found.token:
-        table.add_row(Text(each.name), each.right, to_second(each.ends_s), each.state, each.id)
+        table.add_row(Text(each.name), each.right, format_time(each.ends_s), each.state, each.id)
     console.print(table)

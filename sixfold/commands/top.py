@@ -16,32 +16,32 @@ from sixfold.display.machine_status import machines_table
 from sixfold.display.output import console, size_text
 from sixfold.display.status_tables import instances_table, processes_table
 from sixfold.display.status_warnings import warnings
-from sixfold.multi_writer import who_writes
+from sixfold.multi_writer import writer_summary
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME
 
-EVERY_S: Final = 1.0
+REFRESH_S: Final = 1.0
 
 
 def top(dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None) -> None:
     """Show a live view of zones, processes, instances and replica lag. Ctrl-C exits."""
-    folder = DataDirectory(dir)
+    data_dir = DataDirectory(dir)
     before_s, before = time.monotonic(), 0
     with (
         suppress(KeyboardInterrupt),
         Live(console=console, auto_refresh=False, screen=console.is_terminal) as live,
     ):
         while True:
-            found, now_s = status_of(folder, cluster, control), time.monotonic()
+            status, now_s = status_of(data_dir, cluster, control), time.monotonic()
             # A reopened volume may have a lower VDL than before.
-            grown = max(0, found.vdl - before) if before and found.vdl else 0
-            live.update(picture(found, grown / (now_s - before_s)), refresh=True)
-            before_s, before = now_s, found.vdl
-            time.sleep(EVERY_S)
+            grown = max(0, status.vdl - before) if before and status.vdl else 0
+            live.update(render(status, grown / (now_s - before_s)), refresh=True)
+            before_s, before = now_s, status.vdl
+            time.sleep(REFRESH_S)
 
 
-def picture(found: pb.ClusterStatus, changes_per_s: float) -> Group:
-    parts = [who_writes(found), f"{changes_per_s:.0f} page changes/s"]
+def render(found: pb.ClusterStatus, changes_per_s: float) -> Group:
+    parts = [writer_summary(found), f"{changes_per_s:.0f} page changes/s"]
     for az in sorted({process.az for process in found.processes if process.az}):
         runs = [process.state == "running" for process in found.processes if process.az == az]
         parts.append(f"{az} {sum(runs)}/{len(runs)}")

@@ -16,7 +16,8 @@ def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
             alike.setdefault((capacity.limited, capacity.why_not), []).append(acus)
     notes = [
         Text(
-            f"capacity: {', '.join(acus)}{_how(limited, why)}", style="yellow" if why and not limited else ""
+            f"capacity: {', '.join(acus)}{_limit_note(limited, why)}",
+            style="yellow" if why and not limited else "",
         )
         for (limited, why), acus in alike.items()
     ]
@@ -27,7 +28,7 @@ def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
     return notes + [Text(f"{id} is draining: it stops {when}.", style="dim") for id in leaving]
 
 
-def _how(limited: str, why_not: str) -> str:
+def _limit_note(limited: str, why_not: str) -> str:
     if not why_not:
         return ""
     return f"; memory is not limited: {why_not}" if limited else f"; not limited: {why_not}"

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from proto import status_pb2 as pb
-from sixfold.parsing.times import to_second
+from sixfold.parsing.times import format_time
 
 
 def clock_warnings(clock: pb.ClockStatus) -> Iterator[str]:
@@ -17,7 +17,7 @@ def clock_warnings(clock: pb.ClockStatus) -> Iterator[str]:
     if not clock.HasField("jump"):
         return
     jump = clock.jump
-    times = f"from {to_second(jump.from_s)} to {to_second(jump.to_s)}"
+    times = f"from {format_time(jump.from_s)} to {format_time(jump.to_s)}"
     if jump.to_s < jump.from_s:
         yield (
             f"The clock went back {times}. Check that it is right now."

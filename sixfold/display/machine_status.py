@@ -39,13 +39,13 @@ def machines_table(machines: Sequence[pb.Machine]) -> Table:
     return table
 
 
-def metadata_line(told: pb.MetadataStatus) -> str:
-    *others, last = told.members or ["no machine"]
+def metadata_line(lines: pb.MetadataStatus) -> str:
+    *others, last = lines.members or ["no machine"]
     members = f"{', '.join(others)} and {last}" if others else last
-    if told.store != "etcd":
+    if lines.store != "etcd":
         return f"metadata: SQLite, only on {members}. It moves to etcd once three machines have joined."
-    joining = "".join(f"; {each} is catching up" for each in told.joining)
-    return f"metadata: etcd on {members}; {told.leader} leads{joining}"
+    joining = "".join(f"; {each} is catching up" for each in lines.joining)
+    return f"metadata: etcd on {members}; {lines.leader} leads{joining}"
 
 
 def _to_move(machine: pb.Machine) -> str:
@@ -79,7 +79,7 @@ def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
     return [Text(line, style="red") for line in lines]
 
 
-def how_to_replace(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
+def replacement_advice(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
     """Return the steps for replacing a machine after `leave --lost`."""
     others = [each for each in found.machines if each.name != lost.name and each.state == "running"]
     host = next((each.host for each in others if each.runs_control), "ADDRESS")

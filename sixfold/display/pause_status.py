@@ -2,31 +2,35 @@
 
 from proto.status_pb2 import CapacityStatus, ClusterStatus, GatewayStatus
 from sixfold.display.output import counted
-from sixfold.parsing.times import format_duration, to_second
+from sixfold.parsing.times import format_duration, format_time
 
 
 def pause_lines(found: ClusterStatus) -> list[str]:
     """Return the lines. They contain names that clients have chosen."""
-    lines = _pausing(found.capacity, paused=found.paused) if found.capacity.HasField("pause_after_s") else []
-    return lines + ([_gateway(found.gateway)] if found.HasField("gateway") else [])
+    lines = (
+        _auto_pause_lines(found.capacity, paused=found.paused)
+        if found.capacity.HasField("pause_after_s")
+        else []
+    )
+    return lines + ([_gateway_lines(found.gateway)] if found.HasField("gateway") else [])
 
 
-def _pausing(capacity: CapacityStatus, *, paused: bool) -> list[str]:
+def _auto_pause_lines(capacity: CapacityStatus, *, paused: bool) -> list[str]:
     if paused:
         lines = [
-            f"The cluster has been paused since {to_second(capacity.paused_s)}; the next connection resumes it."
+            f"The cluster has been paused since {format_time(capacity.paused_s)}; the next connection resumes it."
         ]
     else:
         why = f" Last postponed because {capacity.awake_because}." if capacity.awake_because else ""
         lines = [f"Auto-pause after {format_duration(capacity.pause_after_s)} of inactivity.{why}"]
     if capacity.woken_by:
-        lines.append(f"Last resumed at {to_second(capacity.woken_s)} by {capacity.woken_by}.")
+        lines.append(f"Last resumed at {format_time(capacity.woken_s)} by {capacity.woken_by}.")
     if capacity.quiet_clients:
         lines.append(f"Clients that do not resume the cluster: {', '.join(capacity.quiet_clients)}.")
     return lines
 
 
-def _gateway(gateway: GatewayStatus) -> str:
+def _gateway_lines(gateway: GatewayStatus) -> str:
     where = "at the cluster endpoint" if gateway.at_endpoint else "on its own port"
     return (
         f"The gateway {where} has {counted(gateway.sessions, 'session')} ({gateway.pinned} pinned). So"

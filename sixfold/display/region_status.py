@@ -10,7 +10,7 @@ from proto.regions_pb2 import GlobalStatus
 from proto.status_pb2 import ClusterStatus
 
 
-def follows(found: ClusterStatus) -> bool:
+def is_secondary(found: ClusterStatus) -> bool:
     return found.regions.own != found.regions.primary
 
 
@@ -19,7 +19,7 @@ def is_halted(found: ClusterStatus) -> bool:
     that does not serve yet.
     """
     regions = found.regions
-    return follows(found) and bool(
+    return is_secondary(found) and bool(
         regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
     )
 
@@ -73,7 +73,7 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
     return notes
 
 
-def changes_of_primary(regions: GlobalStatus) -> list[tuple[float, str]]:
+def primary_changes(regions: GlobalStatus) -> list[tuple[float, str]]:
     """Return the time and a description of each change of the primary region."""
     lines = []
     for each in regions.reigns:

@@ -140,7 +140,7 @@ def changes_table(changes: Sequence[pb.Change]) -> Table:
             each.to,
             each.reason,
             each.source or "-",
-            copied(each),
+            copy_progress(each),
             f"{size_text(each.bytes_per_s)}/s" if each.bytes_per_s else "-",
             f"{each.seconds_left} s" if each.HasField("seconds_left") else "-",
         )
@@ -153,7 +153,7 @@ def segment_name(segment: pb.Segment | pb.Change) -> str:
     return f"pg{segment.group}/{SLOTS[segment.slot]}"
 
 
-def copied(change: pb.Change) -> str:
+def copy_progress(change: pb.Change) -> str:
     """Return a new segment's progress in copying its layers; before and after that, its state."""
     if not change.HasField("bytes_total"):
         return change.state

@@ -47,7 +47,7 @@ def warnings(found: pb.ClusterStatus) -> list[Text]:
 
 def _failures(found: pb.ClusterStatus) -> list[str]:
     lines = [found.trouble] if found.trouble else []
-    lines += offer_of_restore(found)
+    lines += restore_advice(found)
     lines += [without_read_quorum(group) for group in found.without_read_quorum]
     return lines + [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
 
@@ -125,7 +125,7 @@ def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
     return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
 
 
-def offer_of_restore(found: pb.ClusterStatus) -> list[str]:
+def restore_advice(found: pb.ClusterStatus) -> list[str]:
     """Return a line that recommends a restore if copies are lost and a backup exists."""
     backup = found.backup
     is_unfinished = backup.HasField("restorable") and not backup.restorable

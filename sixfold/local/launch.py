@@ -10,16 +10,16 @@ from cluster.processes import DesiredState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
-from sixfold.api_access import lines_to_paste
-from sixfold.capacity import apply
-from sixfold.client_programs import how_to_type
+from sixfold.api_access import api_usage_lines
+from sixfold.capacity import apply_capacity
+from sixfold.client_programs import shortest_invocation
 from sixfold.cluster_status import status_of
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.pause_status import pause_lines
 from sixfold.display.status_warnings import warnings
-from sixfold.engines import how_to_connect, how_to_reach, login_of
+from sixfold.engines import connection_lines, login_of, writer_connection_lines
 from sixfold.local import machine_up
 from sixfold.local.foreground import run_in_foreground
 from sixfold.local.settings import Settings
@@ -64,7 +64,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
 def _give_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
     try:
         with ControlClient(control_address(folder.path)) as client:
-            apply(client, MAIN_VOLUME, capacity, is_here=True, restart=started)
+            apply_capacity(client, MAIN_VOLUME, capacity, is_here=True, restart=started)
     except InvalidRequest:
         if started:
             stop(folder, folder.load())
@@ -78,12 +78,12 @@ def what_next(
     where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"
     return [
         *(
-            how_to_reach(found, folder)
+            writer_connection_lines(found, folder)
             if found and found.machines
-            else how_to_connect(spec.engine, spec.endpoint, login, folder)
+            else connection_lines(spec.engine, spec.endpoint, login, folder)
         ),
-        f'  {how_to_type(Path(sys.argv[0]))} sql{where} "SELECT 1"',
-        f"  {how_to_type(Path(sys.argv[0]))} status{where}",
-        f"  {how_to_type(Path(sys.argv[0]))} down{where}",
-        *lines_to_paste(spec, folder),
+        f'  {shortest_invocation(Path(sys.argv[0]))} sql{where} "SELECT 1"',
+        f"  {shortest_invocation(Path(sys.argv[0]))} status{where}",
+        f"  {shortest_invocation(Path(sys.argv[0]))} down{where}",
+        *api_usage_lines(spec, folder),
     ]

@@ -17,7 +17,7 @@ from runtime.password_file import password_in_environment, read_password, write_
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
-from sixfold.display.region_status import follows
+from sixfold.display.region_status import is_secondary
 from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import BASE_PORTS, machine_ports
@@ -190,7 +190,7 @@ def _problems(folder: DataDirectory, status: pb.ClusterStatus, *, may_fail: bool
         id = each.id.partition("@")[0]
         if problem := problem_of(folder, each, status) if may_fail else readiness_problem(each, status):
             problems.append(f"{id} ({problem})")
-    needs_writer = not (problems or status.idle or follows(status))
+    needs_writer = not (problems or status.idle or is_secondary(status))
     if needs_writer and status.capacity.HasField("pause_after_s"):  # a connection would resume the cluster
         return [] if is_taken(spec.endpoint) else [f"a gateway at {spec.endpoint}"]
     if needs_writer and not CLIENTS[spec.engine].answers(spec.endpoint, _SQL_CONNECT_S):

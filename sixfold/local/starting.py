@@ -17,7 +17,7 @@ from proto import status_pb2 as pb
 from runtime.aws_signature import KEY_FILE, ensure_access_key
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
-from sixfold.display.region_status import follows
+from sixfold.display.region_status import is_secondary
 from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
@@ -249,7 +249,7 @@ def _wait_until_ready(folder: DataDirectory, control: pids.Child | None) -> None
                 needed = (each for each in started if each.role != "api" or not each.crashes)
                 problems = {each.id: problem_of(folder, each, found) for each in needed}
             # a secondary's primary may be unreachable
-            may_be_silent = found and (found.idle or follows(found))
+            may_be_silent = found and (found.idle or is_secondary(found))
             if not any(problems.values()) and not may_be_silent:
                 spinner.update("waiting for the database to accept connections")
                 problems = {spec.instances[0].id: _sql_problem(spec, found)}

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from cluster.engine import Login
 from db_instance.engines.programs import MYSQL
 from runtime.addresses import host_and_port, is_loopback
-from sixfold.client_programs import client_program, run_script, tell, typed_program
+from sixfold.client_programs import client_program, print_notice, program_command, run_script
 from sixfold.mysql.dumps import adapted
 
 URL_SCHEME: Final = "mysql"
@@ -35,10 +35,10 @@ def setting_name(written: str) -> str:
 
 def typed_command(address: str, login: Login, bindir: str) -> str:
     has_files = any(os.path.exists(os.path.expanduser(file)) for file in _OPTION_FILES)
-    words = [*(_NO_OPTION_FILES if has_files else ()), *_where(address, login)]
+    args = [*(_NO_OPTION_FILES if has_files else ()), *_connection_args(address, login)]
     if sys.flags.utf8_mode:  # the shell has no working locale, and mysql would take latin1 or three-byte utf8
-        words.append(_FULL_UNICODE)
-    return f"{typed_program(MYSQL, 'mysql', bindir)} {shlex.join(words)}"
+        args.append(_FULL_UNICODE)
+    return f"{program_command(MYSQL, 'mysql', bindir)} {shlex.join(args)}"
 
 
 def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
@@ -49,7 +49,7 @@ def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[
     return [command, f"  {URL_SCHEME}://{user}@{addresses[0]}/{database}", *others]
 
 
-def _where(address: str, login: Login) -> list[str]:
+def _connection_args(address: str, login: Login) -> list[str]:
     host, port = host_and_port(address)
     return ["-h", host, "-P", str(port), "-u", login.user, *filter(None, [login.database])]
 
@@ -75,9 +75,9 @@ def _drop_refused_password(mysql: list[str], address: str, login: Login) -> None
     """
     if os.environ.get("MYSQL_PWD") and is_loopback(host_and_port(address)[0]):
         without = {name: value for name, value in os.environ.items() if name != "MYSQL_PWD"}
-        words = [*mysql, *_where(address, login._replace(database="")), "-e", "DO 0"]
-        denied = b"ERROR 1045 " in subprocess.run(words, capture_output=True).stderr
-        if denied and subprocess.run(words, env=without, capture_output=True).returncode == 0:
+        args = [*mysql, *_connection_args(address, login._replace(database="")), "-e", "DO 0"]
+        denied = b"ERROR 1045 " in subprocess.run(args, capture_output=True).stderr
+        if denied and subprocess.run(args, env=without, capture_output=True).returncode == 0:
             del os.environ["MYSQL_PWD"]
 
 
@@ -86,20 +86,25 @@ def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
     report, which is up to a second old.
     """
     usual = reported._replace(database=Login().database)
-    if subprocess.run([*mysql, *_where(address, usual), "-e", "DO 0"], capture_output=True).returncode == 0:
+    if (
+        subprocess.run(
+            [*mysql, *_connection_args(address, usual), "-e", "DO 0"], capture_output=True
+        ).returncode
+        == 0
+    ):
         return usual
     return reported._replace(database="") if reported == usual else reported
 
 
 def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
-    words = [client_program(MYSQL, "mysql", bindir), *_NO_OPTION_FILES, "--protocol=TCP", "--local-infile"]
-    words += [_FULL_UNICODE, "--max-allowed-packet=1G"]
-    _drop_refused_password(words, address, login)
-    words += _where(address, _present_login(words, address, login))
+    args = [client_program(MYSQL, "mysql", bindir), *_NO_OPTION_FILES, "--protocol=TCP", "--local-infile"]
+    args += [_FULL_UNICODE, "--max-allowed-packet=1G"]
+    _drop_refused_password(args, address, login)
+    args += _connection_args(address, _present_login(args, address, login))
     if read_only:
-        words.append("--init-command=SET SESSION TRANSACTION READ ONLY")
+        args.append("--init-command=SET SESSION TRANSACTION READ ONLY")
     if statement is not None:
-        return subprocess.run([*words, "-e", statement or " "], check=False).returncode == 0
+        return subprocess.run([*args, "-e", statement or " "], check=False).returncode == 0
     if not sys.stdin.isatty():
-        return run_script([*words, "--unbuffered"], os.environ, lambda chunks: adapted(chunks, tell))
-    return subprocess.run(words, check=False).returncode == 0
+        return run_script([*args, "--unbuffered"], os.environ, lambda chunks: adapted(chunks, print_notice))
+    return subprocess.run(args, check=False).returncode == 0

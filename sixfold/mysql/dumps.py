@@ -30,9 +30,9 @@ _SQL_MODE: Final = re.compile(rb"(?:/\*!\d+ )?SET (?:SESSION |@@)?sql_mode\s*=(.
 _OPENING: Final = re.compile(rb"""['"`]|/\*""")
 
 
-def adapted(chunks: Iterable[bytes], tell: Callable[[str], None]) -> Iterator[bytes]:
-    """Yield the rewritten script. `tell` is called once for each kind of change."""
-    quotes, dump = _Quotes(), _Dump(cache(tell))
+def adapted(chunks: Iterable[bytes], notify: Callable[[str], None]) -> Iterator[bytes]:
+    """Yield the rewritten script. `notify` is called once for each kind of change."""
+    quotes, dump = _Quotes(), _Dump(cache(notify))
     for block in whole_lines(chunks):
         for line in BytesIO(block):
             yield dump.adapted(line, is_code=not quotes.opened)
@@ -42,9 +42,9 @@ def adapted(chunks: Iterable[bytes], tell: Callable[[str], None]) -> Iterator[by
 class _Dump:
     """A line-by-line rewriter for one script."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        self._tell = tell
-        self._other_server = OtherServerDump(tell)
+    def __init__(self, notify: Callable[[str], None]) -> None:
+        self._notify = notify
+        self._other_server = OtherServerDump(notify)
         self._in_own_schema = False
         """Whether the current lines belong to the schema `mysql`."""
         self._had_own_schema = False
@@ -60,7 +60,7 @@ class _Dump:
         if self._skips:
             return b"\n"
         if is_code and (found := _ROOT_AS_DEFINER.match(line)):
-            self._tell("views, triggers, routines and events of root get your account as their DEFINER")
+            self._notify("views, triggers, routines and events of root get your account as their DEFINER")
             line = found[1] + b"CURRENT_USER" + line[found.end() :]
         return self._other_server.adapted(line) if is_code else line
 
@@ -73,10 +73,10 @@ class _Dump:
         elif _OTHER_SECTION.match(line):
             self._in_own_schema = False
         if self._in_own_schema:
-            self._tell("the schema `mysql` is skipped: recreate the accounts with CREATE USER and GRANT")
+            self._notify("the schema `mysql` is skipped: recreate the accounts with CREATE USER and GRANT")
             return True
         if _LOG_AND_GTIDS.match(line):
-            self._tell("SQL_LOG_BIN and GTID_PURGED are left out, so that the rows reach the readers")
+            self._notify("SQL_LOG_BIN and GTID_PURGED are left out, so that the rows reach the readers")
             return True
         return _STATISTICS.match(line) is not None
 

@@ -53,8 +53,8 @@ class OtherServerDump:
     created table.
     """
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        self._tell = tell
+    def __init__(self, notify: Callable[[str], None]) -> None:
+        self._notify = notify
         self._is_dump = False
         self._in_definition = False
         self._table = b""
@@ -86,7 +86,7 @@ class OtherServerDump:
     def _modes(self, modes: list[bytes]) -> bytes:
         kept = [mode for mode in modes if mode.upper() not in _REMOVED_MODES]
         if kept != modes:
-            self._tell("sql_mode loses the values that MySQL 8 has removed, such as NO_AUTO_CREATE_USER")
+            self._notify("sql_mode loses the values that MySQL 8 has removed, such as NO_AUTO_CREATE_USER")
         return b",".join(kept)
 
     def _definition(self, line: bytes) -> bytes:
@@ -98,19 +98,19 @@ class OtherServerDump:
         elif self._in_definition and (found := _COLUMN.match(line)):
             return self._column(line, found)
         elif self._in_definition and (found := _NUMBERED_CONSTRAINT.match(line)):
-            self._tell("constraints that MariaDB has numbered get MySQL's own names")
+            self._notify("constraints that MariaDB has numbered get MySQL's own names")
             return b"  " + line[found.end() :]
         return line
 
     def _without_option(self, _: re.Match[bytes]) -> bytes:
-        self._tell("table options that InnoDB lacks are left out, such as ROW_FORMAT=FIXED")
+        self._notify("table options that InnoDB lacks are left out, such as ROW_FORMAT=FIXED")
         return b""
 
     def _column(self, line: bytes, column: re.Match[bytes]) -> bytes:
         name, kind = column.groups()
         self._is_generated[name] = b" GENERATED ALWAYS AS " in re.sub(_NAME + b"|" + _STRING, b"", line)
         if kind == b"uuid":
-            self._tell("columns of MariaDB's type uuid become char(36)")
+            self._notify("columns of MariaDB's type uuid become char(36)")
             line = line[: column.start(2)] + b"char(36)" + line[column.end(2) :]
 
         def in_parentheses(default: re.Match[bytes]) -> bytes:
@@ -127,7 +127,7 @@ class OtherServerDump:
     def _collation(self, found: re.Match[bytes]) -> bytes:
         nearest = _COLLATIONS.get(found[0].replace(b"_nopad", b""), found[0])
         if nearest != found[0]:
-            self._tell(f"MariaDB's collation {found[0].decode()} becomes {nearest.decode()}")
+            self._notify(f"MariaDB's collation {found[0].decode()} becomes {nearest.decode()}")
         return nearest
 
     def _rows(self, rows: bytes) -> bytes:

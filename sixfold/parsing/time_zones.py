@@ -28,7 +28,7 @@ _ABBREVIATIONS: Final = {
 """Zone abbreviations by UTC offset in hours. Some are ambiguous."""
 
 
-def zones_called(word: str) -> list[tzinfo]:
+def zones_named(word: str) -> list[tzinfo]:
     """The zones that `+01:00`, `CET` or `Europe/Berlin` can mean; none for other words."""
     name = word.upper()
     if offset := _OFFSET.fullmatch(name):
@@ -49,7 +49,7 @@ def zones_called(word: str) -> list[tzinfo]:
     ]
 
 
-def moments_of(shown: datetime, zone: tzinfo | None) -> set[datetime]:
+def instants_of(shown: datetime, zone: tzinfo | None) -> set[datetime]:
     """Return the instants of a wall-clock time: two when daylight saving time ends, none when it begins.
 
     A `zone` of None is the local zone.

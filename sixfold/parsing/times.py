@@ -10,11 +10,11 @@ from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final
 
 from sixfold.errors import CommandFailed
-from sixfold.parsing.time_zones import moments_of, zones_called
+from sixfold.parsing.time_zones import instants_of, zones_named
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _EPOCH_NUMBER: Final = re.compile(r"@-?\d+(\.\d+)?|\d{9,10}(\.\d+)?|\d{13}|\d{16}|\d{19}")
-_LENGTH: Final = re.compile(r"(?:(\d*\.?\d+)\s*|an?\s+)([a-z]+)[\s,]*(?:and\s+)?")
+_DURATION: Final = re.compile(r"(?:(\d*\.?\d+)\s*|an?\s+)([a-z]+)[\s,]*(?:and\s+)?")
 _CLOCK: Final = re.compile(
     r"(?:^|\s|(?<=\d)T)(?:at\s+)?(\d\d?)(?=:|\s*[ap]m\b)(?::(\d\d(?::\d\d(?:[.,]\d+)?)?))?(?!\d)\s*([ap]m\b)?",
     re.I,
@@ -74,7 +74,7 @@ def parse_time(text: str, now: datetime) -> datetime:
 def parse_duration(text: str) -> timedelta:
     """Parse a duration such as "3 days" or "1h30m". A month has 30 days, a year 365. Raises CommandFailed."""
     try:
-        return _length(text.strip().lower())
+        return _parse_length(text.strip().lower())
     except OverflowError:
         raise CommandFailed(f"{text!r} is too long: use a duration such as '3 days' or '10 years'") from None
     except ValueError:
@@ -88,9 +88,9 @@ def format_duration(seconds: int) -> str:
     return f"{count} {unit}" if count == 1 else f"{count} {unit}s"
 
 
-def _length(text: str) -> timedelta:
-    parts = _LENGTH.findall(text)
-    if not parts or _LENGTH.sub("", text) or any(unit not in _SECONDS for _, unit in parts):
+def _parse_length(text: str) -> timedelta:
+    parts = _DURATION.findall(text)
+    if not parts or _DURATION.sub("", text) or any(unit not in _SECONDS for _, unit in parts):
         raise ValueError(text)
     return timedelta(seconds=sum(float(count or 1) * _SECONDS[unit] for count, unit in parts))
 
@@ -102,7 +102,7 @@ def _meanings(text: str, now: datetime) -> set[datetime]:
     if text.lower() == "yesterday":  # PostgreSQL means the start of that day, `date` means 24 hours ago
         return _meanings("yesterday 0:00", now) | {now.replace(microsecond=0) - timedelta(days=1)}
     if text.lower().endswith(" ago"):
-        return {now - _length(text.lower().removesuffix(" ago"))}
+        return {now - _parse_length(text.lower().removesuffix(" ago"))}
     if _EPOCH_NUMBER.fullmatch(text):  # seconds, milliseconds, microseconds or nanoseconds
         decimals = max(0, len(text) - 10) if text.isdigit() else 0
         return {_EPOCH + timedelta(seconds=float(text.removeprefix("@")) / 10**decimals)}
@@ -110,20 +110,20 @@ def _meanings(text: str, now: datetime) -> set[datetime]:
         found = datetime.fromisoformat(text)
     except ValueError:
         return _from_words(text, now)
-    return moments_of(found, found.tzinfo)
+    return instants_of(found, found.tzinfo)
 
 
 def _from_words(text: str, now: datetime) -> set[datetime]:
     """Parse a day, a time of day and a zone, in any order."""
     clock, rest = _take_clock(text)
     words = rest.replace(",", " ").split()
-    zone = next((word for word in words if zones_called(word)), "")
+    zone = next((word for word in words if zones_named(word)), "")
     day = [word.lower() for word in words if word != zone]
     found = set()
-    for each in zones_called(zone) or (None,):
+    for each in zones_named(zone) or (None,):
         if day:
             for named in _days(day, now.astimezone(each).date()):
-                found |= moments_of(datetime.combine(named, clock or time()), each)
+                found |= instants_of(datetime.combine(named, clock or time()), each)
         elif clock is not None:
             found |= _last(clock, each, now)
         else:
@@ -147,9 +147,9 @@ def _take_clock(text: str) -> tuple[time | None, str]:
 def _last(clock: time, zone: tzinfo | None, now: datetime) -> set[datetime]:
     """Return the latest occurrence of a time of day: at 0:10, 23:50 was yesterday."""
     today = datetime.combine(now.astimezone(zone).date(), clock)
-    found = moments_of(today, zone)
+    found = instants_of(today, zone)
     if found and min(found) > now:
-        return moments_of(today - timedelta(days=1), zone)
+        return instants_of(today - timedelta(days=1), zone)
     return {each for each in found if each <= now}
 
 
@@ -183,7 +183,7 @@ def _dates(text: str) -> set[date]:
     return found
 
 
-def to_second(time_s: float) -> str:
+def format_time(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s):%Y-%m-%d %H:%M:%S}"
 
 
@@ -195,5 +195,5 @@ def moment_us(text: str | None) -> int:
     return 0 if text is None else round(1e6 * parse_time(text, datetime.now().astimezone()).timestamp())
 
 
-def to_millisecond(time_us: int) -> str:
+def format_time_us(time_us: int) -> str:
     return f"{datetime.fromtimestamp(time_us / 1e6):%Y-%m-%d %H:%M:%S.%f}"[:-3]

@@ -12,7 +12,7 @@ from urllib.parse import quote
 from cluster.engine import Login
 from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
-from sixfold.client_programs import client_program, run_script, tell, typed_program
+from sixfold.client_programs import client_program, print_notice, program_command, run_script
 from sixfold.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
 from sixfold.postgres.script_parts import Script
 
@@ -34,13 +34,13 @@ def setting_name(written: str) -> str:
 
 def typed_command(address: str, login: Login, bindir: str) -> str:
     host, port = host_and_port(address)
-    return f"{typed_program(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join(login)}"
+    return f"{program_command(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join(login)}"
 
 
 def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
     user, database = (quote(each, safe="") for each in login)
     url = f"{URL_SCHEME}://{user}@{','.join(addresses)}/{database}?{_FINDS_WRITER}"
-    return [f"  {typed_program(POSTGRES, 'psql', bindir)} {shlex.quote(url)}"]
+    return [f"  {program_command(POSTGRES, 'psql', bindir)} {shlex.quote(url)}"]
 
 
 def preload() -> None:
@@ -66,8 +66,8 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     if statement is not None:
         return _run_statement(psql, environment, statement)
     if not sys.stdin.isatty():
-        words = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
-        return run_script(words, environment, lambda chunks: _adapted(chunks, login))
+        args = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
+        return run_script(args, environment, lambda chunks: _adapted(chunks, login))
     return subprocess.run(psql, env=environment, check=False).returncode == 0
 
 
@@ -76,10 +76,10 @@ def _run_statement(psql: list[str], environment: dict[str, str], statement: str)
         subprocess.run([*psql, "--no-psqlrc", "-c", statement], env=environment, check=False).returncode == 0
     )
     if not done and any(map(makes_tablespace_elsewhere, Script([os.fsencode(statement)]).parts())):
-        tell(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
+        print_notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
     return done
 
 
 def _adapted(chunks: Iterable[bytes], login: Login) -> Iterable[bytes]:
-    adapter = DumpAdapter(login.user.encode(), login.database.encode(), tell)
+    adapter = DumpAdapter(login.user.encode(), login.database.encode(), print_notice)
     return map(adapter.adapted, Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts())

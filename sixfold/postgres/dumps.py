@@ -34,9 +34,9 @@ def makes_tablespace_elsewhere(part: Part) -> bool:
 class DumpAdapter:
     """A part-by-part rewriter for one psql script."""
 
-    def __init__(self, user: bytes, database: bytes, tell: Callable[[str], None]) -> None:
+    def __init__(self, user: bytes, database: bytes, notify: Callable[[str], None]) -> None:
         """`user` and `database` are those of psql's first connection, so they exist."""
-        self._user, self._database, self._tell = user, database, tell
+        self._user, self._database, self._notify = user, database, notify
         self._open_dumps = 0
         self._database_exists = True
         self._superusers: set[bytes] = set()
@@ -58,7 +58,9 @@ class DumpAdapter:
 
     def _in_place(self, text: bytes, found: re.Match[bytes]) -> bytes:
         name, place = (text[slice(*found.span(group))] for group in (1, 2))
-        self._tell(f"tablespace {_shown(name)} is created in place, not at {_shown(place)}: {WHY_IN_PLACE}")
+        self._notify(
+            f"tablespace {_decoded(name)} is created in place, not at {_decoded(place)}: {WHY_IN_PLACE}"
+        )
         return text[: found.start(2)] + b"''" + b"\n" * place.count(b"\n") + text[found.end(2) :]
 
     def _statement(self, part: Part) -> bytes:
@@ -78,18 +80,18 @@ class DumpAdapter:
             case b"drop role" if name == self._user:
                 return b""
             case b"create role" if name == self._user:
-                self._tell(f"role {_shown(name)} already exists, and is skipped")
+                self._notify(f"role {_decoded(name)} already exists, and is skipped")
                 return b""
             case b"alter role" if name == self._user and re.search(rb" no(superuser|login)\b", part.code):
-                self._tell(
-                    f"role {_shown(name)} keeps its privileges and its password: the dump would lock it out"
+                self._notify(
+                    f"role {_decoded(name)} keeps its privileges and its password: the dump would lock it out"
                 )
                 return b""
             case b"alter role" if b" with superuser " in part.code:
                 self._superusers.add(written)
             case b"create database" if name == self._database and self._database_exists:
-                self._tell(
-                    f"database {_shown(name)} already exists, and keeps its encoding, collation and"
+                self._notify(
+                    f"database {_decoded(name)} already exists, and keeps its encoding, collation and"
                     " tablespace; a dump made with --clean replaces it"
                 )
                 return b""
@@ -116,5 +118,5 @@ class DumpAdapter:
         return command + b"".join(self._settings.values())
 
 
-def _shown(text: bytes) -> str:
+def _decoded(text: bytes) -> str:
     return text.decode(errors="backslashreplace")

@@ -76,9 +76,9 @@ class Cluster:
 
     def writer(self) -> dict[str, Any]:
         """The writer's entry among the processes of `status`: its `id`, `az` and `pid`."""
-        found = self.status()
-        for process in found["processes"]:
-            if process["id"] == found["writer"] and process["pid"]:
+        status = self.status()
+        for process in status["processes"]:
+            if process["id"] == status["writer"] and process["pid"]:
                 return dict(process)
         raise CommandFailed(f"{self.name} has no writer now")
 

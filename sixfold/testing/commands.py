@@ -22,7 +22,7 @@ class Commands:
     in_use_fd: int
     """Each command inherits this pipe, so the directory is not removed while the command runs."""
 
-    def run(self, *words: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
+    def run(self, *args: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
         """Return what the command prints. Raises CommandFailed with its output if it fails."""
         # Variables such as PGHOSTADDR and MYSQL_PWD are meant for another server.
         inherited = {
@@ -35,7 +35,7 @@ class Commands:
             "TTY_COMPATIBLE": "0",
         }
         done = subprocess.run(
-            [*SIXFOLD, *words],
+            [*SIXFOLD, *args],
             env=inherited | own,
             input=stdin,
             capture_output=True,
@@ -44,7 +44,7 @@ class Commands:
         )
         if done.returncode != 0:
             why = done.stderr.removeprefix("sixfold: ")
-            raise CommandFailed(f"`sixfold {words[0]}` failed: {why}{done.stdout}".strip())
+            raise CommandFailed(f"`sixfold {args[0]}` failed: {why}{done.stdout}".strip())
         return done.stdout
 
 

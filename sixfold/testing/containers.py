@@ -81,8 +81,8 @@ class _ContainedCommands(Commands):
 
     container: SixfoldContainer
 
-    def run(self, *words: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
-        command = ["sixfold", *words]
+    def run(self, *args: str, cluster: str = FIRST_CLUSTER, stdin: str = "") -> str:
+        command = ["sixfold", *args]
         if stdin:
             file = f"/tmp/input-{secrets.token_hex(8)}"
             self.container.copy_into_container(stdin.encode(), file)
@@ -90,7 +90,7 @@ class _ContainedCommands(Commands):
         done = self.container.exec(ExecConfig(command, environment={"SIXFOLD_CLUSTER": cluster}))
         output = str(done.output, errors="replace")
         if done.exit_code != 0:
-            raise CommandFailed(f"`sixfold {words[0]}` failed: {output.removeprefix('sixfold: ').strip()}")
+            raise CommandFailed(f"`sixfold {args[0]}` failed: {output.removeprefix('sixfold: ').strip()}")
         return output
 
 

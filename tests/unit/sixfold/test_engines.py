@@ -9,7 +9,7 @@ from cluster.engine import EngineName, Login
 from deploy.container.settings import CannotStart, up_command
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
-from sixfold.commands.status import draw
+from sixfold.commands.status import print_status
 from sixfold.display.output import console
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
@@ -89,7 +89,7 @@ def test_the_container_refuses_mysql() -> None:
 def test_status_uses_the_words_of_mysql() -> None:
     reader = {"id": "db2", "report": {"role": "reader", "lag_ms": 1200}}
     with console.capture() as captured:
-        draw(ClusterStatus(cluster="main", engine="mysql", instances=[reader]))
+        print_status(ClusterStatus(cluster="main", engine="mysql", instances=[reader]))
     text = captured.get()
     assert "MySQL" in text and "1200 ms " in text
     assert "WAL" not in text and "PostgreSQL" not in text

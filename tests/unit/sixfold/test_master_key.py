@@ -15,7 +15,7 @@ from launcher.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, cluster_key
 from runtime.objects.opening import DirectoryObjectStore
-from sixfold.commands.change_key import _change_folder, change_key
+from sixfold.commands.change_key import _rotate_deployment_key, change_key
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.master_key import backup_access, use_master_key
@@ -74,7 +74,11 @@ def test_a_plain_cluster_and_a_key_beside_the_data_are_refused(folder, old) -> N
 
 def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, old) -> None:
     key, new = cluster_key(folder.encryption_file), KeySource(str(tmp_path / "new.key"))
-    assert _change_folder(folder, None, new) == _change_folder(folder, old, new) == key.wrapped().master_id
+    assert (
+        _rotate_deployment_key(folder, None, new)
+        == _rotate_deployment_key(folder, old, new)
+        == key.wrapped().master_id
+    )
     (tmp_path / "old.key").unlink()
     assert cluster_key(folder.encryption_file) == key
 

@@ -15,7 +15,7 @@ from launcher.local_instances import emptiest_zone
 from proto import control_pb2
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands import accept_loss, nodes
-from sixfold.commands.accept_loss import group_of
+from sixfold.commands.accept_loss import parse_group
 from sixfold.commands.nodes import progress, waiting_for
 from sixfold.errors import CommandFailed
 from sixfold.local import readiness
@@ -26,7 +26,7 @@ from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes, "LOOK_EVERY_S", 0.001)
+    monkeypatch.setattr(nodes, "POLL_S", 0.001)
     monkeypatch.setattr(readiness, "LOOK_EVERY_S", 0.001)
     monkeypatch.setattr(nodes, "STUCK_S", 0.01)
 
@@ -199,13 +199,13 @@ LOST = {"group": 3, "copies": 2, "needed": 3, "loss_accepted": False}
 
 @pytest.mark.parametrize(("text", "group"), [("pg3", 3), ("3", 3), ("pg12", 12)])
 def test_a_group_is_named(text: str, group: int) -> None:
-    assert group_of(text) == group
+    assert parse_group(text) == group
 
 
 @pytest.mark.parametrize("text", ["", "pg", "s3", "pg-1", "pg3/a"])
 def test_what_is_no_group(text: str) -> None:
     with pytest.raises(CommandFailed, match="is not a protection group"):
-        group_of(text)
+        parse_group(text)
 
 
 def test_the_groups_name_has_to_be_typed(

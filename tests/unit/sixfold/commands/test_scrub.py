@@ -22,8 +22,8 @@ AWAY = NodeScrub(error="PeerUnavailable: away")
 
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.setattr(module, "LOOK_EVERY_S", 0.001)
-    monkeypatch.setattr(module, "SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr(module, "POLL_S", 0.001)
+    monkeypatch.setattr(module, "RESPONSE_TIMEOUT_S", 0.05)
 
     def run(*scrubs: Any, terminal: bool = False) -> tuple[bool, str, FakeControl]:
         control = FakeControl(statuses=[{}], scrubs=scrubs)

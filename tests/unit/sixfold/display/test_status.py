@@ -12,7 +12,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from sixfold import cluster_status, control_client
 from sixfold.commands import status
-from sixfold.commands.status import draw
+from sixfold.commands.status import print_status
 from sixfold.display.output import console, size_text
 from sixfold.display.status_warnings import without_read_quorum
 from sixfold.errors import OlderCluster
@@ -65,7 +65,7 @@ def drawn(**more: Any) -> str:
         **more,
     }
     with console.capture() as drawing:
-        draw(ClusterStatus(**found))
+        print_status(ClusterStatus(**found))
     return drawing.get()
 
 
