@@ -13,7 +13,6 @@ from control_plane.state.model import InstanceReport
 from control_plane.state.rules import change_profile, transition
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
-from volume.ids import MAIN_VOLUME
 
 _WHO_MAX: Final = 200
 
@@ -54,7 +53,7 @@ def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
 def why_no_gateway(state: State, name: str) -> str:
     if state.has_group(name):
         return "it is a multi-writer cluster. `sixfold clone NEW` creates a single-writer copy"
-    if name == MAIN_VOLUME and (state.standing.others or state.standing.follows):
+    if (region_state := state.region_state(name)).others or region_state.follows:
         return "it is a region of a global database. `sixfold leave` detaches it"
     if all((each.cluster, each.name) != (name, WRITER_ENDPOINT) for each in state.endpoints):
         return (

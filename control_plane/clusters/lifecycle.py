@@ -115,7 +115,7 @@ class Clusters:
 
     def pending_term_of(self, volume: str) -> WriterTerm | None:
         """Return the pending term of the multi-writer member with this volume, if it is not serving."""
-        keeper, _ = self._running.get(MAIN_VOLUME, (None, None))
+        keeper, _ = self._running.get(volume_names.without_member(volume), (None, None))
         return keeper.absent.get(volume) if isinstance(keeper, MultiWriterController) else None
 
     def _pruner_of(self, name: str) -> FailoverController | MultiWriterController:
@@ -143,7 +143,7 @@ class Clusters:
                 self.directory,
             )
             keeper = (
-                MultiWriterController(*parts, self.forks)
+                MultiWriterController(*parts, name, self.forks)
                 if state.has_group(name)
                 else FailoverController(*parts, name)
             )

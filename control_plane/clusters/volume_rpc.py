@@ -85,11 +85,12 @@ class VolumeHandlers:
 
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
         """Backtrack a cluster. This completes even if the caller disconnects."""
-        refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
-        refuse_backtrack((await self._metadata.state()).standing, request.cluster or MAIN_VOLUME)
-        async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a backtrack"):
+        state, name = await self._metadata.state(), request.cluster or MAIN_VOLUME
+        refuse_idle(state, name)
+        refuse_backtrack(state, name)
+        async with self._clusters.awake(name, "a backtrack"):
             restore_point, writer_term, left_s = await uninterrupted(
-                self._clusters.backtrack(request.cluster or MAIN_VOLUME, request.time_us)
+                self._clusters.backtrack(name, request.time_us)
             )
         return pb.BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
 

@@ -1,4 +1,4 @@
-"""Reconciles a multi-writer cluster. Its controller replaces the failover controller of `main`.
+"""Reconciles a multi-writer cluster. Its controller replaces the failover controller.
 
 One loop sends the members their assignments, and tells the endpoints which members serve clients. The other
 loop executes the steps of multi_writer_rules.py, which may take seconds.
@@ -40,7 +40,6 @@ from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, run_loop
 from volume.errors import VolumeBusy, VolumeError
-from volume.ids import MAIN_VOLUME
 
 events = get_logger("control.writers")
 
@@ -56,8 +55,10 @@ class MultiWriterController:
         machines: Machines,
         clock: Clock,
         directory: RoutingTable,
+        cluster: str,
         forks: Forks,
     ) -> None:
+        self._cluster = cluster
         self.trouble = ""
         """Why no member serves clients, while nothing can be done about it."""
         self.absent: dict[str, WriterTerm] = {}
@@ -97,7 +98,7 @@ class MultiWriterController:
                 )
             forks = [(each, volume_names.creating(each.volume)) for each in state.members_with_volume()]
             try:
-                restore_point = await self._forks.fork(MAIN_VOLUME, forks[0][1], bound)
+                restore_point = await self._forks.fork(self._cluster, forks[0][1], bound)
                 for _, fork in forks[1:]:
                     await self._forks.fork(forks[0][1], fork)
                 until_s = math.ceil(self._clock.now())
@@ -127,7 +128,7 @@ class MultiWriterController:
         )
         members = [instances[each.id] for each in multi_writer.group_in(state).members]
         targets = [replace(each, writes=True) for each in self._instance_health.targets(members, "")]
-        self._directory.update(MAIN_VOLUME, targets)
+        self._directory.update(self._cluster, targets)
 
     def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
         group, sql = multi_writer.group_in(state), {each.id: each.sql for each in state.instances}
@@ -144,7 +145,7 @@ class MultiWriterController:
             "",
             state.database(member.volume),
             group=assignment,
-            setup=setup_of(state, MAIN_VOLUME),
+            setup=setup_of(state, self._cluster),
         )
 
     async def _note_service(self, member: GroupMember) -> None:
@@ -206,7 +207,7 @@ class MultiWriterController:
             )
 
         try:
-            await self._forks.fork(MAIN_VOLUME, fork)
+            await self._forks.fork(self._cluster, fork)
             await self._change(adopt)
         finally:
             await self._delete_unused([fork])

@@ -7,7 +7,6 @@ from typing import Final
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, RecordChanged
-from volume.ids import MAIN_VOLUME
 
 API_RECORDS_MAX: Final = 10_000
 KEY_LENGTH_MAX: Final = 1024
@@ -50,9 +49,7 @@ def _check(state: State, api_record: ApiRecord) -> None:
         raise InvalidRequest(
             f"a record has a key of 1 to {KEY_LENGTH_MAX} characters, and at most {JSON_LENGTH_MAX} of JSON"
         )
-    if api_record.cluster not in ("", MAIN_VOLUME) and not state.has_volume(api_record.cluster):
-        raise InvalidRequest(
-            f"cannot store {api_record.key}: no cluster or snapshot is named {api_record.cluster!r}"
-        )
+    if (name := api_record.cluster) and not (state.is_cluster(name) or state.has_volume(name)):
+        raise InvalidRequest(f"cannot store {api_record.key}: no cluster or snapshot is named {name!r}")
     if api_record.instance:
         state.instance(api_record.instance)

@@ -191,8 +191,8 @@ def failback_time_s(region_state: RegionState, tries: int) -> float:
     return region_state.back_to_s - 0.25 * 4.0**tries
 
 
-def refuse_backtrack(region_state: RegionState, cluster: str) -> None:
-    if cluster == MAIN_VOLUME and region_state.others:
+def refuse_backtrack(state: State, cluster: str) -> None:
+    if state.region_state(cluster).others:
         raise InvalidRequest(
             f"cannot backtrack {cluster}: its secondary regions cannot be rewound. Get the old data with"
             " `sixfold clone NEW --at TIME`, or run `sixfold leave` in each secondary region first"

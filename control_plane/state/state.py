@@ -175,8 +175,16 @@ class State:
                 return each
         raise InvalidRequest(f"no instance is named {id!r}")
 
+    # The metadata has room for one region state and one writer group. Both belong to `main`.
+
+    def region_state(self, cluster: str) -> RegionState:
+        return self.standing if cluster == MAIN_VOLUME else NO_REGION_STATE
+
+    def group_of(self, cluster: str) -> WriterGroup | None:
+        return self.writer_group if cluster == MAIN_VOLUME else None
+
     def has_group(self, cluster: str) -> bool:
-        return cluster == MAIN_VOLUME and self.writer_group is not None
+        return self.group_of(cluster) is not None
 
     def members_with_volume(self) -> tuple[GroupMember, ...]:
         """Return the members of the multi-writer cluster that have a volume."""
@@ -220,7 +228,7 @@ class State:
         before: list[str] = []
         while earlier.before and (earlier := self.records[earlier.before]).volume.name not in before:
             before.append(earlier.volume.name)
-        region_state = self.standing if name == MAIN_VOLUME else NO_REGION_STATE
+        region_state = self.region_state(name)
         return Database(record.volume.id, record.owner, record.histories_used, tuple(before), region_state)
 
 

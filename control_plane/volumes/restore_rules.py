@@ -27,7 +27,7 @@ from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.placement_rules import place
 from volume.commit_stamps import wall_us
 from volume.errors import InvalidRequest
-from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
+from volume.ids import Epoch, GroupId, VolumeId
 
 
 def begin_restore(
@@ -68,7 +68,7 @@ def begin_restore(
     )
     # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
     # the old password again.
-    is_region = spec.name == MAIN_VOLUME and state.standing.follows
+    is_region = state.region_state(spec.name).follows
     profile = ClusterSpec() if is_region else ClusterSpec(options=facts.options)
     # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
