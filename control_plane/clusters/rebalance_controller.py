@@ -13,6 +13,7 @@ from control_plane.machines.process_rules import hold
 from control_plane.machines.rebalance_rules import instances_to_move, move_instance, rebalance
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
+from control_plane.state.machine_model import ProcessOverride
 from control_plane.state.model import Instance
 from control_plane.state.state import State
 from runtime.clock import Clock
@@ -96,6 +97,8 @@ class RebalanceController:
     async def _is_dispensable(self, state: State, instance: Instance) -> bool:
         """May the instance stop now? A writer first switches over, if another instance serves clients."""
         cluster = instance.cluster
+        if ProcessOverride(instance.id, DesiredState.STOPPED) in state.holds:
+            return True  # its move has begun, possibly under an earlier leader
         if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
             return True
         promoted = state.appointments(cluster)[0]
