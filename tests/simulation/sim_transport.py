@@ -114,12 +114,12 @@ class Network:
         return self._rng.random() < 0.5
 
     def listening(self, address: str) -> "Host | None":
-        host = self._hosts.get(host_of(address))
+        host = self._hosts.get(self.host_of(address))
         return host if host is not None and not host.down and host.handlers is not None else None
 
-
-def host_of(address: str) -> str:
-    return address.rpartition(":")[0]
+    def host_of(self, address: str) -> str:
+        """Return the name of the host at HOST:PORT. Processes that share a HOST are named by their whole address."""
+        return address if address in self._hosts else address.rpartition(":")[0]
 
 
 def again(error: VolumeError) -> VolumeError:
@@ -139,7 +139,7 @@ class Host:
         self.handlers: Handlers | None = None
 
     async def serve(self, address: str, handlers: Handlers) -> Server:
-        assert host_of(address) == self.name
+        assert self.network.host_of(address) == self.name
         if self.handlers is not None:
             raise OSError(f"listen at {address}: address in use")
         self.handlers = handlers
@@ -149,7 +149,7 @@ class Host:
         doing = f"{method} at {address}"
         if len(request) > MESSAGE_BYTES_MAX:
             raise InvalidRequest(f"{doing}: {len(request)} bytes")
-        network, target = self.network, host_of(address)
+        network, target = self.network, self.network.host_of(address)
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         serving: list[asyncio.Task[None]] = []
         for _ in range(2 if network.repeats() else 1):
@@ -180,7 +180,9 @@ class Host:
         host = self.network.listening(address)
         if host is None or host.handlers is None:
             self._reply(
-                answer, host_of(address), PeerUnavailable(f"{method} at {address}: connection refused")
+                answer,
+                self.network.host_of(address),
+                PeerUnavailable(f"{method} at {address}: connection refused"),
             )
             return
         handler = host.handlers.unary.get(method)
@@ -436,7 +438,7 @@ class _Connection:
     def __init__(self, client: Host, address: str, method: str) -> None:
         self.network = client.network
         self.client = client
-        self.server_name = host_of(address)
+        self.server_name = self.network.host_of(address)
         self.doing = f"{method} at {address}"
         self.near = _End(self, client.name, self.server_name)
         self.far = _End(self, self.server_name, client.name)

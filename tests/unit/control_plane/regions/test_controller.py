@@ -1,0 +1,157 @@
+"""Two regions of a global database, each with a real control plane, in virtual time."""
+
+import asyncio
+from itertools import count
+
+import pytest
+
+from clients.regions import FIRST_REGION_STATE
+from proto.regions_pb2 import (
+    CatchUpRequest,
+    JoinRequest,
+    LeaveRequest,
+    PromoteRequest,
+    Region,
+    SwitchoverRequest,
+)
+from tests.unit.control_plane.simulated_deployment import Deployment, World, eventually, simulated
+from volume.errors import InvalidRequest, VolumeBusy
+
+
+def accepts_writes(region: Deployment) -> bool:
+    return any(each.accepts_writes for each in region.processes())
+
+
+async def global_database(world: World) -> tuple[Deployment, Deployment]:
+    """Deploy the primary region `east` with one row, and the secondary region `west`."""
+    east = await world.deploy()
+    await east.insert("first")
+    west_control = east.control.replace("10.1.", "10.2.")
+    joined = await east.ask(
+        JoinRequest(
+            region=Region(name="west", sql="west:5440", control=west_control),
+            primary=Region(name="east", sql="east:5440", control=east.control),
+        )
+    )
+    west = await world.deploy(files={FIRST_REGION_STATE: joined.SerializeToString()})
+    await west.ask(CatchUpRequest())
+    assert (west.rows(), accepts_writes(west)) == (["first"], False)
+    return east, west
+
+
+def forbid_two_primaries(world: World) -> None:
+    def check() -> None:
+        assert sum(map(accepts_writes, world.deployments)) <= 1, "two regions accept writes"
+
+    world.invariants.append(check)
+
+
+def partition(world: World, east: Deployment, west: Deployment) -> None:
+    world.network.cut(east.control, west.control)
+    world.network.cut(west.control, east.control)
+
+
+async def until_replicating(primary: Deployment, secondary: Deployment) -> None:
+    """Wait until a new row of the primary has reached the secondary."""
+    await eventually(lambda: accepts_writes(primary))
+    await primary.insert(f"row {len(primary.rows())}")
+    await eventually(lambda: secondary.rows() == primary.rows())
+    assert not accepts_writes(secondary)
+
+
+async def start_lagging_switchover(world: World, primary: Deployment, asked: Deployment) -> asyncio.Task:
+    """Start a switchover in which the secondary passes the first lag check, and then lacks the last commit."""
+    world.replicates = False
+    primary.writer().last_row = "last"
+    switchover = asyncio.create_task(asked.ask(SwitchoverRequest()))
+    await eventually(lambda: not accepts_writes(primary))
+    return switchover
+
+
+@simulated
+async def test_a_switchover_waits_for_the_secondary_and_loses_no_commit(world):
+    east, west = await global_database(world)
+    forbid_two_primaries(world)
+    switchover = await start_lagging_switchover(world, east, asked=west)
+    await asyncio.sleep(0.5)
+    assert not (switchover.done() or accepts_writes(east) or accepts_writes(west))
+
+    world.replicates = True
+    await switchover
+    await until_replicating(west, east)
+    assert west.rows()[:2] == ["first", "last"]
+
+
+@simulated
+async def test_a_switchover_to_a_secondary_that_becomes_unreachable_is_rolled_back(world):
+    east, west = await global_database(world)
+    forbid_two_primaries(world)
+    switchover = await start_lagging_switchover(world, east, asked=east)
+    partition(world, east, west)
+    with pytest.raises(VolumeBusy, match="east remains the primary, because west is not catching up"):
+        await switchover
+    await eventually(lambda: accepts_writes(east))
+    assert east.rows() == ["first", "last"]
+
+
+@simulated
+async def test_an_interrupted_switchover_leaves_exactly_one_primary(world):
+    east, west = await global_database(world)
+    forbid_two_primaries(world)
+    for writes in count(1):
+        assert await east.interrupt(east.ask(SwitchoverRequest()), writes)
+        if (await east.status()).regions.primary == "west":
+            break
+        await until_replicating(east, west)
+    assert writes > 2, "a crash came while the primary had stopped writing"
+    await until_replicating(west, east)
+
+
+@simulated
+async def test_the_old_primary_fails_back_and_keeps_its_lost_commits_in_a_snapshot(world):
+    east, west = await global_database(world)
+    with pytest.raises(InvalidRequest, match="the primary east is reachable"):
+        await west.ask(PromoteRequest())
+    await asyncio.sleep(1)
+    partition(world, east, west)
+    await asyncio.sleep(0.2)
+    await east.insert("lost")
+    await west.ask(PromoteRequest(force=True))
+    await eventually(lambda: accepts_writes(west))
+
+    world.network.heal()
+    crashes = 0
+    while await east.interrupt(eventually(lambda: east.rows() == ["first"]), after_writes=crashes + 1):
+        crashes += 1
+    assert crashes >= 2, "one crash came after the snapshot, and before the backtrack"
+    await until_replicating(west, east)
+    assert list((await east.status()).regions.lost) == ["lost-2"]
+    await east.clone("salvage", source="lost-2")
+    assert east.rows("salvage") == ["first", "lost"]
+
+
+@simulated
+async def test_a_primary_that_was_down_during_a_promotion_never_accepts_writes_again(world):
+    east, west = await global_database(world)
+    await east.crash_control_plane()
+    await east.agents["m1"].crash()
+    await west.ask(PromoteRequest())
+    await eventually(lambda: accepts_writes(west))
+
+    forbid_two_primaries(world)
+    west.freeze_control_plane(1.0)  # so that east's writer could start before the regions have met
+    await east.start_control_plane()
+    east.start_machine("m1")
+    await until_replicating(west, east)
+    assert not (await east.status()).regions.lost
+
+
+@simulated
+async def test_a_secondary_that_leaves_accepts_writes_and_stops_replicating(world):
+    east, west = await global_database(world)
+    await west.ask(LeaveRequest())
+    assert not (await east.status()).HasField("regions")
+    await east.insert("east only")
+    await west.insert("west only")
+    await asyncio.sleep(0.5)
+    assert (east.rows(), west.rows()) == (["first", "east only"], ["first", "west only"])
