@@ -14,8 +14,8 @@ ROWS = 300
 OF_CLUSTER = [{"Name": "DBClusterIdentifier", "Value": "billed"}]
 
 
-def billed(cluster):
-    (found,) = json.loads(cluster.must("bill", "--json", "--cluster", "billed"))["clusters"]
+def billed(cluster, name="billed"):
+    (found,) = json.loads(cluster.must("bill", "--json", "--cluster", name))["clusters"]
     return found
 
 
@@ -33,18 +33,23 @@ def values(cloudwatch, *asked, **more):
     return reply["MetricDataResults"][0]["Values"]
 
 
-@pytest.fixture(scope="module")
-def loaded(cluster):
-    """The writes of the cluster `billed` before its load."""
-    cluster.must("clone", "billed")
-    cluster.until(lambda: billed(cluster)["instances"])
-    before = billed(cluster)["writes"]
-    with cluster.writer_of("billed")() as connection:
+def clone_with_load(cluster, name):
+    cluster.must("clone", name)
+    cluster.until(lambda: billed(cluster, name)["instances"])
+    before = billed(cluster, name)["writes"]
+    with cluster.writer_of(name)() as connection:
         connection.execute("CREATE TABLE billed (n int)")
         for number in range(ROWS):
             connection.execute("INSERT INTO billed VALUES (%s)", [number])
-    cluster.until(lambda: billed(cluster)["writes"] >= before + ROWS)
-    return before
+    cluster.until(lambda: billed(cluster, name)["writes"] >= before + ROWS)
+
+
+@pytest.fixture(scope="module")
+def loaded(cluster):
+    """The cluster `billed` exists, and has written ROWS rows."""
+    clone_with_load(cluster, "billed")
+    yield
+    cluster.must("delete", "billed")
 
 
 @pytest.fixture(params=["json", "query"])
@@ -103,18 +108,19 @@ def test_cloudwatch_says_what_it_lacks(cloudwatch):
 
 
 @pytest.mark.usefixtures("mended")
-def test_the_bill_outlasts_the_control_plane_and_the_cluster(cluster, loaded, rds):
-    (instance,) = billed(cluster)["instances"]
+def test_the_bill_outlasts_the_control_plane_and_the_cluster(cluster, rds):
+    clone_with_load(cluster, name := "invoiced")
+    (instance,) = billed(cluster, name)["instances"]
     assert (instance["class"], instance["seconds"]) == ("db.r6g.large", 600)
     rds.modify_db_instance(DBInstanceIdentifier=instance["name"], DBInstanceClass="db.r6g.xlarge")
-    cluster.until(lambda: len(billed(cluster)["instances"]) == 2)
-    before = billed(cluster)
+    cluster.until(lambda: len(billed(cluster, name)["instances"]) == 2)
+    before = billed(cluster, name)
     cluster.kill("control")
     cluster.up()
-    after = billed(cluster)
+    after = billed(cluster, name)
     assert before["writes"] <= after["writes"] < before["writes"] + ROWS
-    cluster.must("delete", "billed")
-    last = billed(cluster)
+    cluster.must("delete", name)
+    last = billed(cluster, name)
     assert last["deleted"] and last["writes"] >= after["writes"] and last["instances"] == before["instances"]
     assert Decimal(last["projected"]["standard"]) == Decimal("0.04") + Decimal("0.09")
-    assert "billed (deleted)" in cluster.must("bill")
+    assert "invoiced (deleted)" in cluster.must("bill")

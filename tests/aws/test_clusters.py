@@ -2,6 +2,7 @@
 
 import http.client
 import socket
+from contextlib import contextmanager
 
 import psycopg
 import pytest
@@ -56,52 +57,72 @@ def add_group(rds, name, family="aurora-postgresql17"):
     )
 
 
-def test_the_life_of_a_cluster(cluster, rds):
-    add_group(rds, "life")
-    rds.create_db_cluster(DBClusterIdentifier="Life", DBClusterParameterGroupName="life", **NEW)
-    wait(rds, "db_cluster_available", DBClusterIdentifier="LIFE")
-    add_instance(rds, "life", "life-a")
-    add_instance(rds, "life", "life-b", AvailabilityZone="us-west-2c", PromotionTier=7)
-    wait(
-        rds, "db_instance_available", Filters=[{"Name": "db-cluster-id", "Values": [arn("cluster", "life")]}]
-    )
-    assert "az3" in next(
-        line for line in cluster.must("status", "--cluster", "life").splitlines() if "life-b" in line
-    )
-    with connect(rds, "life") as writer:
+@contextmanager
+def cluster_with_reader(rds, name):
+    """A cluster with a parameter group of the same name, the instances NAME-a and NAME-b, and a table."""
+    add_group(rds, name)
+    rds.create_db_cluster(DBClusterIdentifier=name.title(), DBClusterParameterGroupName=name, **NEW)
+    wait(rds, "db_cluster_available", DBClusterIdentifier=name.upper())
+    add_instance(rds, name, f"{name}-a")
+    add_instance(rds, name, f"{name}-b", AvailabilityZone="us-west-2c", PromotionTier=7)
+    wait(rds, "db_instance_available", Filters=[{"Name": "db-cluster-id", "Values": [arn("cluster", name)]}])
+    with connect(rds, name) as writer:
         writer.execute("CREATE TABLE kept AS SELECT 42 AS answer")
+    yield name
+    rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True, DeleteDBInstances=True)
+    wait(rds, "db_cluster_deleted", DBClusterIdentifier=name)
+    rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName=name)
 
-    set_parameter(rds, "life", "max_connections", "123")
-    wait(rds, "db_cluster_available", DBClusterIdentifier="life")
-    members = described(rds, "life")["DBClusterMembers"]
+
+@pytest.fixture(scope="module")
+def pair(rds):
+    with cluster_with_reader(rds, "pair") as name:
+        yield name
+
+
+def test_an_instance_gets_the_zone_and_the_tier_of_its_request(cluster, rds, pair):
+    lines = cluster.must("status", "--cluster", pair).splitlines()
+    assert "az3" in next(line for line in lines if "pair-b" in line)
+    members = described(rds, pair)["DBClusterMembers"]
     assert [(each["IsClusterWriter"], each["PromotionTier"]) for each in members] == [(True, 1), (False, 7)]
-    assert members[0]["DBClusterParameterGroupStatus"] == "pending-reboot"
-    rds.reboot_db_instance(DBInstanceIdentifier="life-a")
-    wait(rds, "db_instance_available", DBInstanceIdentifier="life-a")
-    with connect(rds, "life") as writer:
+
+
+def test_a_static_parameter_applies_after_a_reboot(rds, pair):
+    set_parameter(rds, pair, "max_connections", "123")
+    wait(rds, "db_cluster_available", DBClusterIdentifier=pair)
+    assert described(rds, pair)["DBClusterMembers"][0]["DBClusterParameterGroupStatus"] == "pending-reboot"
+    rds.reboot_db_instance(DBInstanceIdentifier="pair-a")
+    wait(rds, "db_instance_available", DBInstanceIdentifier="pair-a")
+    with connect(rds, pair) as writer:
         assert writer.execute("SHOW max_connections").fetchone() == ("123",)
 
-    with refused("InvalidDBParameterGroupState", "life"):
-        rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName="life")
-    with refused("InvalidDBClusterStateFault", "life-a, life-b"):
-        rds.delete_db_cluster(DBClusterIdentifier="life", SkipFinalSnapshot=True)
-    rds.delete_db_instance(DBInstanceIdentifier="life-a")
-    wait(rds, "db_instance_deleted", DBInstanceIdentifier="life-a")
-    rds.modify_db_cluster(
-        DBClusterIdentifier="life", MasterUserPassword="another one", DeletionProtection=True
-    )
-    wait(rds, "db_instance_available", DBInstanceIdentifier="life-b")
-    with connect(rds, "life", "another one") as writer:
-        assert writer.execute("UPDATE kept SET answer = answer + 1 RETURNING answer").fetchone() == (43,)
 
+def test_a_group_or_a_cluster_that_is_in_use_cannot_be_deleted(rds, pair):
+    with refused("InvalidDBParameterGroupState", pair):
+        rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName=pair)
+    with refused("InvalidDBClusterStateFault", "pair-a, pair-b"):
+        rds.delete_db_cluster(DBClusterIdentifier=pair, SkipFinalSnapshot=True)
+
+
+def test_a_protected_cluster_cannot_be_deleted(rds, pair):
+    rds.modify_db_cluster(DBClusterIdentifier=pair, DeletionProtection=True)
     with refused("InvalidParameterCombination", "deletion protection"):
-        rds.delete_db_cluster(DBClusterIdentifier="life", SkipFinalSnapshot=True, DeleteDBInstances=True)
-    rds.modify_db_cluster(DBClusterIdentifier="life", DeletionProtection=False)
-    stored = b"".join(file.read_bytes() for file in cluster.folder.data_dir("control").glob("metadata.db*"))
-    assert b"keeper" in stored and PASSWORD.encode() not in stored and b"another one" not in stored
-    rds.delete_db_cluster(DBClusterIdentifier="life", SkipFinalSnapshot=True, DeleteDBInstances=True)
-    wait(rds, "db_cluster_deleted", DBClusterIdentifier="life")
-    rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName="life")
+        rds.delete_db_cluster(DBClusterIdentifier=pair, SkipFinalSnapshot=True, DeleteDBInstances=True)
+    rds.modify_db_cluster(DBClusterIdentifier=pair, DeletionProtection=False)
+
+
+def test_a_new_password_reaches_the_successor_of_a_deleted_writer_and_is_not_stored(cluster, rds):
+    with cluster_with_reader(rds, "heir") as name:
+        rds.delete_db_instance(DBInstanceIdentifier="heir-a")
+        wait(rds, "db_instance_deleted", DBInstanceIdentifier="heir-a")
+        rds.modify_db_cluster(DBClusterIdentifier=name, MasterUserPassword="another one")
+        wait(rds, "db_instance_available", DBInstanceIdentifier="heir-b")
+        with connect(rds, name, "another one") as writer:
+            assert writer.execute("UPDATE kept SET answer = answer + 1 RETURNING answer").fetchone() == (43,)
+        stored = b"".join(
+            file.read_bytes() for file in cluster.folder.data_dir("control").glob("metadata.db*")
+        )
+        assert b"keeper" in stored and PASSWORD.encode() not in stored and b"another one" not in stored
 
 
 def test_a_copy_has_only_the_parameters_that_its_request_names(cluster, rds):

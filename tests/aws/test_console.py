@@ -254,8 +254,12 @@ def test_it_continues_after_the_control_plane_was_away(cluster, page):
     page.sees("#summary .state", "writer ")
 
 
-def test_signing_out(page):
+def test_signing_out(cluster, page):
     page.press("Sign out")
     page.sees("#locked", "not signed in")
     page.screenshot("locked")
     assert "az1" not in page.driver.page_source
+
+    page.driver.get("about:blank")  # otherwise only the fragment of the URL would change
+    page.driver.get(link_of(cluster))
+    page.one("#link.good")

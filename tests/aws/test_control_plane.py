@@ -14,27 +14,41 @@ from volume.errors import InvalidRequest, RecordChanged
 LONGEST = "plane-" + "x" * 57
 
 
-def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cluster):
+@pytest.fixture
+def empty(cluster):
+    """The name of a cluster without instances."""
+    Plane(cluster).ask(pb.MakeClusterRequest(name="plane-empty"))
+    yield "plane-empty"
+    cluster.must("delete", "plane-empty")
+
+
+def test_a_snapshot_with_an_outdated_record_is_refused(cluster, empty):
+    plane = Plane(cluster)
+    with pytest.raises(RecordChanged):
+        plane.ask(
+            pb.MakeSnapshotRequest(name="plane-s", source=empty, record=[pb.Record(key="k", version=3)])
+        )
+    assert not plane.find("plane-s")
+
+
+def test_an_invalid_instance_name_is_refused(cluster, empty):
+    plane = Plane(cluster)
+    for name in ("s1", "az2", "api", "db1", "../x", LONGEST + "x"):
+        with pytest.raises(InvalidRequest, match="name"):
+            plane.ask(pb.MakeInstanceRequest(cluster=empty, name=name))
+
+
+def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cluster, empty):
     plane = Plane(cluster)
     while abs((port := free_ports(4)) - cluster.port) < 50:
         pass  # the cluster keeps some ports on which nobody listens yet
     record = pb.Record(key="plane:a", json="{}", cluster="plane-a")
-    plane.ask(pb.MakeClusterRequest(name="plane-empty"))
-    with pytest.raises(RecordChanged):
-        plane.ask(
-            pb.MakeSnapshotRequest(
-                name="plane-s", source="plane-empty", record=[pb.Record(key="k", version=3)]
-            )
-        )
-    plane.ask(pb.MakeSnapshotRequest(name="plane-s", source="plane-empty"))
+    plane.ask(pb.MakeSnapshotRequest(name="plane-s", source=empty))
     plane.ask(pb.MakeClusterRequest(name="plane-a", source="plane-s", port=port, record=[record]))
     made = plane.find("plane-a")
     assert (made.is_snapshot, made.source, plane.find("plane-s").is_snapshot) == (False, "plane-s", True)
     assert made.endpoint.endswith(f".1:{port}") and made.reader_endpoint.endswith(f".2:{port}")
 
-    for name in ("s1", "az2", "api", "db1", "../x", LONGEST + "x"):
-        with pytest.raises(InvalidRequest, match="name"):
-            plane.ask(pb.MakeInstanceRequest(cluster="plane-a", name=name))
     for name in ("plane-first", LONGEST):
         record = pb.Record(key=f"plane:{name}", json="{}", instance=name)
         plane.ask(pb.MakeInstanceRequest(cluster="plane-a", name=name, record=[record]))
@@ -54,7 +68,7 @@ def test_a_cluster_keeps_its_data_and_address_while_its_instances_come_and_go(cl
     plane.ask(pb.MakeInstanceRequest(cluster="plane-a", name="plane-last"))
     assert plane.value(moved, "SELECT n FROM t") == 7
 
-    for name in ("plane-a", "plane-s", "plane-empty"):
+    for name in ("plane-a", "plane-s"):
         cluster.must("delete", name)
     assert plane.keys() == []
     told = plane.ask(pb.GetEventsRequest(), pb.GetEventsReply).event

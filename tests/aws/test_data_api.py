@@ -48,7 +48,10 @@ def db(request):
     return request.getfixturevalue(request.param)
 
 
-def test_values_come_back_as_they_were_sent(db):
+@pytest.fixture
+def values(db):
+    """The values of the only row of the table `kinds`, which has a column of each common type."""
+    db.execute("DROP TABLE IF EXISTS kinds")
     blob, moment = ("bytea", "timestamp(3)") if db.engine == "postgresql" else ("blob", "datetime(3)")
     db.execute(
         f"CREATE TABLE kinds (a boolean, b bigint NOT NULL, c double precision, d varchar(50), e {blob},"
@@ -67,10 +70,16 @@ def test_values_come_back_as_they_were_sent(db):
     }
     insert = f"INSERT INTO kinds VALUES ({', '.join(f':{name}' for name in values)})"
     assert db.execute(insert, parameters=parameters(**values))["numberOfRecordsUpdated"] == 1
+    return values
+
+
+def test_values_come_back_as_they_were_sent(db, values):
     sent = [each[1] if isinstance(each, tuple) else each for each in values.values()]
     found = db.rows("SELECT * FROM kinds WHERE d = :d LIMIT :n", d=values["d"], n=1)
     assert found == [sent] and found[0][0] is True
 
+
+def test_an_empty_result_has_column_metadata(db, values):
     empty = db.execute("SELECT b, f AS price FROM kinds WHERE b = 0", includeResultMetadata=True)
     b, f = empty["columnMetadata"]
     assert empty["records"] == [] and b["typeName"] == ("int8" if db.engine == "postgresql" else "BIGINT")
@@ -82,6 +91,8 @@ def test_values_come_back_as_they_were_sent(db):
         2,
     )
 
+
+def test_records_are_formatted_as_json(db, values):
     options = {"decimalReturnType": "DOUBLE_OR_LONG", "longReturnType": "STRING"}
     formatted = db.execute("SELECT b, f, k FROM kinds", formatRecordsAs="JSON", resultSetOptions=options)
     assert json.loads(formatted["formattedRecords"]) == [{"b": str(-(2**63)), "f": 12.5, "k": None}]

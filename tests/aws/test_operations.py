@@ -84,7 +84,10 @@ def shop(rds):
     delete(rds, NAME)
 
 
-def test_a_snapshot_its_copy_and_a_final_snapshot_have_their_rows(rds, shop, cluster):
+@pytest.fixture
+def snapshot_copy(rds, shop):
+    """The snapshot `ops-copy`, a copy of a deleted one. Its table `kept` has the row 1."""
+    sql(shop, "DROP TABLE IF EXISTS kept")
     sql(shop, "CREATE TABLE kept AS SELECT 1 AS n")
     made = rds.create_db_cluster_snapshot(DBClusterIdentifier=NAME, DBClusterSnapshotIdentifier="Ops-First")
     sql(shop, "INSERT INTO kept VALUES (2)")
@@ -98,6 +101,12 @@ def test_a_snapshot_its_copy_and_a_final_snapshot_have_their_rows(rds, shop, clu
     )
     rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier="ops-first")
     wait(rds, "db_cluster_snapshot_deleted", DBClusterSnapshotIdentifier="ops-first")
+    yield
+    rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier="ops-copy")
+    wait(rds, "db_cluster_snapshot_deleted", DBClusterSnapshotIdentifier="ops-copy")
+
+
+def test_snapshots_of_the_api_and_of_the_command_line_are_listed(rds, snapshot_copy, cluster):
     cluster.must("snapshot", "ops-by-hand", "--cluster", NAME)
     found = rds.describe_db_cluster_snapshots(DBClusterIdentifier=NAME)["DBClusterSnapshots"]
     assert [
@@ -106,6 +115,10 @@ def test_a_snapshot_its_copy_and_a_final_snapshot_have_their_rows(rds, shop, clu
         ("ops-by-hand", "owner", []),
         ("ops-copy", "owner", []),
     ]
+    rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier="ops-by-hand")
+
+
+def test_a_snapshot_keeps_its_attributes(rds, snapshot_copy):
     rds.modify_db_cluster_snapshot_attribute(
         DBClusterSnapshotIdentifier="ops-copy", AttributeName="restore", ValuesToAdd=["all"]
     )
@@ -114,6 +127,8 @@ def test_a_snapshot_its_copy_and_a_final_snapshot_have_their_rows(rds, shop, clu
         {"AttributeName": "restore", "AttributeValues": ["all"]}
     ]
 
+
+def test_a_copied_snapshot_and_a_final_snapshot_have_their_rows(rds, snapshot_copy):
     restore = {"DBClusterIdentifier": "ops-restored", "Engine": ENGINE}
     with refused("InvalidParameterValue", ENGINE):
         rds.restore_db_cluster_from_snapshot(
@@ -129,8 +144,7 @@ def test_a_snapshot_its_copy_and_a_final_snapshot_have_their_rows(rds, shop, clu
     restored = opened(rds, rds.restore_db_cluster_from_snapshot(**restore, SnapshotIdentifier="ops-final"))
     assert sql(restored, "SELECT n FROM kept ORDER BY n") == [1, 3]
     delete(rds, "ops-restored")
-    for name in ("ops-by-hand", "ops-copy", "ops-final"):
-        rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier=name)
+    rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier="ops-final")
 
 
 def test_a_restore_has_the_rows_of_its_time(rds, shop):
@@ -181,57 +195,77 @@ def test_branches_go_their_own_way_and_end(rds, shop, cluster):
     cluster.until(lambda: not cluster.spec().instances_of("ops.brief"))
 
 
-def test_endpoints_lead_to_their_members_through_a_failover(rds, shop, cluster):
-    def reached(host, connections=1):
-        """The instances that connections at the same time lead to."""
-        try:
-            held = [connect(shop | {"Endpoint": host}) for _ in range(connections)]
-        except psycopg.OperationalError:
-            return set()
-        found = {each.execute(WHO).fetchone()[0] for each in held}
-        for each in held:
-            each.close()
-        return found
+def reached(shop, host, connections=1):
+    """The instances that connections at the same time lead to."""
+    try:
+        held = [connect(shop | {"Endpoint": host}) for _ in range(connections)]
+    except psycopg.OperationalError:
+        return set()
+    found = {each.execute(WHO).fetchone()[0] for each in held}
+    for each in held:
+        each.close()
+    return found
 
-    def endpoint(name, **more):
-        return rds.create_db_cluster_endpoint(
-            DBClusterIdentifier=NAME, DBClusterEndpointIdentifier=name, **more
-        )
 
+def add_endpoint(rds, name, **more):
+    return rds.create_db_cluster_endpoint(DBClusterIdentifier=NAME, DBClusterEndpointIdentifier=name, **more)
+
+
+@pytest.fixture
+def endpoints(rds, shop, cluster):
+    """Two custom endpoints that serve: one for all instances, and one for the readers among them."""
     writer, reader = roles(rds)
-    everyone = endpoint("ops-any", EndpointType="ANY", Tags=TAGS)
-    readers = endpoint("ops-readers", EndpointType="READER", StaticMembers=[writer, reader])
-    cluster.until(lambda: reached(everyone["Endpoint"], 2) == {writer, reader})
-    cluster.until(lambda: reached(readers["Endpoint"], 2) == {reader})
-    assert reached(shop["ReaderEndpoint"]) == {reader}
+    everyone = add_endpoint(rds, "ops-any", EndpointType="ANY", Tags=TAGS)
+    readers = add_endpoint(rds, "ops-readers", EndpointType="READER", StaticMembers=[writer, reader])
+    cluster.until(lambda: reached(shop, everyone["Endpoint"], 2) == {writer, reader})
+    cluster.until(lambda: reached(shop, readers["Endpoint"], 2) == {reader})
+    yield everyone, readers
+    for name in ("ops-any", "ops-readers"):
+        rds.delete_db_cluster_endpoint(DBClusterEndpointIdentifier=name)
+    cluster.until(lambda: not reached(shop, everyone["Endpoint"]))
+    left = rds.describe_db_cluster_endpoints(DBClusterIdentifier=NAME)["DBClusterEndpoints"]
+    assert [each["EndpointType"] for each in left] == ["READER", "WRITER"]
+
+
+def test_custom_endpoints_are_described_with_their_tags(rds, endpoints):
+    everyone, readers = endpoints
     assert set(described(rds)["CustomEndpoints"]) == {everyone["Endpoint"], readers["Endpoint"]}
     assert rds.list_tags_for_resource(ResourceName=everyone["DBClusterEndpointArn"])["TagList"] == TAGS
-    with refused("InvalidParameterValue", "not of ops"):
-        endpoint("ops-foreign", EndpointType="ANY", StaticMembers=["db1"])
 
+
+def test_an_endpoint_refuses_an_instance_of_another_cluster(rds, shop):
+    with refused("InvalidParameterValue", "not of ops"):
+        add_endpoint(rds, "ops-foreign", EndpointType="ANY", StaticMembers=["db1"])
+
+
+def test_endpoints_lead_to_their_members_through_a_failover(rds, shop, cluster, endpoints):
+    (_, readers), (writer, reader) = endpoints, roles(rds)
+    assert reached(shop, shop["ReaderEndpoint"]) == {reader}
     sql(shop, "CREATE TABLE moved AS SELECT 1 AS n")
     with refused("InvalidDBInstanceState"):
         rds.failover_db_cluster(DBClusterIdentifier=NAME, TargetDBInstanceIdentifier=writer)
     rds.failover_db_cluster(DBClusterIdentifier=NAME)
     assert roles(rds) == [reader, writer]
-    assert reached(shop["Endpoint"]) == {reader}
+    assert reached(shop, shop["Endpoint"]) == {reader}
     assert sql(shop, "UPDATE moved SET n = n + 1 RETURNING n") == [2]
     assert reader in events(rds, EventCategories=["failover"])[-1]["Message"]
-    cluster.until(lambda: reached(readers["Endpoint"], 2) == {writer})
+    cluster.until(lambda: reached(shop, readers["Endpoint"], 2) == {writer})
 
+
+def test_the_api_and_the_command_line_change_the_members_of_an_endpoint(rds, shop, cluster, endpoints):
+    (everyone, _), (writer, reader) = endpoints, roles(rds)
     changed = rds.modify_db_cluster_endpoint(DBClusterEndpointIdentifier="ops-any", ExcludedMembers=[writer])
     assert changed["Endpoint"] == everyone["Endpoint"]
-    cluster.until(lambda: reached(everyone["Endpoint"], 2) == {reader})
+    cluster.until(lambda: reached(shop, everyone["Endpoint"], 2) == {reader})
     cluster.must("endpoints", "--cluster", NAME, "--add", "ops-any", "--only", writer)
-    cluster.until(lambda: reached(everyone["Endpoint"], 2) == {writer})
+    cluster.until(lambda: reached(shop, everyone["Endpoint"], 2) == {writer})
+
+
+def test_a_recreated_endpoint_has_no_tags(rds, cluster, endpoints):
+    everyone, _ = endpoints
     cluster.must("endpoints", "--cluster", NAME, "--remove", "ops-any")
-    endpoint("ops-any", EndpointType="ANY")
+    add_endpoint(rds, "ops-any", EndpointType="ANY")
     assert rds.list_tags_for_resource(ResourceName=everyone["DBClusterEndpointArn"])["TagList"] == []
-    for name in ("ops-any", "ops-readers"):
-        rds.delete_db_cluster_endpoint(DBClusterEndpointIdentifier=name)
-    cluster.until(lambda: not reached(everyone["Endpoint"]))
-    left = rds.describe_db_cluster_endpoints(DBClusterIdentifier=NAME)["DBClusterEndpoints"]
-    assert [each["EndpointType"] for each in left] == ["READER", "WRITER"]
 
 
 def test_a_backtrack_brings_a_dropped_table_back(rds, shop):

@@ -53,7 +53,8 @@ def test_settings_apply_at_once_or_after_a_reboot(own):
 
 def test_a_setting_that_stops_the_start_is_left_out(own):
     writer = own.writer()
-    own.choose(work_mem="7MB", max_connections="600", shared_preload_libraries="missing")
+    unchanged = own.sql("SHOW max_connections")
+    own.choose(work_mem="7MB", max_connections=unchanged, shared_preload_libraries="missing")
     own.fail_over()
     assert own.writer() != writer
     assert _everywhere(own, "SHOW work_mem") == {"7MB"}

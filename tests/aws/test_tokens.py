@@ -99,6 +99,10 @@ def test_the_admin_uses_tokens_once_it_grants_itself_the_role(own):
     own.modify(EnableIAMDatabaseAuthentication=False)
     assert _admits(own) and not _admits(own, password=_token(own, ADMIN))
 
+    own.sql(f"REVOKE rds_iam FROM {ADMIN}")
+    own.modify(EnableIAMDatabaseAuthentication=True)
+    own.cluster.until(lambda: _admits(own) and _admits(own, user="jane", password=_token(own)))
+
 
 @pytest.mark.usefixtures("mended")
 def test_the_first_cluster_takes_tokens_without_a_restart(cluster, rds):

@@ -31,6 +31,7 @@ def test_only_a_session_that_is_known_outlives_its_writer(cluster):
         busy.socket.sendall(message(b"Q", b"SELECT pg_sleep(100)\0"))
         cluster.until(lambda: cluster.direct("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
 
+        moved, ended = cluster.metric("moved"), cluster.metric("ended")
         cluster.crash_engine()
 
         state = "SELECT current_setting('app.tenant'), current_setting('work_mem'), current_user::text"
@@ -44,7 +45,7 @@ def test_only_a_session_that_is_known_outlives_its_writer(cluster):
         assert open_one.query("COMMIT") == ["ROLLBACK", "I"]
         assert open_one.answer() == ["08006", "closed"]
     assert cluster.direct("SELECT * FROM t") == []
-    assert (cluster.metric("moved"), cluster.metric("ended")) == (1, 3)
+    assert (cluster.metric("moved"), cluster.metric("ended")) == (moved + 1, ended + 3)
 
 
 @pytest.mark.parametrize(

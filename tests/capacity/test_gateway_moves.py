@@ -301,7 +301,7 @@ def test_connections_to_a_frozen_writer_are_closed(cluster):
         cluster.until_asked(pid_of(idle))
         cluster.pause(frozen := cluster.writer())
         try:
-            assert busy.query("INSERT INTO numbered DEFAULT VALUES") == ["08007", "closed"]
+            assert busy.query("INSERT INTO acknowledged VALUES (-3, 0)") == ["08007", "closed"]
             assert value(idle, "SELECT pg_is_in_recovery()") is False
         finally:
             cluster.resume(frozen)
@@ -339,34 +339,53 @@ def test_ten_thousand_idle_clients(cluster):
         assert [each.query("SELECT 1") for each in clients[::100]] == [["1", "SELECT 1", "I"]] * 100
 
 
-def test_scram_and_tls_outlive_a_failover(cluster):
-    def enter(**more):
-        return cluster.session(**{"user": "boss", "password": "it's a secret", **more})
+def _log_in(cluster, **more):
+    return cluster.session(**{"user": "boss", "password": "it's a secret", **more})
 
-    def is_refused(words, **more):
-        try:
-            enter(**more).close()
-        except psycopg.OperationalError as error:
-            return words in str(error)
-        return False
 
-    cluster.change(user="boss", password="it's a secret")
-    cluster.until(lambda: is_refused("password authentication failed", password="wrong", sslmode="require"))
-    cluster.until(lambda: not is_refused("failed"))
+def _is_refused(cluster, words, **more):
+    try:
+        _log_in(cluster, **more).close()
+    except psycopg.OperationalError as error:
+        return words in str(error)
+    return False
+
+
+@pytest.fixture
+def secured(tmp_path):
+    """A cluster with a master user and TLS. It is not shared, because its tests change who may log in."""
+    cluster = Gated(tmp_path)
+    try:
+        cluster.up("--readers", "1")
+        cluster.change(user="boss", password="it's a secret")
+        cluster.until(
+            lambda: _is_refused(
+                cluster, "password authentication failed", password="wrong", sslmode="require"
+            )
+        )
+        cluster.until(lambda: not _is_refused(cluster, "failed"))
+        yield cluster
+    finally:
+        cluster.down()
+
+
+def test_scram_and_tls_outlive_a_failover(secured):
+    cluster = secured
     with (
-        enter(sslmode="disable") as plain,
-        enter(channel_binding="require") as bound,
-        enter(sslmode="require", sslnegotiation="direct") as direct,
+        _log_in(cluster, sslmode="disable") as plain,
+        _log_in(cluster, channel_binding="require") as bound,
+        _log_in(cluster, sslmode="require", sslnegotiation="direct") as direct,
     ):
         _fail_over(cluster)
         has_tls = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
         assert [value(each, has_tls) for each in (plain, bound, direct)] == [False, True, True]
         assert _cancels(cluster, bound)
     cluster.change(settings=clusters_pb2.ChangeClusterRequest.Settings(all={"rds.force_ssl": "1"}))
-    cluster.until(lambda: is_refused("pg_hba.conf rejects", sslmode="disable"))
+    cluster.until(lambda: _is_refused(cluster, "pg_hba.conf rejects", sslmode="disable"))
 
 
-def test_a_token_passes_through(cluster):
+def test_a_token_passes_through(secured):
+    cluster = secured
     cluster.change(tokens=True)
     cluster.until(
         lambda: cluster.direct(

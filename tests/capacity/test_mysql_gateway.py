@@ -220,6 +220,7 @@ def test_garbage_and_half_packets_end_only_their_own_connection(cluster):
 
 
 def test_a_switchover_takes_the_state_along_or_ends_the_session(cluster):
+    cluster.until(lambda: not cluster.unequal_readers())
     with ExitStack() as stack:
         sessions = {text: stack.enter_context(cluster.session()) for text in (*_MOVES, *_STAYS)}
         for text, session in sessions.items():
@@ -367,3 +368,4 @@ def test_a_session_outlives_a_pause_and_only_a_login_or_a_statement_wakes(cluste
         assert ask(session, "SELECT @kept") == [(7,)]
     cluster.until(is_paused)
     assert cluster.admin("SELECT 1") == [(1,)]
+    cluster.must("capacity", "--min", "0.5", "--gateway")  # the other tests need no auto-pause

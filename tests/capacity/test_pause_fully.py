@@ -4,6 +4,7 @@ import json
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from urllib.request import urlopen
 
 import psycopg
@@ -23,10 +24,22 @@ from tests.harness.waiting import wait_until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
+@contextmanager
+def _running(engine):
+    with temporary_cluster("--engine", engine, "--readers", "1", *SOON) as made:
+        made.run("sql", "CREATE TABLE t (n int PRIMARY KEY)")
+        yield made
+
+
 @pytest.fixture(scope="module", params=["postgres", "mysql"])
 def cluster(request):
-    with temporary_cluster("--engine", request.param, "--readers", "1", *SOON) as made:
-        made.run("sql", "CREATE TABLE t (n int PRIMARY KEY)")
+    with _running(request.param) as made:
+        yield made
+
+
+@pytest.fixture(params=["postgres", "mysql"])
+def unshared(request):
+    with _running(request.param) as made:
         yield made
 
 
@@ -48,7 +61,7 @@ def until_put_off(cluster, why):
 def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
     insert(cluster, 1)
     until_paused(cluster)
-    before = cluster.status()
+    before, failovers = cluster.status(), cluster.run("events", "--all").count("failover")
     cluster.run("snapshot", "kept")
     with cluster.clone() as copy:
         assert ask(copy, "SELECT n FROM t WHERE n = 1") == [(1,)]
@@ -62,7 +75,7 @@ def test_copies_and_a_restart_of_everything_leave_it_paused(cluster):
     assert cluster.status()["capacity"] == before["capacity"]
     assert ask(cluster, "SELECT n FROM t WHERE n = 1") == [(1,)]
     assert cluster.status()["writer"] == before["writer"]
-    assert "failover" not in cluster.run("events", "--all")
+    assert cluster.run("events", "--all").count("failover") == failovers
 
 
 def test_commands_and_the_reader_endpoint_wake_it(cluster):
@@ -174,7 +187,9 @@ def test_backup_scrub_and_the_move_of_a_copy_need_no_instance(cluster, tmp_path)
     assert cluster.status()["capacity"] == before
 
 
-def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(cluster):
+def test_a_session_lives_through_a_reboot_and_the_removal_of_its_writer(unshared):
+    cluster = unshared
+    until_paused(cluster)
     cluster.run("capacity", "--min", "0.5", "--gateway")
     wait_until(lambda: all(it["state"] == "ok" for it in cluster.status()["instances"]), "the reader")
     writer = cluster.status()["writer"]

@@ -25,7 +25,10 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 @pytest.fixture
 def reused(shared_cluster: Cluster) -> Cluster:
-    """The cluster of the file's earlier tests, without their table `t`. A test must leave its processes running."""
+    """The file's shared cluster, with all processes running and without a table `t`."""
+    for process in shared_cluster.status()["processes"]:
+        if process["state"] == "killed":
+            shared_cluster.start(process["id"])
     shared_cluster.until(shared_cluster.answers)
     with shared_cluster.connect() as connection:
         connection.execute("DROP TABLE IF EXISTS t")

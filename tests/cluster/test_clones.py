@@ -21,6 +21,14 @@ from volume.errors import InvalidRequest
 
 @pytest.fixture
 def cluster(reused: Cluster) -> Cluster:
+    """The shared cluster, without clones and with db1 as its only instance."""
+    if reused.status()["writer"] != "db1":
+        reused.must("failover", "--to", "db1")
+    for each in reused.spec().instances:
+        if each.cluster != "main":
+            reused.must("delete", each.cluster)
+        elif each.id != "db1":
+            reused.must("remove-reader", each.id)
     return reused
 
 
@@ -150,7 +158,6 @@ def test_a_time_that_cannot_be_had_is_refused_in_one_line(cluster: Cluster) -> N
 
 
 def test_a_backtrack_ends_the_old_writer_even_if_the_control_plane_cannot_reach_it(cluster: Cluster) -> None:
-    """The last test: it leaves another writer."""
     _change(cluster.dsn, "CREATE TABLE t AS SELECT generate_series(1, 3) AS id")
     full = _now()
     _change(cluster.dsn, "DELETE FROM t")

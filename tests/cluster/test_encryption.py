@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -111,9 +112,19 @@ def _files(folder: Path) -> dict[Path, bytes]:
     }
 
 
-@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
-def test_keys_are_changed_and_checked_and_damage_is_repaired(tmp_path, clusters) -> None:
-    (cluster, other), backup = clusters, str(tmp_path / "backup")
+class Rotated(NamedTuple):
+    """An encrypted cluster with rows and a backup, after a change of its master key."""
+
+    cluster: Cluster
+    backup: str
+    old: list[str]
+    """The options that name the old key."""
+    new: list[str]
+
+
+@pytest.fixture
+def rotated(tmp_path, clusters) -> Rotated:
+    cluster, backup = clusters[0], str(tmp_path / "backup")
     old, new = (["--master-key-file", str(tmp_path / "old.key")], ["--master-key-command", "cat ../new.key"])
     (tmp_path / "new.key").write_text(secrets.token_hex(32))
     cluster.must("up", "--detach", "--base-port", str(cluster.port), *old)
@@ -124,6 +135,12 @@ def test_keys_are_changed_and_checked_and_damage_is_repaired(tmp_path, clusters)
     before = cluster.status()["master_key"]
     assert "needs the new key" in cluster.must("change-key", *new)
     assert before != cluster.status()["master_key"] == cluster.status()["backup"]["master_key"]
+    return Rotated(cluster, backup, old, new)
+
+
+@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
+def test_a_backup_opens_only_with_the_new_key(rotated, clusters) -> None:
+    (cluster, backup, old, new), other = rotated, clusters[1]
     assert "is encrypted: specify its master key" in _refused(other, "restore", "--from", backup, "main")
     assert "wrong master key" in _refused(other, "backup", "verify", backup, *old)
     follow = ("follow", f"postgresql://127.0.0.1:{cluster.port}", "--from", backup)
@@ -135,6 +152,11 @@ def test_keys_are_changed_and_checked_and_damage_is_repaired(tmp_path, clusters)
     cluster.must("down")
     assert json.loads(other.must("backup", "verify", backup, "--json", *new))["restored_s"]
 
+
+@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
+def test_a_start_with_a_wrong_or_missing_key_changes_nothing(rotated, tmp_path) -> None:
+    cluster, _, old, new = rotated
+    cluster.must("down")
     stored, file = _files(cluster.folder.path), cluster.folder.encryption_file
     assert "wrong master key" in _refused(cluster, "up", "--detach", *old)
     file.rename(tmp_path / "kept.json")
@@ -143,6 +165,14 @@ def test_keys_are_changed_and_checked_and_damage_is_repaired(tmp_path, clusters)
     assert _files(cluster.folder.path) == stored
     (tmp_path / "kept.json").rename(file)
 
+    cluster.must("up", "--detach")
+    assert _count(cluster.connect) == ROWS
+
+
+@pytest.mark.parametrize("engine", [EngineName.POSTGRES])
+def test_corrupt_encrypted_layers_are_repaired(rotated, tmp_path) -> None:
+    cluster = rotated.cluster
+    cluster.must("down")
     cluster.must("up", "--detach")
     for node, offset in (("s1", 20), ("s3", HEAD_BYTES + 5000)):
         layer = max(cluster.folder.data_dir(node).glob("segments/*/*.layer"), key=lambda p: p.stat().st_size)

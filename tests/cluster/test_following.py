@@ -29,8 +29,23 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(shared: Cluster) -> Cluster:
+    """The shared cluster, with its default user and database, and with a reader that has caught up."""
+    _restore_default_names(shared)
     _until_reader_has(shared, os.urandom(8).hex())
     return shared
+
+
+def _restore_default_names(cluster: Cluster) -> None:
+    try:
+        psycopg.connect(cluster.dsn, user="boss", dbname="shop").close()
+    except psycopg.OperationalError:
+        return  # no test has renamed them
+    with psycopg.connect(cluster.dsn, user="other", dbname="template1", autocommit=True) as session:
+        session.execute("CREATE DATABASE postgres TEMPLATE template0")
+        session.execute("ALTER DATABASE shop RENAME TO main")
+        session.execute("ALTER ROLE boss RENAME TO sixfold")
+    cluster.down()
+    cluster.must("up", "--detach")
 
 
 def _instance(cluster: Cluster, role: str) -> dict[str, Any]:
@@ -172,8 +187,9 @@ def test_a_start_that_fails_says_why_and_an_empty_value_repairs_it(cluster: Clus
     assert _instance(cluster, "reader")["stands_by"]
     assert "pg_cronn" not in cluster.must("status")
     cluster.must("failover")
+    cluster.must("sql", "ALTER SYSTEM RESET shared_preload_libraries")
     cluster.down()
-    cluster.must("up", "--detach", "--set", "wal_level=")
+    cluster.must("up", "--detach", "--set", "wal_level=", "--set", "shared_preload_libraries=")
 
 
 def test_commands_and_readers_find_a_renamed_role_and_database(cluster: Cluster) -> None:

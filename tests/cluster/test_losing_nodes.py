@@ -56,7 +56,6 @@ def test_a_cluster_without_a_quorum_can_be_stopped_and_loses_nothing(cluster: Cl
 
 
 def test_a_zone_dies_and_comes_back(cluster: Cluster) -> None:
-    """The last test: it leaves no writer."""
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY)")
         cluster.kill("az3")

@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import pymysql
@@ -18,9 +19,9 @@ pytestmark = pytest.mark.timeout(300)
 _DENIED = (1044, 1045, 1142, 1227, 1410, 3630, 3879)
 
 
-@pytest.fixture(scope="module")
-def mysql(tmp_path_factory):
-    made = Cluster(tmp_path_factory.mktemp("mysql"), engine=EngineName.MYSQL)
+@contextmanager
+def _running(folder):
+    made = Cluster(folder, engine=EngineName.MYSQL)
     try:
         made.up(
             "--readers",
@@ -35,6 +36,23 @@ def mysql(tmp_path_factory):
         yield made
     finally:
         made.down()
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with _running(tmp_path_factory.mktemp("mysql")) as made:
+        yield made
+
+
+@pytest.fixture
+def mysql(shared):
+    """The shared cluster, once its writer and its reader serve."""
+
+    def roles():
+        return {each.get("role") for each in shared.status()["instances"] if each["state"] == "ok"}
+
+    shared.until(lambda: roles() == {"writer", "reader"})
+    return shared
 
 
 def _ask(connect, statement):
@@ -258,12 +276,12 @@ def test_clients_of_a_writer_that_is_cut_off_lose_their_connections(mysql) -> No
 
 
 @pytest.mark.long
-def test_a_cluster_starts_without_its_first_names(mysql) -> None:
-    """This one comes last: it leaves the cluster without them."""
-    mysql.must(
-        "sql", "CREATE DATABASE shop; DROP DATABASE main; RENAME USER CURRENT_USER TO boss@'127.0.0.0/8'"
-    )
-    mysql.down()
-    mysql.up()
-    found = mysql.must("sql", "SELECT current_user(), database()")
-    assert "boss@" in found and "shop" in found
+def test_a_cluster_starts_without_its_default_user_and_database(tmp_path) -> None:
+    with _running(tmp_path) as mysql:
+        mysql.must(
+            "sql", "CREATE DATABASE shop; DROP DATABASE main; RENAME USER CURRENT_USER TO boss@'127.0.0.0/8'"
+        )
+        mysql.down()
+        mysql.up()
+        found = mysql.must("sql", "SELECT current_user(), database()")
+        assert "boss@" in found and "shop" in found

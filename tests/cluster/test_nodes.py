@@ -41,14 +41,13 @@ def ledger(cluster: Cluster) -> Ledger:
 
 def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
-        joined = cluster.run("add-node", "--az", "az1")
-        assert (joined.returncode, "Added storage node s7 in az1" in joined.stdout) == (0, True), (
-            joined.stderr
-        )
+        holders, spare = _holders(cluster), f"s{max(int(id[1:]) for id in _health(cluster)) + 1}"
+        assert f"Added storage node {spare} in az1" in cluster.must("add-node", "--az", "az1")
+
         cluster.kill("s1")
-        cluster.until(lambda: "s7" in _holders(cluster) and not cluster.status()["changes"])
+        cluster.until(lambda: spare in _holders(cluster) and not cluster.status()["changes"])
         assert _health(cluster)["s1"] == "gone"
-        assert _holders(cluster) == {"s2", "s3", "s4", "s5", "s6", "s7"}
+        assert _holders(cluster) == holders - {"s1"} | {spare}
 
         # A copy like any other: with two more away nothing is written without it.
         cluster.kill("s3")
@@ -64,7 +63,7 @@ def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Clus
     cluster.until(lambda: not list(cluster.folder.data_dir("s1").glob("segments/*/manifest")))
 
 
-def test_a_node_is_drained_and_damage_on_another_is_repaired(cluster: Cluster, ledger: Ledger) -> None:
+def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         stuck = cluster.run("drain", "s4")
         assert (stuck.returncode, "no other node has room" in stuck.stderr) == (1, True), stuck.stdout
@@ -85,8 +84,15 @@ def test_a_node_is_drained_and_damage_on_another_is_repaired(cluster: Cluster, l
         assert not cluster.folder.data_dir("s4").exists()
         cluster.until(lambda: 'node="s4"' not in _metrics(cluster))
         assert 'sixfold_node_answering{node="s5"} 1.0' in _metrics(cluster)
+    verdict = ledger.judge()
+    assert verdict, verdict
+    cluster.until(cluster.all_copies_are_alike)
 
-        (manifest, *_) = sorted(cluster.folder.data_dir(spare).glob("segments/*/manifest"))
+
+def test_a_scrub_repairs_a_corrupt_layer(cluster: Cluster, ledger: Ledger) -> None:
+    with _under_load(cluster, ledger):
+        node = max(_holders(cluster))  # a spare with copied layers, if one has joined
+        (manifest, *_) = sorted(cluster.folder.data_dir(node).glob("segments/*/manifest"))
         finished = manifest.read_bytes()  # a layer that is still being written is not scrubbed
         layer = min(each for each in manifest.parent.glob("*.layer") if each.name.encode() in finished)
         with layer.open("r+b") as file:
@@ -94,7 +100,7 @@ def test_a_node_is_drained_and_damage_on_another_is_repaired(cluster: Cluster, l
             (byte,) = file.read(1)
             file.seek(5_000)
             file.write(bytes([byte ^ 4]))
-        scrubbed = cluster.run("scrub", "--node", spare)
+        scrubbed = cluster.run("scrub", "--node", node)
         assert scrubbed.returncode == 0, scrubbed.stdout + scrubbed.stderr
         assert f"layer {layer.name}: checksum differs" in scrubbed.stdout
         assert "on 1 node: 1 corrupt, 1 repaired" in scrubbed.stdout

@@ -3,6 +3,7 @@
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -68,11 +69,10 @@ def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
         one.until(lambda: "removed" in one.regions()["trouble"])
 
 
-@pytest.mark.long
-@pytest.mark.timeout(600)
-@each_engine
-def test_failovers_copies_a_limit_and_leaving(tmp_path: Path, engine) -> None:
-    with ThreadPoolExecutor() as pool, global_database(tmp_path, 2, readers=1, engine=engine) as (one, two):
+@contextmanager
+def _after_failovers(folder: Path, engine: EngineName):
+    """Two regions with the rows 1 and 2. Each has had a failover and a switchover of its own instances."""
+    with global_database(folder, 2, readers=1, engine=engine) as (one, two):
         for number, region in enumerate((one, two), 1):
             region.kill("db1")
             region.until(
@@ -87,13 +87,43 @@ def test_failovers_copies_a_limit_and_leaving(tmp_path: Path, engine) -> None:
             two.add(number)
         two.until_it_has({1, 2})
         two.until(lambda: two.follows(one))
+        yield one, two
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+class TestAfterFailovers:
+    """Tests that share two regions and do not change them. The regions stop before other tests start theirs."""
+
+    @pytest.fixture(scope="class", params=list(EngineName))
+    @classmethod
+    def regions(cls, request, tmp_path_factory):
+        with _after_failovers(tmp_path_factory.mktemp("regions"), request.param) as made:
+            yield made
+
+    def test_a_promotion_is_refused_while_the_primary_answers(self, regions) -> None:
+        _, two = regions
         assert "`sixfold switchover`, which loses no data" in two.run("promote").stderr
+
+    def test_the_lag_is_a_metric(self, regions) -> None:
+        _, two = regions
         with urlopen(f"http://{two.spec().control.metrics}/metrics") as metrics:
             assert b'sixfold_region_lag_seconds{region="region2"}' in metrics.read()
-        for each in (one, two):
+
+    def test_a_backtrack_is_refused(self, regions) -> None:
+        for each in regions:
             assert "sixfold clone NEW --at" in each.run("backtrack", "1 second ago").stderr
+
+    def test_the_past_can_be_read(self, regions) -> None:
+        for each in regions:
             assert each.numbers_in("--at", "now") == {1, 2}
 
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@each_engine
+def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path, engine) -> None:
+    with ThreadPoolExecutor() as pool, _after_failovers(tmp_path, engine) as (one, two):
         two.must("regions", "--max-lag", "1s")
         cut([one, two])
         pool.submit(one.add, 3)

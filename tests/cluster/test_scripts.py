@@ -28,13 +28,21 @@ CREATE ROLE sixfold;
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     made = Cluster(tmp_path_factory.mktemp("my scripts"))
     try:
         made.up()
         yield made
     finally:
         made.down()
+
+
+@pytest.fixture
+def cluster(shared: Cluster) -> Cluster:
+    """The shared cluster, restarted if another test has stopped it."""
+    if not shared.answers():
+        shared.up()
+    return shared
 
 
 def test_the_failback_from_a_backtrack_can_be_copied(cluster: Cluster) -> None:
@@ -73,7 +81,6 @@ def test_an_open_pipe_gets_each_answer_and_an_error_ends_the_command(cluster: Cl
 
 
 def test_down_stops_a_cluster_whose_directory_was_moved(cluster: Cluster) -> None:
-    """The last test: the cluster is gone afterwards."""
     running, old = cluster.pids().values(), cluster.folder.path
     copy = DataDirectory(old.with_name("copy"))
     copy.make()

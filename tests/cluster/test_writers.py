@@ -213,6 +213,8 @@ def test_commits_are_merged_when_no_member_has_all_even_from_expired_logs(group)
         assert group.fresh(id).execute(f"SELECT * FROM {', '.join(tables.values())}").fetchall() == [
             (1, 1, 1)
         ]
+    group.down()
+    group.up("--set", "binlog_expire_logs_seconds=")  # the other tests need the logs
 
 
 def test_a_cluster_with_data_and_a_reader_becomes_a_group(tmp_path):

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import contextmanager
 
 import psycopg
 import pytest
@@ -13,7 +14,9 @@ from tests.machines.joining import grow
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 
 
-def test_commands_work_without_the_first_machine() -> None:
+@contextmanager
+def _without_the_first_machine():
+    """Three hosts with a table, and their password. The first host is killed, and another one has the writer."""
     with hosts(3) as (a, b, c):
         password = grow([a, b, c])
         wait_until(
@@ -23,26 +26,51 @@ def test_commands_work_without_the_first_machine() -> None:
         a.kill()
         wait_until(lambda: c.status().get("writer") in ("db2", "db3"), "another writer")
         wait_until(lambda: c.run("sql", "SELECT 1").returncode == 0, "the end of its recovery")
+        yield a, b, c, password
 
-        assert "kept" in c.must("sql", "SELECT word FROM t")
-        wait_until(lambda: "m1 is unreachable" in b.must("status"), "the warning")
-        c.must("snapshot", "monday")
-        token = c.must("token", "make", "jane", "--json")
-        for each in (b, c):  # one of them stands by
-            a.run(
-                "snapshot",
-                "no",
-                "--control",
-                f"{each.address}:5450",
-                env={"SIXFOLD_TOKEN": json.loads(token)["token"]},
-            )
-        lines = json.loads(c.must("audit", "--json"))
-        assert {line["address"] for line in lines if line["who"] == "jane"} == {a.address}
-        assert c.must("kill", "api@m2") == "api@m2 killed\n"
-        c.must("start", "m2")
-        assert "/#code=" in c.must("console", "--print")
-        c.must("bill")
 
+@pytest.fixture(scope="module")
+def degraded():
+    with _without_the_first_machine() as (a, b, c, _):
+        yield a, b, c
+
+
+def test_sql_and_status_work_without_the_first_machine(degraded) -> None:
+    _, b, c = degraded
+    assert "kept" in c.must("sql", "SELECT word FROM t")
+    wait_until(lambda: "m1 is unreachable" in b.must("status"), "the warning")
+
+
+def test_the_audit_log_names_the_address_of_the_caller(degraded) -> None:
+    a, b, c = degraded
+    c.must("snapshot", "monday")
+    token = c.must("token", "make", "jane", "--json")
+    for each in (b, c):  # one of them stands by
+        a.run(
+            "snapshot",
+            "no",
+            "--control",
+            f"{each.address}:5450",
+            env={"SIXFOLD_TOKEN": json.loads(token)["token"]},
+        )
+    lines = json.loads(c.must("audit", "--json"))
+    assert {line["address"] for line in lines if line["who"] == "jane"} == {a.address}
+
+
+def test_a_process_of_another_machine_is_killed_and_started(degraded) -> None:
+    *_, c = degraded
+    assert c.must("kill", "api@m2") == "api@m2 killed\n"
+    c.must("start", "m2")
+
+
+def test_the_console_and_the_bill_work_without_the_first_machine(degraded) -> None:
+    *_, c = degraded
+    assert "/#code=" in c.must("console", "--print")
+    c.must("bill")
+
+
+def test_all_machines_stop_and_start_with_new_credentials_and_one_leaves() -> None:
+    with _without_the_first_machine() as (a, b, c, password):
         a.must("up", "--detach")
         b.must("down", "--all")
         wait_until(lambda: not any(each.pids() for each in (a, b, c)), "all machines to stop")

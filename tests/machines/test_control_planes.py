@@ -1,9 +1,10 @@
-"""The life of the council on real machines. The tests share one cluster, and each leaves it to the next."""
+"""Leader election and etcd membership on real machines."""
 
 import os
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -42,18 +43,34 @@ class Four:
         return wait_until(lambda: (it := self.metadata(asked).get("leader")) != besides and it, "a leader")
 
 
-@pytest.fixture(scope="module")
-def four():
+@contextmanager
+def _running():
+    """The metadata is in etcd on three machines, and two of their control planes stand by."""
     logs = os.environ.get("KEEP_LOGS")
     with hosts(4, Path(logs) if logs else None) as made:
         four = Four(made)
-        yield four
-        four.pulse.stop()
+        try:
+            four.until_members("m1", "m2", "m3")
+            wait_until(lambda: four.logged("control.stands_by") >= 2, "two control planes that stand by")
+            yield four
+        finally:
+            four.pulse.stop()
+
+
+@pytest.fixture(scope="module")
+def four():
+    with _running() as made:
+        yield made
+
+
+@pytest.fixture
+def unshared():
+    """For tests that remove a machine."""
+    with _running() as made:
+        yield made
 
 
 def test_the_metadata_moves_to_etcd_at_the_third_machine(four):
-    four.until_members("m1", "m2", "m3")
-    wait_until(lambda: four.logged("control.stands_by") >= 2, "two control planes that stand by")
     assert four.metadata("m2")["store"] == "etcd"
     assert not list(four.hosts["m1"].folder.glob("control/metadata.db*"))
     assert "etcd on m1, m2 and m3" in four.hosts["m3"].must("status")
@@ -93,18 +110,18 @@ def test_the_cluster_comes_back_after_all_were_killed_and_one_lost_its_copy(four
     assert not four.pulse.lost()
 
 
-def test_another_machine_takes_the_etcd_member_of_a_leader_that_leaves(four):
+def test_another_machine_takes_the_etcd_member_of_a_leader_that_leaves(unshared):
+    four = unshared
     leader = four.until_led("m2")
     others = [name for name in four.hosts if name != leader]
     join(four.hosts[others[0]], four.hosts["m4"], f"az{leader[1]}")  # through one that stands by
     four.hosts[leader].must("leave")
-    del four.hosts[leader]
     four.until_members(*others)
     assert not four.pulse.lost()
 
 
-def test_one_machine_takes_over_when_two_are_lost(four):
-    *lost, last = four.hosts
+def test_one_machine_takes_over_when_two_are_lost(unshared):
+    four, lost, last = unshared, ["m1", "m2"], "m3"
     refused = four.hosts[last].run("take-over", *lost, "--yes")
     assert refused.returncode == 1 and "still has a leader" in refused.stderr
     for name in lost:

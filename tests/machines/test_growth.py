@@ -1,6 +1,7 @@
-"""One cluster goes through its life while a client writes: from loopback to two machines, then three, and back."""
+"""Deployments grow from loopback to several machines, and shrink again, while a client writes."""
 
 import json
+from contextlib import contextmanager
 from functools import partial
 
 import psycopg
@@ -33,8 +34,10 @@ def processes(host):
     return {each["id"]: each for each in host.status()["processes"]}
 
 
-def test_a_cluster_grows_and_shrinks_while_a_client_writes(tmp_path):
-    with hosts(3, logs=tmp_path) as (a, b, c):
+@contextmanager
+def _grown(logs):
+    """Three hosts and the password. A deployment has grown from loopback to the first two, while a client writes."""
+    with hosts(3, logs=logs) as (a, b, c):
         a.must("up", "--detach", "--readers", "1")
         a.must("sql", "CREATE TABLE t AS SELECT 7 AS n")
         a.must("clone", "old")
@@ -43,28 +46,36 @@ def test_a_cluster_grows_and_shrinks_while_a_client_writes(tmp_path):
         password = found(a)
         pulse = Pulse(partial(connect, [a], password))
         try:
-            _the_writer_hands_over_and_moves(a, b, password)
-            _every_machine_has_every_endpoint(a, b, password)
-            _faults_and_nodes(a, b)
-            _backup_and_restore(a, b, password, tmp_path / "backup")
-            _a_second_machine_in_a_zone_takes_over(a, b, c, password)
+            join(a, b, "az2")
+            wait_until(lambda: is_settled(a, 2), "the copies to move", interval_s=1.0)
+            wait_until(lambda: processes(b)["db2"]["state"] == "running", "db2")
+            assert (b.status()["writer"], processes(b)["db2"]["machine"]) == ("db1", "m2")
+            assert [each["loss_costs"] for each in b.status()["machines"]] == ["data", "nothing"]
+            wait_until(lambda: not (a.folder / "s3").exists(), "the stand-in's folder to go")
+            yield a, b, c, password
             assert pulse.gap_during(lambda: None) and not pulse.lost()
         finally:
             pulse.stop()
-        c.must("down", "--all")
+        (c if c.pids() else b).must("down", "--all")
         wait_until(lambda: not (a.pids() or b.pids() or c.pids()), "the end of all processes")
 
 
-def _the_writer_hands_over_and_moves(a, b, password):
-    join(a, b, "az2")
-    wait_until(lambda: is_settled(a, 2), "the copies to move", interval_s=1.0)
-    wait_until(lambda: processes(b)["db2"]["state"] == "running", "db2")
-    assert (b.status()["writer"], processes(b)["db2"]["machine"]) == ("db1", "m2")
-    assert [each["loss_costs"] for each in b.status()["machines"]] == ["data", "nothing"]
-    wait_until(lambda: not (a.folder / "s3").exists(), "the stand-in's folder to go")
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with _grown(tmp_path_factory.mktemp("logs")) as (a, b, _, password):
+        yield a, b, password
 
 
-def _every_machine_has_every_endpoint(a, b, password):
+@pytest.fixture
+def two_machines(shared):
+    """The shared deployment, once all its instances serve."""
+    a, *_ = shared
+    wait_until(lambda: all(each["state"] == "ok" for each in a.status()["instances"]), "all instances")
+    return shared
+
+
+def test_every_machine_has_every_endpoint(two_machines):
+    a, b, password = two_machines
     b.must("clone", "new")
     b.must("endpoints", "--add", "reports", "--only", "db2")
     for host in (a, b):
@@ -81,13 +92,18 @@ def _every_machine_has_every_endpoint(a, b, password):
     wait_until(lambda: not (a.folder / "old-db1").exists(), "the clone's folder to go")
 
 
-def _faults_and_nodes(a, b):
+def test_commands_kill_and_freeze_the_processes_of_another_machine(two_machines):
+    a, b, _ = two_machines
     a.must("kill", "az2")
     assert {processes(a)[id]["state"] for id in ("s7", "s8", "db2")} == {"killed"}
     a.must("start", "m2")
     b.must("pause", "s1")
     assert processes(a)["s1"]["state"] == "paused"
     b.must("resume", "s1")
+
+
+def test_a_node_is_added_and_removed_on_the_machine_of_its_zone(two_machines):
+    a, b, _ = two_machines
     a.must("add-node", "--az", "az2")
     assert processes(a)["s9"]["machine"] == "m2"
     a.must("drain", "s9")
@@ -95,7 +111,8 @@ def _faults_and_nodes(a, b):
     wait_until(lambda: not (b.folder / "s9").exists(), "the node's folder to go")
 
 
-def _backup_and_restore(a, b, password, folder):
+def test_a_backup_is_restored_for_both_machines(two_machines, tmp_path):
+    (a, b, password), folder = two_machines, tmp_path / "backup"
     b.must("backup", str(folder))
     wait_until(
         lambda: b.run("restore", "--from", str(folder), "restored").returncode == 0, "a restore", interval_s=3
@@ -104,21 +121,26 @@ def _backup_and_restore(a, b, password, folder):
     a.must("delete", "restored")
 
 
-def _a_second_machine_in_a_zone_takes_over(a, b, c, password):
-    refused = a.run("leave", "m2")
-    assert refused.returncode and "last machine of az2" in refused.stderr
-    join(a, c, "az2")
-    wait_until(lambda: is_settled(a, 3), "a copy to move", interval_s=1.0)
-    machine_of = {id: each["machine"] for id, each in processes(a).items()}
-    voters = [each["node"] for each in a.status()["segments"] if each["az"] == "az2" and not each["reason"]]
-    assert sorted(machine_of[each] for each in voters) == ["m2", "m3"]
-    b.must("leave")
-    assert [each["name"] for each in c.status()["machines"]] == ["m1", "m3"]
-    wait_until(lambda: not b.pids(), "the end of the machine that has left")
-    wait_until(
-        lambda: c.run("sql", "--cluster", "new", "SELECT n FROM t").returncode == 0,
-        "the clone that has moved",
-    )
+def test_a_second_machine_in_a_zone_takes_over(tmp_path):
+    with _grown(tmp_path) as (a, b, c, _):
+        b.must("delete", "old")
+        b.must("clone", "new")
+        refused = a.run("leave", "m2")
+        assert refused.returncode and "last machine of az2" in refused.stderr
+        join(a, c, "az2")
+        wait_until(lambda: is_settled(a, 3), "a copy to move", interval_s=1.0)
+        machine_of = {id: each["machine"] for id, each in processes(a).items()}
+        voters = [
+            each["node"] for each in a.status()["segments"] if each["az"] == "az2" and not each["reason"]
+        ]
+        assert sorted(machine_of[each] for each in voters) == ["m2", "m3"]
+        b.must("leave")
+        assert [each["name"] for each in c.status()["machines"]] == ["m1", "m3"]
+        wait_until(lambda: not b.pids(), "the end of the machine that has left")
+        wait_until(
+            lambda: c.run("sql", "--cluster", "new", "SELECT n FROM t").returncode == 0,
+            "the clone that has moved",
+        )
 
 
 def test_mysql_continues_when_a_machine_is_lost_for_good(tmp_path):
