@@ -1,1 +1,1 @@
-"""A storage node: segments of many volumes, one hot log, layers, gossip."""
+"""The storage node: it hosts segments of many volumes, with one shared hot log, layers, and gossip between peers."""

@@ -1,4 +1,4 @@
-"""`python -m storage_node`: one storage node as a process."""
+"""`python -m storage_node`: runs one storage node as a process."""
 
 import argparse
 import asyncio
@@ -31,7 +31,8 @@ RESTART: Final = 4
 """Exit status that asks the supervisor to start this process again."""
 
 _UNUSED_S: Final = 16.0
-"""A resting node asks a peer about once a minute. The pings of open connections to all peers would cost more."""
+"""Idle connections close after this long. An idle node gossips with each peer about once a minute, and the pings of
+open connections to all peers would cost more."""
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -54,7 +55,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
     transport = SocketTransport(arguments.tls, unused_s=_UNUSED_S, deployment=arguments.deployment)
     with ExitStack() as until_stopped:
         try:
-            # Lock first: opening removes unfinished files, and a node that still runs may be writing them.
+            # Take the lock first: opening removes incomplete files, which a node that is still running may be writing.
             until_stopped.enter_context(held(arguments.dir))
             key = cluster_key(arguments.encryption)
             disk = disk_for(RealDisk(arguments.dir), key)

@@ -1,13 +1,13 @@
-/* Checks the frames of a message, and indexes the records of a bulk file. native_log.py names the Python twins.
+/* Verifies the frames of a message, and indexes the records of a bulk file. native_log.py names the Python fallbacks.
  *
- * Input that is damaged or unusual gives None. The twin then reads it, and reports what is wrong.
+ * Corrupt or unusual input yields None. The fallback then decodes it, and reports any error.
  */
 #include "frames.h"
 #include "records.h"
 
 enum { ENTRY_BYTES = 32 }; /* layers/layer_file.py */
 
-/* The next frame; NULL unless it is sound. */
+/* Consumes the next frame. Returns NULL unless it is valid. */
 static const u8 *take_frame(Input *input, u64 body_bytes_max) {
     const u8 *frame = take(input, FRAME_HEADER);
     if (!frame || memcmp(frame, FRAME_BEGIN, sizeof FRAME_BEGIN)) return NULL;
@@ -54,7 +54,7 @@ static bool add_record(Records *records, Record record) {
     return true;
 }
 
-/* False, without an exception, if the frame's body is not a sequence of records. */
+/* Lists the records of a frame. Returns false, without an exception, if its body is malformed. */
 static bool list_records(PyObject *frame, PyObject *start_number, Records *records) {
     Input input;
     if (!start_number || !open_input(frame, &input)) return false;
@@ -96,7 +96,7 @@ static void add_entry(Index *index, const Record *record, Input zeros) {
     }
 }
 
-/* The records are those of one page. */
+/* Adds the records of one page to `index->others`. */
 static bool add_others(Index *index, const Record *first, const Record *end) {
     PyObject *page = PyLong_FromUnsignedLong(first->page), *list = PyList_New(0);
     bool added = page && list && PyDict_SetItem(index->others, page, list) == 0;

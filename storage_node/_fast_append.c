@@ -26,7 +26,7 @@ struct Run {
     int file;
     long long offset;
     PyObject *encrypt; /* borrowed; None without encryption at rest */
-    Py_buffer blocks;  /* without a buffer unless the file is open for direct I/O */
+    Py_buffer blocks;  /* has no buffer unless the file is open for direct I/O */
     Py_ssize_t room, frame_bytes_max;
     double slow_sync_s;
     Buffer unsynced;
@@ -39,7 +39,7 @@ static Segment *segment_of(Writer *writer, u32 group) {
     return NULL;
 }
 
-/* Is each frame sound, and does it continue the chain of a granted segment? */
+/* Returns whether every frame is valid and continues the chain of a granted segment. */
 static bool are_ordinary(Writer *writer, Input frames) {
     u64 scls[SEGMENTS_MAX];
     for (int i = 0; i < writer->segment_count; i++) scls[i] = writer->segments[i].scl;
@@ -58,7 +58,7 @@ static bool are_ordinary(Writer *writer, Input frames) {
     return true;
 }
 
-/* Takes all frames of an AppendRequest, or none. */
+/* Accepts all frames of an AppendRequest, or none. */
 static bool accept_message(void *context, Input message) {
     Writer *writer = context;
     Run *run = writer->run;
@@ -87,7 +87,7 @@ static bool accept_message(void *context, Input message) {
     return true;
 }
 
-/* These three return 0 or an errno. */
+/* The next three functions return 0 or an errno. */
 
 static int write_all(int file, Input data, long long offset) {
     while (data.left) {
@@ -100,7 +100,7 @@ static int write_all(int file, Input data, long long offset) {
     return 0;
 }
 
-/* Appends in whole blocks. `blocks` begins with the file's last, incomplete block, before and after. */
+/* Appends in whole blocks. Before and after the call, `blocks` begins with the file's last, partial block. */
 static int append_directly(Run *run, Input data) {
     u8 *blocks = run->blocks.buf;
     for (long long offset = run->offset; data.left;) {
@@ -125,7 +125,7 @@ static int write_and_sync(Run *run, Input data) {
     return error;
 }
 
-/* Makes the accepted frames durable. Returns how many seconds that took; below 0 with an exception. */
+/* Makes the accepted frames durable. Returns the latency in seconds, or a negative value with an exception set. */
 static double sync_log(Run *run) {
     Input data = {run->unsynced.data, run->unsynced.size};
     PyObject *encrypted = NULL;
@@ -152,7 +152,7 @@ static double sync_log(Run *run) {
     return append_new(run->sync_times, PyFloat_FromDouble(took_s)) ? took_s : -1;
 }
 
-/* A repeated field with exactly one number. */
+/* Encodes a packed repeated field with exactly one number. */
 static u8 *put_single(u8 *to, u8 key, u64 value) {
     u8 *end = put_varint(to + 2, value);
     to[0] = key;
@@ -160,7 +160,7 @@ static u8 *put_single(u8 *to, u8 key, u64 value) {
     return end;
 }
 
-/* One AppendReply for each segment that has got frames. They must be synced. */
+/* Sends one AppendReply for each segment that has received frames. The frames must already be synced. */
 static bool acknowledge(Writer *writer) {
     u8 packets[SEGMENTS_MAX * ACK_BYTES_MAX];
     size_t size = 0;
@@ -173,7 +173,7 @@ static bool acknowledge(Writer *writer) {
     return !size || send_packets(&writer->channel, packets, size);
 }
 
-/* Each turn syncs once for the frames of all writers. */
+/* The main loop. Each iteration syncs once for the frames of all writers (group commit). */
 static void serve(Run *run) {
     for (bool goes_on = true;;) {
         if (run->unsynced.size) {

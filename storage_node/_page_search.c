@@ -1,10 +1,10 @@
 /* Searches layers for the pages of a read, and encodes the reply. layers/native_search.py describes the arguments.
  *
- * The twins are PageSearch.packed and pages_message. This code takes the usual pages: those whose blobs count as a whole or
- * not at all, and whose records are short and do not overlap. It leaves the others to the twin. Files are read through
- * LayerReader, so encryption works as it does there.
+ * The Python fallbacks are PageSearch.packed and pages_message. This code handles the common case: pages whose blobs
+ * are entirely visible to the read or not at all, and whose records are short and do not overlap. It leaves the other
+ * pages to the fallback. Files are read through LayerReader, so encryption works as it does there.
  *
- * A function that returns false has either set an exception, or found damage, which the twin will report.
+ * A function that returns false has either set an exception, or found corruption, which the fallback will report.
  */
 #include "page_reply.h"
 
@@ -46,7 +46,7 @@ typedef struct {
 typedef struct {
     u64 read_lsn, records_bytes_max, gap_bytes, read_bytes, hole_pages;
     Input annulled;
-    Pages asked, wanted; /* `wanted`: those that are not complete yet */
+    Pages asked, wanted; /* `wanted`: the pages that are not complete yet */
     Page pages[READ_PAGES_MAX];
     Changes changes[CHANGES_MAX];
     Entry blocks[READ_PAGES_MAX]; /* newest first; each has completed a page */
@@ -65,7 +65,7 @@ static Page *wanted_page(Search *search, u64 number) {
     return index >= 0 && search->pages[index].state == WANTED ? &search->pages[index] : NULL;
 }
 
-/* What a page gets from its blobs */
+/* Collecting a page's records and base image from blobs */
 
 static bool all_count(const Search *search, u64 first, u64 last) {
     Input annulled = search->annulled;
@@ -74,7 +74,7 @@ static bool all_count(const Search *search, u64 first, u64 last) {
     return last <= search->read_lsn;
 }
 
-/* Adds records that are older than those which the page has. */
+/* Adds records that are older than those already collected for the page. */
 static void add_changes(Search *search, Page *page, Input records, u64 last_lsn) {
     page->records_size += records.left;
     if (records.left < RECORD_HEADER || (page->oldest && last_lsn >= page->first_lsn) ||
@@ -89,7 +89,7 @@ static void add_changes(Search *search, Page *page, Input records, u64 last_lsn)
     if (!get64(records.at + RECORD_PAGE_PREV) || records.at[RECORD_FLAGS] & FLAG_WHOLE_PAGE) page->state = COMPLETE;
 }
 
-/* The page's oldest state is an image, or is in a block. */
+/* Completes the page with its base version, which is an image or is in a block. */
 static void add_base(Page *page, u64 lsn) {
     page->state = page->oldest && page->first_lsn <= lsn ? UNUSUAL : COMPLETE;
     if (!page->oldest) page->lsn = lsn;
@@ -99,7 +99,7 @@ static bool take_records(Search *search, Page *page, const Entry *entry) {
     Input records = entry->blob;
     if (records.left < RECORD_HEADER) return false;
     u64 first = get64(records.at), first_size = RECORD_HEADER + (u64)get32(records.at + RECORD_SIZE);
-    /* If the last record comes first, it holds the whole page, and older records follow it. */
+    /* If the last record comes first, it is a full-page image, and older records follow it. */
     bool has_older = first == entry->lsn && first_size < records.left;
     if (has_older) records.left = first_size;
     if (all_count(search, first, entry->lsn)) add_changes(search, page, records, entry->lsn);
@@ -132,7 +132,7 @@ static bool take_blob(Search *search, const Layer *layer, const Entry *entry) {
     return true;
 }
 
-/* Blobs that lie close together are read in one piece. */
+/* Reads the blobs of the entries. Blobs that are close together share one read. */
 static bool read_blobs(Search *search, const Layer *layer, Entry *entries, int count) {
     for (int at = 0, after; at < count; at = after) {
         u64 start = entries[at].offset, end = start;
@@ -152,7 +152,7 @@ static bool read_blobs(Search *search, const Layer *layer, Entry *entries, int c
 
 /* The index of a layer */
 
-/* The number of items whose key is at most `key`. The keys are the first 4 or 8 bytes of each item, and ascend. */
+/* Counts the items whose key is at most `key`. The keys are the first 4 or 8 bytes of each item, and ascend. */
 static size_t count_up_to(Input items, size_t item_bytes, u64 key) {
     size_t low = 0, high = items.left / item_bytes;
     while (low < high) {
@@ -164,12 +164,12 @@ static size_t count_up_to(Input items, size_t item_bytes, u64 key) {
     return low;
 }
 
-/* The page by which the index knows a page's blob. */
+/* Returns the page number under which the index lists a page's blob. */
 static u32 key_of(int blobs, u32 page) {
     return blobs == BLOBS_BLOCKS ? page - (page - 1) % BLOCK_PAGES : page;
 }
 
-/* LayerReader.may_have; -1 with an exception. */
+/* The same as LayerReader.may_have. Returns -1 with an exception set. */
 static int may_have(PyObject *holes, u32 first, u32 last) {
     Py_buffer buffer;
     if (PyObject_GetBuffer(holes, &buffer, PyBUF_SIMPLE) < 0) return -1;
@@ -180,7 +180,7 @@ static int may_have(PyObject *holes, u32 first, u32 last) {
     return found;
 }
 
-/* Adds the entry for a wanted page to `found`, if block `number` of the index has one. Otherwise notes the hole. */
+/* Adds the entry for a wanted page to `found`, if block `number` of the index has one. Otherwise records the hole. */
 static bool find_entry(Search *search, const Layer *layer, Input entries, size_t number, u32 page, Entry *found, int *count) {
     u32 key = key_of(layer->blobs, page);
     size_t place = count_up_to(entries, ENTRY_BYTES, key);
@@ -247,9 +247,9 @@ static bool look_in_all(Search *search, PyObject *handles) {
     return is_ok && !PyErr_Occurred();
 }
 
-/* What Python knows about pages */
+/* Results that come from Python */
 
-/* `newer`: PageChanges by page. */
+/* Adds the changes that are in memory. `newer` maps pages to PageChanges. */
 static bool begin_with(Search *search, PyObject *newer) {
     PyObject *number, *changes, *bytes;
     for (Py_ssize_t at = 0; PyDict_Next(newer, &at, &number, &changes);) {
@@ -264,7 +264,8 @@ static bool begin_with(Search *search, PyObject *newer) {
     return true;
 }
 
-/* `known`: PageParts by page. Their records, if any, come from `spare`, which has an item for each page. */
+/* Completes the pages in `known`, which maps them to PageParts. `spare` provides each page with a list item for its
+ * records. */
 static bool complete_with(Search *search, PyObject *known, Changes *spare) {
     PyObject *number, *parts, *image, *records;
     for (Py_ssize_t at = 0; PyDict_Next(known, &at, &number, &parts);) {
@@ -295,7 +296,7 @@ static bool complete_unusual(Search *search, PyObject *read_singly, Changes *spa
     return is_ok;
 }
 
-/* The reply. It is encoded twice: first without memory, which only measures it. */
+/* The reply. It is encoded in two passes: the first has no buffer, and only measures the size. */
 
 typedef struct {
     u8 *data;

@@ -1,4 +1,4 @@
-"""Fetches the chunks of remote layers (layers/remote.py) that reads are waiting for, and keeps the newest in memory."""
+"""Fetches the chunks of remote layers (layers/remote.py) on demand, and caches the most recent ones in memory."""
 
 import asyncio
 from collections import deque
@@ -17,10 +17,12 @@ _KEPT_BYTES: Final = 64 * MIB
 _AT_ONCE: Final = 16
 _WAITING_MAX: Final = 1024
 _TIMEOUT_S: Final = CALL_TIMEOUT_S - 1
-"""The client learns the reason before its own deadline. The fetch goes on for its next attempt."""
+"""The client receives the error before its own deadline. The fetch continues, for the client's next attempt."""
 
 
 class BackupReads:
+    """A node's on-demand reads from backups. Concurrent reads of the same chunk share one fetch."""
+
     def __init__(self, keyring: Keyring) -> None:
         self.keyring: Final = keyring
         self._kept = deque[Chunk](maxlen=_KEPT_BYTES // CHUNK_BYTES)
@@ -31,7 +33,7 @@ class BackupReads:
         return BackupStore(self.keyring.open(url))
 
     async def until_fetched(self, read: Callable[[], Awaitable[T]]) -> T:
-        """Repeat the read until it has all chunks that it needs. Raises StoreUnavailable, ArchiveDamaged, VolumeBusy."""
+        """Retry the read until it has all the chunks that it needs. Raises StoreUnavailable, ArchiveDamaged, VolumeBusy."""
         held: list[Chunk] = []
         deadline = asyncio.get_running_loop().time() + _TIMEOUT_S
         while True:

@@ -1,6 +1,6 @@
-"""Finds the pages of a segment that have changed since an LSN. An instance drops them from its local cache.
+"""Finds the pages of a segment that have changed since an LSN, so that an instance can invalidate its local cache.
 
-The answer may name more pages than that, but never fewer. It comes from the log in memory and the indexes of the deltas.
+The result may be a superset of the changed pages. It comes from the log in memory and the indexes of the delta layers.
 """
 
 import asyncio
@@ -14,14 +14,14 @@ from volume.ids import Lsn, PageNumber
 from volume.redo_record import split_records
 
 _ENTRIES_MAX: Final = 2_000_000
-"""More entries of deltas would take seconds to read, and their pages might not fit into one message."""
+"""More index entries would take seconds to read, and their pages might not fit into one message."""
 
 _ENTRIES_A_STEP: Final = 2000
 _FRAMES_A_STEP: Final = 50
 
 
 async def pages_changed(segment: SegmentStore, since: Lsn, required_scl: Lsn) -> set[PageNumber]:
-    """The pages with a record above `since`. Raises NotYetComplete, LsnCollected, CorruptPage."""
+    """Return the pages with a record above `since`. Raises NotYetComplete, LsnCollected, CorruptPage."""
     layers, doing = segment.layers, f"find changes of {segment.id} since lsn {since}"
     if segment.place.filling or segment.chain.durable_scl < required_scl:
         raise NotYetComplete(f"{doing}: it is complete to {segment.chain.durable_scl} of {required_scl}")
@@ -29,7 +29,7 @@ async def pages_changed(segment: SegmentStore, since: Lsn, required_scl: Lsn) ->
         raise LsnCollected(f"{doing}: this LSN is annulled")
     if since < layers.log_start:
         raise LsnCollected(f"{doing}: the log begins at {layers.log_start}")
-    # Both are taken in one turn, because a flush moves log from memory to a new delta.
+    # Both are read without yielding in between, because a flush moves log from memory to a new delta.
     frames, deltas = segment.memory.frames_after(since), list(layers.log_layers_after(since))
     if sum(info.page_count for info in deltas) > _ENTRIES_MAX:
         raise LsnCollected(f"{doing}: there are too many")

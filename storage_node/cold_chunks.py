@@ -1,8 +1,8 @@
-"""Decides which chunks of a layer are cold: those that only reads of the past need.
+"""Decides which chunks of a layer are cold, which means that only historical reads need them.
 
-Instances read a segment's newest state, or an LSN that they have pinned. A layer that none of these reads searches is cold
-as a whole. A bulk delta is searched for as long as it has no image, but its overwritten pages are cold: about half of
-a load is the engine's log, whose files are soon reused. Everything else is hot, so a scan never waits for zstd.
+Instances read a segment's newest state, or an LSN that they have pinned. A layer that none of these reads searches is
+entirely cold. A bulk delta is searched for as long as it has no image, but its overwritten pages are cold: about half
+of a load is the engine's log, whose files are soon reused. Everything else is hot, so a scan never waits for zstd.
 """
 
 from bisect import bisect_left
@@ -22,11 +22,11 @@ WORTH_SHARE: Final = 0.15
 """A layer is rewritten only if this share of it has become cold or hot. That bounds how often it is rewritten."""
 
 Pace = Callable[[], Awaitable[None]]
-"""Called after each small step of work. It rests when a rest is due."""
+"""A throttle that is awaited after each small step of work. It sleeps when a pause is due."""
 
 
 class Holder(NamedTuple):
-    """A segment and one of its layers. Forks and their source hold the same files."""
+    """A segment and one of its layers. Forks share layer files with their source, so a file can have several holders."""
 
     segment: SegmentStore
     info: LayerInfo
@@ -57,12 +57,12 @@ class Holder(NamedTuple):
 
 
 def read_lsns(segment: SegmentStore) -> list[Lsn]:
-    """The LSNs at which instances may be reading the segment."""
+    """Return the LSNs at which instances may be reading the segment."""
     return [NEWEST, *sorted(lsn for lsn in segment.retention.kept.points if segment.layers.retains(lsn))]
 
 
 def reads_through(holders: Sequence[Holder]) -> Iterator[tuple[SegmentStore, Lsn, Sequence[LayerInfo]]]:
-    """For each read that searches the layer: its segment, its LSN, and the layers that it searches first."""
+    """For each read that searches the layer, yield its segment, its LSN, and the layers that it searches first."""
     for segment, info in holders:
         for lsn in read_lsns(segment):
             seen = segment.layers.seen_at(lsn, segment.chain.timeline)
@@ -71,7 +71,7 @@ def reads_through(holders: Sequence[Holder]) -> Iterator[tuple[SegmentStore, Lsn
 
 
 def _index_of(info: LayerInfo, newest_first: Sequence[LayerInfo]) -> int | None:
-    """A binary search, because this runs for every layer of every clone."""
+    """Find the layer's position by binary search, because this runs for every layer of every clone."""
     at = bisect_left(newest_first, -info.lsn_to, key=lambda each: -each.lsn_to)
     while at < len(newest_first) and newest_first[at].lsn_to == info.lsn_to:
         if newest_first[at].name == info.name:
@@ -81,7 +81,7 @@ def _index_of(info: LayerInfo, newest_first: Sequence[LayerInfo]) -> int | None:
 
 
 def seems_colder(holders: Sequence[Holder]) -> bool:
-    """Does a sample of a bulk delta's pages suggest that it is worth rewriting? Raises CorruptPage."""
+    """Estimate from a sample of its pages whether a bulk delta is worth rewriting. Raises CorruptPage."""
     with holders[0].segment.detecting_corruption():
         entries = list(holders[0].reader.entries())
     sample = entries[:: max(1, len(entries) // _SAMPLE_PAGES)]
@@ -90,7 +90,7 @@ def seems_colder(holders: Sequence[Holder]) -> bool:
 
 
 async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
-    """The numbers of the layer's cold chunks; None if a holder has lost the layer meanwhile. Raises CorruptPage."""
+    """Return the numbers of the layer's cold chunks, or None if a holder has dropped it meanwhile. Raises CorruptPage."""
     reader = holders[0].reader
     if not any(reads_through(holders)):
         return set(chunks_of(0, reader.content.size))
@@ -111,7 +111,7 @@ async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
 
 
 def _overwritten(holders: Sequence[Holder], entries: list[IndexEntry], needed: float) -> list[IndexEntry]:
-    """The entries whose pages every read completes in newer layers. The search stops once fewer than `needed` remain."""
+    """Return the entries whose pages every read resolves in newer layers. Stop early once fewer than `needed` remain."""
     for segment, lsn, newer in reads_through(holders):
         with segment.detecting_corruption():
             pages = [entry.page for entry in entries]

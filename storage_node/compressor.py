@@ -1,7 +1,8 @@
 """Rewrites layers so that their cold chunks (cold_chunks.py) are compressed with zstd, and no others.
 
-A step rewrites one layer, and all segments of the node that hold the layer take the new file. So forks keep sharing it.
-A compressed file names its original. If a crash has left some segments with the old file, the next step finds them by that.
+A step rewrites one layer, and all segments of the node that hold the layer switch to the new file, so forks keep
+sharing it. A compressed file identifies its original. If a crash has left some segments with the old file, the next
+step finds them by that identity.
 """
 
 from collections import defaultdict
@@ -45,10 +46,10 @@ _LayerKey = tuple[GroupId, Identity]
 
 
 class Compressor:
-    """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor calls it when it has no work."""
+    """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor calls it when it is idle."""
 
     def __init__(self, host: SegmentHost, pace: Pace, is_calm: Callable[[SegmentStore], bool]) -> None:
-        """`is_calm`: has the segment got no new delta for a while?"""
+        """`is_calm` returns whether a segment has flushed no new delta for a while."""
         self._host = host
         self._pace = pace
         self._is_calm = is_calm
@@ -58,7 +59,7 @@ class Compressor:
         """For bulk deltas: how many newer layers each read searched when their pages were last sampled."""
 
     async def step(self) -> bool:
-        """Rewrite one layer. False if none needs that."""
+        """Rewrite one layer. Return False if none needs it."""
         if not self._planned and self._host.clock.monotonic() >= self._plan_at_s:
             self._plan_at_s = self._host.clock.monotonic() + _PLAN_EVERY_S
             self._remove_unfinished()
@@ -68,7 +69,7 @@ class Compressor:
                 if await self._examine(self._planned.pop()):
                     return True
             except CorruptPage:
-                pass  # the segment is marked as damaged, and a peer's layers will replace its own
+                pass  # the segment is marked as corrupt, and a peer's layers will replace its own
             except OSError as error:
                 events.warning("layer.not_compressed", node=self._host.id, reason=str(error))
             await self._pace()
@@ -91,7 +92,7 @@ class Compressor:
         self._planned = [each for key, each in holders.items() if _may_need_step(each, key in searched)]
 
     async def _examine(self, holders: list[Holder]) -> bool:
-        """Rewrite the layer if that is worth it. Raises CorruptPage, OSError."""
+        """Rewrite the layer if that is worthwhile. Raises CorruptPage, OSError."""
         if not all(holder.is_current and self._may_compress(holder.segment) for holder in holders):
             return False
         if _are_divided(holders):
@@ -109,13 +110,14 @@ class Compressor:
         return True
 
     def _may_compress(self, segment: SegmentStore) -> bool:
-        """While a restore fetches layers, peers ask for them by name, so their names must not change."""
+        """Return whether all members can read the format, and no restore is running. During a restore, peers request
+        layers by name, so names must not change."""
         return (
             not segment.layers.remote and self._host.formats.readable_in(segment.place) >= COMPRESSED_FORMAT
         )
 
     def _is_promising(self, holders: list[Holder]) -> bool:
-        """A cheap test that comes before the search for cold chunks. Raises CorruptPage."""
+        """A cheap test before the search for cold chunks. Raises CorruptPage."""
         depths = frozenset(len(newer) for _, _, newer in reads_through(holders))
         if not depths:
             return True
@@ -130,9 +132,9 @@ class Compressor:
         return holders[0].reader.format == LOG_FORMAT and seems_colder(holders)
 
     async def _rewrite(self, holder: Holder, cold: Set[int]) -> None:
-        """Raises CorruptPage, OSError."""
+        """Write the layer with these chunks compressed, and distribute the new file. Raises CorruptPage, OSError."""
         (segment, info), key, original_crc = holder, _key_of(holder), holder.original[-1]
-        self._host.disk.remove(_UNFINISHED)  # a file that is left may be a layer's, too
+        self._host.disk.remove(_UNFINISHED)  # a leftover file may be a hard link to a layer
         try:
             with (
                 closing(segment.layers.folder.open_file(info.name)) as stored,
@@ -156,7 +158,7 @@ class Compressor:
             self._remove_unfinished()
 
     async def _reunite(self, best: Holder) -> None:
-        """Give this holder's file to all holders. Raises OSError."""
+        """Make all holders share this holder's file. Raises OSError."""
         try:
             self._host.disk.link(best.segment.layers.folder.path(best.info.name), _UNFINISHED)
             await self._distribute(_key_of(best), best.info.crc)
@@ -164,7 +166,8 @@ class Compressor:
             self._remove_unfinished()
 
     async def _distribute(self, key: _LayerKey, crc: int) -> None:
-        """All segments that hold the layer by now take the new file, also forks that were made while it was written."""
+        """Switch all current holders of the layer to the new file, including forks that were created while it was
+        written."""
         segments = [each for each in self._host.segments.values() if each.id.group == key[0]]
         holders = [
             holder
@@ -190,9 +193,9 @@ def _holders_in(segment: SegmentStore) -> list[Holder]:
 
 
 def _searched_in(segment: SegmentStore) -> set[str]:
-    """The names of the layers that instances may be reading. Raises CorruptPage."""
+    """Return the names of the layers that instances may be reading. Raises CorruptPage."""
     layers, timeline = segment.layers, segment.chain.timeline
-    if layers.remote:  # finding out may need the backup
+    if layers.remote:  # an exact answer may need reads from the backup
         return {info.name for info in layers.layers}
     return {info.name for lsn in read_lsns(segment) for info in layers.seen_at(lsn, timeline)}
 
@@ -212,12 +215,15 @@ def _may_need_step(holders: list[Holder], is_searched: bool) -> bool:
 
 
 def _are_divided(holders: list[Holder]) -> bool:
-    """Do the holders have different files, because only some have taken a compressed one?"""
+    """Return whether the holders have different files, because only some have switched to a compressed one."""
     files = {holder.reader.file.number for holder in holders}
     return len(files) > 1 and any(holder.compressed for holder in holders)
 
 
 def _is_read_slowly(holders: list[Holder]) -> bool:
-    """Have reads decompressed much of the layer? It may be hot again: a fork of an earlier time reads its source's history."""
+    """Return whether reads have decompressed much of the layer.
+
+    It may be hot again, because a fork of an earlier time reads its source's history.
+    """
     files = list(filter(None, (holder.compressed for holder in holders)))
     return bool(files) and sum(file.expanded_bytes for file in files) >= WORTH_SHARE * files[0].size

@@ -1,8 +1,8 @@
-"""Replaces a segment's layers by copies of a peer's layers. If another segment of this node has the same layer, its file is
-linked instead of copied. So forks share files with their source on a new disk, too.
+"""Replaces a segment's layers with copies of a peer's layers.
 
-Copies fill a replacement, mend damaged layers, and help a segment whose peers no longer have the log that it lacks. While
-clients are served, copying rests for most of the time.
+Copying fills a replacement, repairs corrupt layers, and catches up a segment whose peers no longer have the log that it
+lacks. While the node serves clients, copying sleeps for most of the time. If another segment of this node has the same
+layer, its file is hard-linked instead of copied, so forks share files with their source on a new disk, too.
 """
 
 import asyncio
@@ -33,21 +33,22 @@ from volume.timeline import Timeline
 events = get_logger("storage_node.copying")
 
 _LIST_S: Final = 20.0
-"""The peer may have to write a layer first."""
+"""The timeout for listing layers. The peer may have to flush a layer first."""
 
 _REST_FACTOR: Final = 7
-"""While clients are served, copying rests seven times as long as it works."""
+"""While clients are served, copying sleeps seven times as long as it works."""
 
 _SYNC_BYTES: Final = 2 * MIB
-"""While clients are served, a layer is synced in portions: one sync of the whole layer would delay the hot log's syncs."""
+"""While clients are served, a layer is synced at this interval: one sync of the whole layer would delay the hot log's
+syncs."""
 
 _SYNC_AHEAD_BYTES: Final = 32 * MIB
-"""While no client is served, larger portions are synced, each while the next one arrives."""
+"""While no client is served, a layer is synced at this larger interval, concurrently with receiving the next part."""
 
 
 @dataclass(slots=True)
 class CopyProgress:
-    """How far a copy of a peer's layers is."""
+    """The progress of copying a peer's layers."""
 
     source: str
     bytes_total: int
@@ -57,16 +58,18 @@ class CopyProgress:
 
 
 class Copier:
+    """Copies layers from peers to the segments of this node, throttled while clients are served."""
+
     def __init__(self, host: SegmentHost, transport: Transport) -> None:
         self._host = host
         self._transport = transport
         self._served_before = 0
         self._busy = False
         self.progress: dict[SegmentStore, CopyProgress] = {}
-        """All copies that are under way. The disk needs room for all of them together."""
+        """The copies in progress. The disk needs space for all of them together."""
 
     async def copy(self, source: Member, segment: SegmentStore) -> bool:
-        """Replace the segment's layers by the peer's, if those reach further. False if they do not."""
+        """Replace the segment's layers with the peer's, if those are further ahead. Return False if they are not."""
         listed = await self._list(source, segment, LSN_ZERO)
         reach = _reach_of(listed)
         await segment.install(reach.timeline, reach.known_vdl)
@@ -77,11 +80,11 @@ class Copier:
         return await layer_changes.adopt(segment, copied, reach)
 
     async def mend(self, source: Member, segment: SegmentStore) -> bool:
-        """Replace damaged layers by the peer's, which must reach as far. False if they do not."""
+        """Replace corrupt layers with the peer's, which must cover at least as much log. Return False if they do not."""
         listed = await self._list(source, segment, segment.flushed_lsn)
         reach = _reach_of(listed)
         if not reach.covers(segment.flushed_lsn):
-            return False  # another peer may be further, or this peer later
+            return False  # another peer may be further ahead, or this one may catch up
         copied = await self._copy_all(source, segment, listed)
         if not await layer_changes.repair(segment, copied, reach):
             return False
@@ -100,7 +103,7 @@ class Copier:
             stream.cancel()
 
     async def count_serving_copies(self, segment: SegmentStore) -> int:
-        """In how many other slots of the group a voting member serves."""
+        """Count the other slots of the group in which a voting member is serving."""
 
         async def serves(peer: Member) -> bool:
             client = StorageClient(self._transport, peer.address)
@@ -126,8 +129,10 @@ class Copier:
     async def _copy_all(
         self, source: Member, segment: SegmentStore, listed: pb.ListLayersReply
     ) -> dict[str, LayerAttributes]:
-        """Copy or link the listed layers, each under a new name. Returns these names. If one layer cannot be copied, the
-        others are removed again."""
+        """Copy or link the listed layers, each under a new name, and return these names.
+
+        If one layer cannot be copied, the others are removed again.
+        """
         now = asyncio.get_running_loop().time()
         here = self._host.local_layers()
         missing = (layer.size for layer in listed.layer if _identity(layer) not in here)
@@ -137,7 +142,8 @@ class Copier:
         copied: dict[str, LayerAttributes] = {}
         syncing: asyncio.Task[None] | None = None
         try:
-            # Layers that the peer must send come first: the peer keeps the listed files only until a time limit.
+            # Layers that the peer must send come first, because the peer retains the listed files only for a limited
+            # time.
             for layer in sorted(listed.layer, key=lambda layer: _identity(layer) in here):
                 wanted = sum(each.bytes_total - each.bytes_done for each in self.progress.values())
                 segment.on_copy_planned(fits=wanted <= self._host.spare_bytes)
@@ -152,7 +158,7 @@ class Copier:
                 file = segment.layers.folder.create(name)
                 try:
                     await self._copy_layer(stream, segment, layer, file, fill)
-                    # The disk syncs one layer while the next one comes.
+                    # The disk syncs one layer while the next one arrives.
                     if syncing is not None:
                         await syncing
                 except BaseException:
@@ -186,21 +192,21 @@ class Copier:
         layer: pb.Layer,
         here: Mapping[Identity, tuple[LayerDirectory, str]],
     ) -> bool:
-        """Link the layer if this node has it already and its file is sound. False if the layer must be copied."""
+        """Link the layer if this node already has an intact file of it. Return False if the layer must be copied."""
         if _identity(layer) not in here:
             return False
         try:
             segment.layers.folder.link(*here[_identity(layer)], name)
         except OSError:
             return False  # the file was removed meanwhile
-        with suppress(OSError):  # a file that cannot be read is not sound
+        with suppress(OSError):  # an unreadable file counts as corrupt
             if await self._is_intact(segment.layers.folder.open_file(name), layer.crc):
                 return True
         segment.layers.folder.retire([name])
         return False
 
     async def _is_intact(self, file: File, crc: int) -> bool:
-        """Read the file from the disk, and compare its checksum."""
+        """Read the file from the disk, bypassing the page cache, and verify its checksum."""
         loop, found, on_disk = asyncio.get_running_loop(), 0, UncachedFile(file)
         try:
             for offset in range(0, file.size, LAYER_CHUNK_BYTES):
@@ -221,7 +227,7 @@ class Copier:
         *,
         only_local: bool = False,
     ) -> None:
-        """Copy one layer. Raises CorruptPage if it arrives damaged: damage must not spread."""
+        """Copy one layer. Raises CorruptPage if its checksum differs, so that corruption does not spread."""
         request = pb.CopyLayerRequest(
             volume=segment.volume, group=segment.id.group, name=layer.name, only_local=only_local
         )
@@ -258,7 +264,7 @@ class Copier:
             file.close()
 
     async def give_way(self, worked_s: float) -> None:
-        """Rest while clients are served. This node and the peer may even share a machine."""
+        """Sleep while clients are being served. This node and the peer may even share a machine."""
         served = self._host.served
         self._busy, self._served_before = served != self._served_before, served
         await asyncio.sleep(_REST_FACTOR * worked_s if self._busy else 0)
@@ -284,7 +290,7 @@ def _reach_of(listed: pb.ListLayersReply) -> Coverage:
 
 
 class _Portions:
-    """Syncs a growing file in portions: while the next portion arrives, or, if clients are served, before it arrives."""
+    """Syncs a growing file incrementally: while the next part arrives, or, if clients are being served, before it."""
 
     def __init__(self, file: File) -> None:
         self._file = file
@@ -292,7 +298,7 @@ class _Portions:
         self._syncing: asyncio.Future[None] | None = None
 
     async def sync_if_due(self, *, served: bool) -> None:
-        """Raises OSError, also if the sync of an earlier portion has failed."""
+        """Start a sync if enough was appended. Raises OSError, also if an earlier sync has failed."""
         if self._file.size - self._synced < (_SYNC_BYTES if served else _SYNC_AHEAD_BYTES):
             return
         await self.settle()
@@ -302,7 +308,7 @@ class _Portions:
             await self.settle()
 
     async def settle(self) -> None:
-        """Wait for a sync that is under way, so that the file can be closed. Raises OSError."""
+        """Wait for a sync in progress, so that the file can be closed. Raises OSError."""
         if self._syncing is not None:
             await asyncio.wait([self._syncing])
             syncing, self._syncing = self._syncing, None
@@ -310,7 +316,7 @@ class _Portions:
 
 
 def pick_source(segment: SegmentStore, rng: random.Random) -> Member | None:
-    """A random peer that has a vote; None if there is none. Peers in our own zone are twice as likely."""
+    """Return a random voting peer, or None if there is none. Peers in our own zone are twice as likely."""
     own = segment.place.membership.of(segment.place.node)
     voters = [member for member in segment.place.peers if not member.filling]
     if not voters:

@@ -1,4 +1,4 @@
-"""Gives a storage node its disk, encrypted or plain, after checking that the folder fits the key."""
+"""Opens a storage node's disk, encrypted or not, after checking that its directory matches the key."""
 
 from collections.abc import Iterator
 
@@ -9,12 +9,14 @@ from storage_node.manifest import MANIFEST
 
 
 def disk_for(bare: Disk, key: Key | None) -> Disk:
-    """Raises InvalidRequest before anything is changed: with a wrong key, the node would drop its data as damaged."""
+    """Return the disk to use. A wrong key raises InvalidRequest before any change, or the node would drop its data as
+    corrupt."""
     check_key(bare, _telling_files(bare), key)
     return bare if key is None else EncryptedDisk(bare, key)
 
 
 def _telling_files(disk: Disk) -> Iterator[str]:
-    """Files that are written whole. The manifests tell if the file with the node's name is lost."""
+    """Yield files that are written atomically, and so show the key reliably. The manifests decide if the file `node` is
+    lost."""
     yield "node"
     yield from (f"segments/{name}/{MANIFEST}" for name in disk.list("segments"))

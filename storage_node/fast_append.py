@@ -1,8 +1,8 @@
-"""Grants and books the storage node's fast path (runtime/fast_path.py).
+"""The grant and booking phases of the storage node's fast path (runtime/fast_path.py).
 
-A run takes the log messages of the granted writers while each frame is sound and continues the chain of a granted segment.
-It appends them to the hot log, syncs once for all that came together, and then acknowledges them. Any other message ends
-the run, and stays in its stream for the general path.
+A run accepts the log messages of the granted writers as long as each frame is valid and continues the chain of a
+granted segment. It appends them to the hot log, syncs once for all that arrived together, and then acknowledges them.
+Any other message ends the run, and stays in its stream for the general path.
 """
 
 import errno
@@ -20,7 +20,7 @@ from volume.limits import KIB
 
 WRITERS_MAX: Final = 16
 SEGMENTS_MAX: Final = 8
-"""The limits of one run, as in _fast_append.c: writers, and segments of each."""
+"""The limits of one run, as in _fast_append.c: the number of writers, and of segments for each."""
 
 _RUN_BYTES_MAX: Final = 256 * KIB
 _BUSY_S: Final = 0.2
@@ -28,6 +28,8 @@ _BUSY_S: Final = 0.2
 
 
 class GrantedWriter(NamedTuple):
+    """A writer that a run may serve, with the SCL of each of its granted segments."""
+
     stream: Stream
     volume: VolumeId
     epoch: Epoch
@@ -35,17 +37,19 @@ class GrantedWriter(NamedTuple):
 
 
 class AppendGrant(NamedTuple):
+    """What one run of the fast path may use: the writers' streams, and the end of the hot log."""
+
     message: bytes
-    """The first writer has sent it. Its stream no longer has it."""
+    """The message that starts the run. It is from the first writer, and is already removed from its stream."""
     writers: list[GrantedWriter]
     file: File
     room: int
-    """The most bytes that the run may append."""
+    """The maximum number of bytes that the run may append."""
     frame_bytes_max: int
 
 
 class Appended(NamedTuple):
-    """The frames that one segment has got. They are synced and acknowledged."""
+    """The frames that one segment has received in a run. They are synced and acknowledged."""
 
     writer: int
     """An index into the grant's writers."""
@@ -58,25 +62,31 @@ class Appended(NamedTuple):
 
 
 class AppendReport(NamedTuple):
+    """The result of one run: the appended frames, and the latency of each sync."""
+
     appended: Sequence[Appended]
     sync_times: Sequence[float]
 
 
 RunAppend = Callable[[AppendGrant, Callable[[AppendReport | Exception], None]], bool]
-"""Performs a run, and calls the function with its report before any other code of the node runs. Returns False, and does
-nothing, if the grant's message is not ordinary log or the disk is slow."""
+"""Performs a run, and passes its report to the callback before any other code of the node runs. It returns False, and
+does nothing, if the grant's message is not ordinary log or the disk is slow."""
 
 
 class Writer(Protocol):
+    """What the fast path needs from a ConnectedWriter."""
+
     stream: Stream
     volume: VolumeId
     epoch: Epoch
 
     def ordinary_segments(self) -> Iterable[SegmentStore]:
-        """The segments that it has used lately, and for which it needs to hear nothing but their SCL."""
+        """Return the writer's recently used segments for which it needs no reply other than their SCL."""
 
 
 class FastAppend:
+    """Decides when the fast path may run, and applies each run's report to the segments and the hot log."""
+
     def __init__(self, host: SegmentHost, flusher: Flusher, run: RunAppend) -> None:
         self.batches = 0
         self._host = host
@@ -86,7 +96,7 @@ class FastAppend:
         """When each writer last sent log."""
 
     def take(self, writer: Writer, message: bytes) -> bool:
-        """Serve this message and those that follow. False: the general path must serve it."""
+        """Serve this message and those that follow. Return False if the general path must serve it."""
         now_s = self._busy[writer] = self._host.clock.monotonic()
         if len(self._busy) > 1:
             self._busy = {each: at_s for each, at_s in self._busy.items() if now_s - at_s < _BUSY_S}
@@ -96,7 +106,7 @@ class FastAppend:
             return False
         granted = {writer: first}
         for other in self._busy:
-            # Two streams of one writer may be open for a moment, and a chain must have only one source.
+            # Two streams of one writer may be open briefly, and a chain must have only one source.
             is_new = all(other.volume != each.volume for each in granted)
             if is_new and len(granted) < WRITERS_MAX and (grant := self._granted(other)):
                 granted[other] = grant
@@ -119,7 +129,7 @@ class FastAppend:
     def _book(self, writers: list[Writer], report: AppendReport | Exception) -> None:
         host = self._host
         if isinstance(report, Exception):
-            # Nobody knows where the file ends now. The next start reads it back.
+            # The end of the file is now unknown. The next start replays it.
             error = report if isinstance(report, OSError) else OSError(errno.EIO, repr(report))
             host.log.failed = error
             host.fail_all(error)

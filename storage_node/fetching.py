@@ -1,6 +1,7 @@
-"""Brings the files of remote layers (layers/remote.py) to this node, one at a time, in the background.
+"""Downloads the files of remote layers (layers/remote.py) to this node, one at a time, in the background.
 
-Each slot begins with other layers, and asks its peers before the backup. So the backup seldom sends a layer six times.
+Each slot starts at a different layer, and tries its peers before the backup, so the backup rarely sends a layer six
+times.
 """
 
 import asyncio
@@ -30,13 +31,15 @@ events = get_logger("storage_node.fetching")
 
 _INCOMING: Final = "incoming/layer"
 _OPENING_S: Final = 5.0
-"""The writer's start goes first."""
+"""The delay before fetching, which gives priority to the writer's startup."""
 
 _RETRY_S_MAX: Final = 60.0
 _STEP_BYTES: Final = PART_BYTES // 4
 
 
 class LayerFetcher:
+    """The background task that replaces the remote layers of restored segments with local files."""
+
     def __init__(
         self, host: SegmentHost, reads: BackupReads, restorer: Restorer, copier: Copier, rng: random.Random
     ) -> None:
@@ -49,13 +52,13 @@ class LayerFetcher:
         self._wanted = Signal()
         self._incoming: dict[SegmentStore, File] = {}
         self._silent: set[str] = set()
-        """Peers that are not asked again in this round."""
+        """The peers that have timed out, and are not asked again in this round."""
 
     def wake(self) -> None:
         self._wanted.set()
 
     def bytes_left(self, segment: SegmentStore) -> int:
-        """0 only when the segment needs the backup no longer."""
+        """Return the bytes that remain to be fetched. This is 0 only when the segment no longer needs the backup."""
         total = sum(file.size for file in segment.layers.remote.values())
         return max(1, total - self._incoming[segment].size) if segment in self._incoming else total
 

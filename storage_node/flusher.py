@@ -1,4 +1,4 @@
-"""Decides when a segment writes its log from memory to a layer. While memory is full, writers wait."""
+"""Decides when a segment flushes its log from memory to a delta layer. While memory is full, writers wait."""
 
 import asyncio
 import random
@@ -16,11 +16,11 @@ from volume.limits import HOT_BYTES_MAX, MIB
 
 _SEGMENT_FLUSH_BYTES: Final = 16 * MIB
 _SEGMENT_FLUSH_RECORDS: Final = 32_768
-"""All records may be of one page. Reading this page then takes a tenth of a second."""
+"""All records may belong to one page. Reading that page then takes a tenth of a second."""
 
 _FLUSH_SHARE_MIN: Final = 0.5
-"""Each node flushes at its own share of these limits. All six copies of a segment get the same log. If all of them wrote a
-layer in the same second, commits would have to wait."""
+"""Each node flushes at its own random fraction of these limits. All six copies of a segment receive the same log, and
+if all of them flushed in the same second, commits would stall."""
 
 _NODE_FLUSH_BYTES: Final = HOT_BYTES_MAX // 2
 _HOT_LOG_FLUSH_BYTES: Final = 2 * HOT_BYTES_MAX
@@ -28,21 +28,24 @@ _HOT_LOG_FLUSH_BYTES: Final = 2 * HOT_BYTES_MAX
 _REST_S: Final = 5.0
 _REST_GROWTH_BYTES: Final = MIB // 4
 _REST_FLUSH_BYTES: Final = 4 * MIB
-"""A segment that has hardly grown for a while flushes at this size. So an idle node holds little memory."""
+"""A segment that has hardly grown for a while flushes at this size, so that an idle node uses little memory."""
 
 _REST_FLUSH_RECORDS: Final = 4096
 """An idle node flushes this many records, however small. They may empty pages, whose space only compaction frees."""
 
 _REST_SURPLUS_BYTES: Final = 32 * MIB
-"""A few frames can keep a whole file of the hot log, although the rest of it is in layers or belongs to deleted volumes. An
+"""A few frames can retain a whole hot log file, although the rest of it is in layers or belongs to deleted volumes. An
 idle node flushes all segments if the files are this much larger than the log in memory."""
 
 _MEMORY_WAIT_S: Final = 5.0
 _LOOK_EVERY_BYTES: Final = MIB
-"""After this much log the node adds up the memory of its segments. There may be many segments, so not after every frame."""
+"""The node recomputes its segments' total memory after this much log. With many segments, doing so per frame would be
+slow."""
 
 
 class Flusher:
+    """Flushes the node's segments, applies backpressure while memory is full, and truncates the hot log."""
+
     def __init__(self, host: SegmentHost, rng: random.Random) -> None:
         self._host = host
         self._share = rng.uniform(_FLUSH_SHARE_MIN, 1.0)
@@ -52,20 +55,20 @@ class Flusher:
 
     @property
     def hot_bytes(self) -> int:
-        """Bytes of log in memory. Those of failed segments do not count, because they are never written to layers."""
+        """The size of the log in memory. Failed segments are excluded, because they are never flushed."""
         return sum(
             segment.memory.size_bytes for segment in self._host.segments.values() if segment.failed is None
         )
 
     def admits(self, size: int) -> bool:
-        """Is there room in memory for this much log? If not, call `wait_for_memory`."""
+        """Count this much log, and return whether memory has space for it. If not, call `wait_for_memory`."""
         self._bytes_since_look += size
         if self._bytes_since_look >= _LOOK_EVERY_BYTES and self.hot_bytes <= HOT_BYTES_MAX:
             self._bytes_since_look = 0
         return self._bytes_since_look < _LOOK_EVERY_BYTES
 
     async def wait_for_memory(self, frames: list[tuple[FrameHeader, bytes]]) -> None:
-        """Return once there is room in memory for these frames. Raises VolumeBusy if that takes too long."""
+        """Wait until memory has space for these frames. Raises VolumeBusy on timeout."""
         if self.admits(sum(len(frame) for _, frame in frames)):
             return
         self._bytes_since_look = 0
@@ -80,7 +83,7 @@ class Flusher:
             ) from None
 
     async def flush_what_is_due(self) -> None:
-        """Flush segments with much log in memory, and remove hot log that is in layers."""
+        """Flush the segments that are due, and remove the hot log files that are then in layers."""
         due = self._due()
         for segment in due:
             await self.flush(segment)
@@ -94,7 +97,7 @@ class Flusher:
         self._host.memory_freed.set()
 
     def on_start(self) -> None:
-        """The node's start counts as a flush. So compaction leaves the time after a start to readers with empty caches."""
+        """Count the node's start as a flush, so that compaction stays out of the way of readers with cold caches."""
         for segment in self._host.segments.values():
             self._flushed_at[segment] = self._host.clock.monotonic()
 
@@ -129,13 +132,13 @@ class Flusher:
         return size >= _REST_FLUSH_BYTES and now_s - since_s >= _REST_S
 
     def release_log(self) -> None:
-        """Remove files of the hot log whose frames are all in layers."""
+        """Remove the hot log files whose frames are all in layers."""
         try:
             self._host.log.release(self.released_lsn)
         except OSError as error:
             self._host.fail_all(error)
 
     def released_lsn(self, key: SegmentKey) -> Lsn:
-        """The segment no longer needs its hot log up to here."""
+        """Return the LSN up to which the segment no longer needs the hot log."""
         segment = self._host.segments.get(key)
         return segment.released_lsn if segment is not None else Lsn(2**63)

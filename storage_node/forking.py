@@ -1,8 +1,8 @@
-"""Prepares a fork's segment, which begins as another segment of this node, its source, was at some LSN.
+"""Prepares the segment of a fork, which starts as the state at some LSN of another segment of this node, its source.
 
-The layers that the fork needs are linked into its folder. So nothing is copied, and the fork does not need the source to
-read them. The layers may have newer records of the source. The fork's timeline annuls these records, up to a limit that
-the source never reaches. The fork's chain continues after the group's last record at or below the LSN.
+The layers that the fork needs are hard-linked into its directory, so nothing is copied, and the fork reads them without
+the source. The layers may contain newer records of the source. The fork's timeline annuls these records, up to a limit
+that the source never reaches. The fork's chain continues after the group's last record at or below the LSN.
 """
 
 import asyncio
@@ -21,20 +21,20 @@ _LOOKS: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class SegmentOrigin:
-    """Where a fork's segment begins: at an LSN of the source's segment of the same group."""
+    """The fork point of a segment: an LSN in the source volume's segment of the same group."""
 
     volume: VolumeId
     lsn: Lsn
     end: Lsn
     """The group's last record at or below `lsn`."""
     source_epoch: Epoch
-    """A source with an older timeline may have log below `lsn` that does not count."""
+    """The timeline epoch that the source must have. With an older one, it may hold annulled records below `lsn`."""
     timeline: Timeline
     """The timeline of the fork."""
 
 
 def _check_source(source: SegmentStore, origin: SegmentOrigin) -> None:
-    """Can a fork begin here? Raises NotYetComplete, StaleTimeline, LsnCollected."""
+    """Check that the source can be forked at the origin. Raises NotYetComplete, StaleTimeline, LsnCollected."""
     doing = f"fork {source.id} of volume {source.volume} at lsn {origin.lsn}"
     if not source.state.serves:
         raise NotYetComplete(f"{doing}: it is {source.state}")
@@ -47,13 +47,14 @@ def _check_source(source: SegmentStore, origin: SegmentOrigin) -> None:
 
 
 async def prepare_source(source: SegmentStore, origin: SegmentOrigin, flusher: Flusher) -> None:
-    """Return when the source's layers have all log of the fork. Raises NotYetComplete, StaleTimeline, LsnCollected."""
+    """Ensure that the source's layers contain all log up to the fork point. Raises NotYetComplete, StaleTimeline,
+    LsnCollected."""
     for _ in range(_LOOKS):  # the writer may be deferring this node's last frames
         if source.chain.durable_scl >= origin.end:
             break
         await asyncio.sleep(2 * BATCH_S / _LOOKS)
     _check_source(source, origin)
-    if source.flushed_lsn < origin.end:  # the source writes its log to layers first
+    if source.flushed_lsn < origin.end:  # the source must flush its log first
         await flusher.flush(source)
         _check_source(source, origin)
     if source.flushed_lsn < origin.end:

@@ -1,12 +1,12 @@
-"""The nodes of a group give each other the log that they lack.
+"""Gossip: the nodes of a protection group send each other the log that they lack.
 
-Four times a second, and less often while this brings nothing, a node asks one random peer about the segments that both
-have. The request tells the node's SCLs. The answer brings log above them, a newer timeline, a newer membership or a higher
-VDL. It brings no log for segments that a writer streams log to. While answers help, the node asks again at once.
-Requests and answers also say which layers their sender can read (peer_formats.py).
+Four times a second, and less often while that yields nothing, a node asks one random peer about the segments that both
+host. The request carries the node's SCLs. The reply carries log above them, a newer timeline, a newer membership or a
+higher VDL. It omits log for segments to which a writer is streaming. While replies bring progress, the node asks again
+immediately. Requests and replies also state which layer formats their sender can read (peer_formats.py).
 
-If the peer's log begins above our SCL, the peer's layers are copied (copying.py). Layers are also copied to fill a
-replacement and to replace damaged layers. Copies run beside the gossip, from several peers at a time.
+If the peer's log begins above our SCL, the node copies the peer's layers (copying.py). It also copies layers to fill a
+replacement and to repair corrupt layers. Copies run concurrently with gossip, from several peers at a time.
 """
 
 import asyncio
@@ -37,16 +37,16 @@ events = get_logger("storage_node.gossip")
 
 _EVERY_S: Final = 0.25
 _QUIET_EVERY_S: Final = 4.0
-"""The longest time between two requests, reached while answers bring nothing."""
+"""The maximum interval between two requests, which is reached while replies bring nothing."""
 
 _RESTING_EVERY_S: Final = 16.0
-"""The same while no log arrives, and all peers answer."""
+"""The maximum interval while no log arrives and all peers respond."""
 
 _TIMEOUT_S: Final = 0.5
-"""How long a peer may take to answer. After that, another peer is asked: somebody may be waiting for log."""
+"""The initial timeout of a request. After it, another peer is asked, because a client may be waiting for the log."""
 
 _SILENT_SHARE: Final = 0.2
-"""In this share of turns, peers that did not answer the last time may be asked again."""
+"""The share of rounds in which peers that did not respond the last time may be asked again."""
 
 _ASKS_MAX: Final = 64
 _ROUNDS_MAX: Final = 1000
@@ -58,26 +58,28 @@ _QUIET_COPY_EVERY_S: Final = 1.0
 
 
 class Gossip:
+    """A node's side of the gossip protocol. It also schedules the copying of layers from peers."""
+
     def __init__(self, host: SegmentHost, transport: Transport, rng: random.Random) -> None:
         self._host = host
         self._transport = transport
         self._rng = rng
         self._wake = Signal()
         self._gained = True
-        """The last turn has brought something."""
+        """True if the last round has made progress."""
         self._timeout_s = _TIMEOUT_S
-        """Grows while no peer answers in time: all of them may be busy."""
+        """The current timeout. It grows while no peer responds in time, since all of them may be busy."""
         self._silent: set[tuple[str, str]] = set()
-        """Peers that did not answer the last time."""
+        """The peers that did not respond the last time."""
         self._copying: dict[SegmentStore, asyncio.Task[None]] = {}
         self._filled: set[SegmentStore] = set()
-        """Segments that have a peer's layers already. Gossip brings the rest."""
+        """The segments that already have a peer's layers. Gossip brings the remaining log."""
         self._tried: set[SegmentStore] = set()
-        """Segments for which a copy was begun before."""
+        """The segments for which a copy was started before."""
         self.copier = Copier(host, transport)
 
     def now(self) -> None:
-        """Ask a peer at once, because somebody waits for the log."""
+        """Start a round immediately, because a client is waiting for the log."""
         self._wake.set()
 
     async def run(self) -> None:
@@ -91,22 +93,25 @@ class Gossip:
                 await self._exchange_with(*self._choose(peers))
 
     def _choose(self, peers: list[tuple[str, str]]) -> tuple[str, str]:
-        """Usually choose a peer that has answered before: asking a lost zone costs time, and somebody may wait for log.
-        Peers whose formats are not known come first."""
+        """Choose a peer, usually one that responded last time: asking a failed zone wastes time while a client may be
+        waiting.
+
+        Peers whose formats are unknown come first.
+        """
         answering = [peer for peer in peers if peer not in self._silent]
         answering = [peer for peer in answering if not self._host.formats.has_heard(peer[0])] or answering
         return self._rng.choice(answering if answering and self._rng.random() > _SILENT_SHARE else peers)
 
     def _is_worth_it(self) -> bool:
-        """Did the last turn bring something, or is something known to be missing?"""
+        """Return whether the last round has made progress, or something is known to be missing."""
         return self._gained or self.lacks_log()
 
     def lacks_log(self) -> bool:
-        """Is something known to be missing?"""
+        """Return whether some segment has a gap in its log, or corrupt layers."""
         return any(s.chain.has_gap or _is_damaged(s) for s in self._host.segments.values())
 
     async def run_copies(self) -> None:
-        """Fill replacements and mend damaged segments."""
+        """Fill replacements and repair corrupt segments, until cancelled."""
         try:
             while True:
                 if self._copying or any(map(self._needs_layers, self._host.segments.values())):
@@ -121,13 +126,14 @@ class Gossip:
             await asyncio.gather(*self._copying.values(), return_exceptions=True)
 
     def _needs_layers(self, segment: SegmentStore) -> bool:
-        """Must the segment be filled or mended?"""
+        """Return whether the segment must be filled or repaired."""
         fills = segment.place.filling and segment.failed is None and segment not in self._filled
         return fills or _is_damaged(segment)
 
     def _begin_copy(self, segment: SegmentStore, source: Member | None = None) -> None:
-        """Copy layers from `source`, or from some voting peer, unless enough copies are under way."""
-        # One copy a group: volumes may share layers, and the next volume then finds here what was copied for the first.
+        """Start to copy layers from `source`, or from some voting peer, unless too many copies are in progress."""
+        # Only one copy runs for each group: volumes may share layers, and the next volume can then link what was copied
+        # for the first.
         groups = {other.id.group for other in self._copying}
         if len(groups) >= _COPIES_MAX or segment.id.group in groups:
             return
@@ -149,7 +155,7 @@ class Gossip:
             if taken:
                 await self._host.settle([segment])
                 self._host.notify_watchers(segment)
-            self.now()  # for the log that follows the layers
+            self.now()  # fetch the log that follows the layers
         except VolumeError as error:
             events.info("segment.copy_failed", segment=str(segment.id), source=source.node, reason=str(error))
         except OSError as error:
@@ -158,7 +164,7 @@ class Gossip:
             self._copying.pop(segment, None)
 
     async def forget(self, segment: SegmentStore) -> None:
-        """Stop copying layers for a segment that is removed: a new segment may soon use its folder."""
+        """Stop copying layers for a segment that is being removed, since a new segment may soon use its directory."""
         self._filled.discard(segment)
         self._tried.discard(segment)
         copying = self._copying.pop(segment, None)
@@ -167,7 +173,7 @@ class Gossip:
             await asyncio.gather(copying, return_exceptions=True)
 
     def _waits_for_layers(self, segment: SegmentStore) -> bool:
-        """Does the segment need a peer's layers before log is of any use?"""
+        """Return whether the segment needs a peer's layers before log is useful to it."""
         return segment in self._copying or (segment.place.filling and segment not in self._filled)
 
     async def _exchange_with(self, node: str, address: str) -> None:
@@ -183,13 +189,14 @@ class Gossip:
                 self._gained = True
             except VolumeError:
                 self._silent.add((node, address))
-                return  # the next turn asks another
+                return  # the next round asks another peer
             except OSError as error:
                 events.error("gossip.disk_failed", source=address, reason=str(error))
                 return
 
     async def _ask(self, node: str, address: str, segments: list[SegmentStore]) -> bool:
-        """Ask the peer once, and take its answer. True if the peer has more log that we need."""
+        """Ask the peer once, and apply its reply. Return True if that made progress, and the peer has more log that we
+        need."""
         asks = [
             pb.GossipAsk(
                 volume=segment.volume,
@@ -227,7 +234,7 @@ class Gossip:
         return reply
 
     async def _take(self, address: str, segment: SegmentStore, answer: pb.GossipAnswer) -> bool:
-        """Take the answer for one segment. True if the segment has got log."""
+        """Apply the reply for one segment. Return True if its log has advanced the SCL."""
         before = segment.chain.scl
         if answer.membership.epoch > segment.place.membership.epoch:
             told = answer.membership
@@ -246,13 +253,14 @@ class Gossip:
         return bool(answer.frames) and segment.chain.scl > before
 
     def on_peer_request(self, node: str, layer_format: int) -> None:
-        """Learn a peer's format from its request. A peer that started after us counts as silent, and is seldom asked."""
+        """Learn a peer's format from its request. A peer that started after us counts as unresponsive, so we rarely ask
+        it."""
         if any(peer.node == node for s in self._host.segments.values() for peer in s.place.peers):
             self._host.formats.hear(node, layer_format)
 
     def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
-        """Answer a peer. The first segments get log, as much as fits into the reply. For the others, the peer only learns
-        our SCLs."""
+        """Answer a peer's request. The first segments get as much log as fits into the reply, and the others only our
+        SCLs."""
         reply = pb.GossipReply(layer_format=LAYER_FORMAT)
         room = GOSSIP_REPLY_BYTES_MAX
         for ask in asks:

@@ -1,8 +1,8 @@
 """Finds commits of a segment by their time or LSN.
 
-Each commit ends in one group, so a group knows only some of the commits. The caller asks all groups, and takes the newest
-answer. A time is a stamp here (volume/commit_stamps.py), so it never decreases from commit to commit. Each layer remembers
-its last commit, so few layers are read.
+Each commit ends in one group, so a group knows only some of the commits. The caller asks all groups, and uses the
+newest result. Times are commit stamps here (volume/commit_stamps.py), so they never decrease from commit to commit.
+Each layer's metadata records its last commit, so few layers are read.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ _FRAMES_A_PORTION = 8
 
 
 class CommitBound(NamedTuple):
-    """Allows commits up to this LSN and up to this time."""
+    """An inclusive upper bound on the LSN and the stamp of a commit."""
 
     lsn: Lsn
     time_us: int
@@ -36,14 +36,17 @@ CommitsOf = Callable[[str], list[Commit]]
 
 
 def commit_reader(segment: SegmentStore, timeline: Timeline) -> CommitsOf:
-    """Lists the counted commits of a delta layer, ascending. The searches of one request share it, and read a layer once."""
+    """Return a function that lists the valid commits of a delta layer, ascending.
+
+    It caches its results, so the searches of one request read each layer once.
+    """
     return cache(lambda name: commits_in(segment.layers.deltas.records_of(name, timeline)))
 
 
 async def last_commit(
     segment: SegmentStore, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf | None = None
 ) -> Commit:
-    """The last counted commit within the bound that ends in this segment; NO_COMMIT if there is none."""
+    """Return the last valid commit within the bound that ends in this segment, or NO_COMMIT."""
     counts = timeline.counts
     for count, frame in enumerate(reversed(segment.memory.frames)):
         if read_header(frame).first_lsn <= bound.lsn:
@@ -59,7 +62,8 @@ def _last_in_layers(
     layers: LayerMap, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf
 ) -> Commit:
     ends, best = dict[LayerInfo, Commit](), NO_COMMIT
-    # Each backtrack leaves a layer whose end is annulled, and only reading it tells its last commit. Older ones are skipped.
+    # Each backtrack leaves a layer whose end is annulled, and which must be read to find its last commit. Older ones
+    # are skipped.
     for info in sorted(layers.layers, key=lambda each: each.commit, reverse=True):
         if info.commit > best:
             ends[info] = layers.deltas.last_commit(info, timeline)
@@ -75,7 +79,7 @@ def _last_in_layers(
 async def next_stamp_in(
     segment: SegmentStore, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf
 ) -> int:
-    """The stamp of the first counted commit after the bound's time, up to its LSN; 0 if the segment has none."""
+    """Return the stamp of the first valid commit after the bound's time and up to its LSN, or 0 if the segment has none."""
 
     def first_of(commits: list[Commit]) -> int:
         later = (each for each in commits if each.time_us > bound.time_us and each.lsn <= bound.lsn)
@@ -95,7 +99,7 @@ async def next_stamp_in(
 
 
 def newest_time_us(segment: SegmentStore) -> int:
-    """The latest time of a commit that the segment knows. This commit may be annulled."""
+    """Return the newest commit stamp that the segment has, even if that commit is annulled."""
     for frame in reversed([*segment.memory.frames, *segment.chain.held_frames]):
         if commits := commits_in(frame_records(frame)):
             return max(commit.time_us for commit in commits)

@@ -1,4 +1,4 @@
-"""The node's hot log: the frames of all its segments, appended as they arrive, and synced together.
+"""The hot log is the node's write-ahead log: the frames of all its segments, appended on arrival and synced together.
 
 Files hot/<n>.log of about 16 MiB:
 
@@ -10,15 +10,15 @@ Files hot/<n>.log of about 16 MiB:
         12     4  crc       crc32c of the node's id
         16     n  frames    volume/frame.py, one after the other
 
-When the log is opened, all frames are read and checked. After a damaged place, reading continues at the next sound frame.
-If the last file has no sound frame after the place, a crash has torn its end, and the end is cut off. Otherwise the damage
-is logged, and the peers send the lost frames. If only the head of a file is damaged, its frames are still read.
-An open file may end in zeros, which make its syncs cheaper. After a crash they are cut off, too.
-A file is removed once all its frames are in layers.
+On startup, all frames are replayed and verified. After a corrupt range, replay continues at the next valid frame. If
+the last file has no valid frame after that range, a crash has torn its tail, which is truncated. Otherwise the
+corruption is logged, and the peers send the lost frames. If only a file's header is corrupt, its frames are still
+replayed. An open file may end in preallocated zeros, which make its syncs cheaper. After a crash they are truncated,
+too. A file is removed once all its frames are in layers.
 
-While a segment gets bulk data, all its frames go to a file of its own, hot/<n>.bulk.log (bulk_file.py). Its frames end
-where a layer's header begins. It is never cut, because it may be a layer, too. A segment never returns to a file with a
-lower number. So its frames are read back in the order in which they came.
+During a bulk load, all frames of a segment go to a separate file, hot/<n>.bulk.log (bulk_file.py). Its frames end where
+a layer's header begins. It is never truncated, because it may also be a layer. A segment never returns to a file with a
+lower number, so its frames are replayed in the order of their arrival.
 """
 
 import asyncio
@@ -43,14 +43,14 @@ from volume.page import checksum
 events = get_logger("storage_node.hot_log")
 
 HOT_LOG_FORMAT: Final = 3
-"""Grows with the format of the frames: otherwise an older frame would look damaged."""
+"""This must increase with the format of the frames. Otherwise an older frame would appear corrupt."""
 
 _SHARED_FORMAT: Final = 2
 _BULK: Final = ".bulk.log"
 _HEAD: Final = struct.Struct("<8sHHI")
 _FILE_BYTES: Final = 16 * MIB
 _SMALL_FRAME_BYTES: Final = 16 * 1024
-"""For larger frames, zeros ahead cost more than they save."""
+"""For larger frames, preallocating zeros costs more than it saves."""
 _SMOOTHING: Final = 0.1
 _RECENT_S: Final = 10.0
 
@@ -59,6 +59,8 @@ SegmentKey = tuple[VolumeId, GroupId]
 
 @dataclass(slots=True, eq=False)
 class LogFile:
+    """One open file of the hot log."""
+
     name: str
     file: File
     last_lsn: dict[SegmentKey, Lsn] = field(default_factory=dict)
@@ -66,10 +68,13 @@ class LogFile:
     released: bool = False
     bulk: BulkFile | None = None
     torn_at: int | None = None
-    """Where the frames of a bulk file end, if a crash has torn it."""
+    """The end of the valid frames in a bulk file whose tail a crash has torn."""
 
 
 class HotLog:
+    """The write-ahead log that all segments of a node share. It replays, appends, syncs in groups, and removes old
+    files."""
+
     def __init__(self, disk: Disk, node: str) -> None:
         self._disk = disk
         self._node_crc = checksum(node.encode())
@@ -77,28 +82,28 @@ class HotLog:
         """Oldest first."""
         self._writing: LogFile | None = None
         self._bulk: dict[SegmentKey, LogFile] = {}
-        """The bulk files that still get frames."""
+        """The bulk files that still receive frames."""
         self._new_names = False
         self._next_number = 1
         self._dirty: list[File] = []
         self._in_sync: list[File] = []
         """The files that are being synced."""
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
-        """Functions that wait for a sync, each with the `bytes_appended` that the sync must cover."""
+        """The callbacks that wait for a sync, each with the `bytes_appended` that the sync must cover."""
         self._sync_task: asyncio.Task[None] | None = None
         self.failed: OSError | None = None
         self.syncs = 0
         self.sync_s = 0.0
-        """How long a sync takes, as a running mean."""
+        """The moving average of the sync latency."""
         self._synced_at = 0.0
         self.bytes_appended = 0
         self._bytes_synced = -1
-        """How many of `bytes_appended` are synced. -1: also older files must be synced."""
+        """How many of `bytes_appended` are synced. -1 means that the replayed files must be synced, too."""
 
     # Opening
 
     def replay(self) -> Iterator[tuple[FrameHeader, bytes]]:
-        """All frames, from the oldest file on."""
+        """Yield all valid frames, starting with the oldest file."""
         names = [name for name in self._disk.list("hot") if name.endswith(".log")]
         shared = [name for name in names if not name.endswith(_BULK)]
         for name in names:
@@ -108,7 +113,7 @@ class HotLog:
 
     def _replay_file(self, name: str, *, is_last: bool) -> Iterator[tuple[FrameHeader, bytes]]:
         log = LogFile(name, self._disk.open(f"hot/{name}"))
-        # Uncached: after a failed sync, the system's cache still has data that is not on the disk.
+        # Bypass the page cache: after a failed sync, it still has data that is not on the disk.
         data = UncachedFile(log.file).read(0, log.file.size)
         if len(data) < _HEAD.size:
             log.file.close()
@@ -130,7 +135,7 @@ class HotLog:
                 events.info("hot_log.torn_tail_cut", file=name, offset=offset, bytes=len(frame))
                 log.file.truncate(offset)
             elif until == len(data) and log.file.is_blank_from(offset):
-                log.file.truncate(offset)  # the node crashed before it had removed the zeros ahead
+                log.file.truncate(offset)  # the node crashed before it had removed the preallocated zeros
             else:
                 events.error("hot_log.damaged", file=name, offset=offset, until=until, reason=problem)
 
@@ -139,16 +144,17 @@ class HotLog:
         return _HEAD.pack(HOT_LOG_MAGIC, HOT_LOG_FORMAT if bulk else _SHARED_FORMAT, bulk, self._node_crc)
 
     def _has_head(self, name: str, data: bytes) -> bool:
-        """False if the head is damaged. Raises UnknownFormat; CorruptRecord if the file is another node's."""
+        """Return False if the file's header is corrupt. Raises UnknownFormat, or CorruptRecord if the file is another
+        node's."""
         magic, version, _, crc = _HEAD.unpack_from(data)
         own, found = self._head_of(name), data[: _HEAD.size]
         wrong = int.from_bytes(own) ^ int.from_bytes(found)
         if wrong and own.startswith(found.rstrip(b"\0")):
-            return False  # a crash has torn the head, and zeros follow its beginning
+            return False  # a crash has torn the header: its first bytes are followed by zeros
         if magic != HOT_LOG_MAGIC or (
             wrong.bit_count() == 1 and _next_frame(data, _HEAD.size - 1) == _HEAD.size
         ):
-            # One bit differs, and frames of this release follow: the head is damaged, not of another format or node.
+            # One bit differs, and frames of this release follow: the header is corrupt, not of another format or node.
             return False
         if not _SHARED_FORMAT <= version <= HOT_LOG_FORMAT:
             raise UnknownFormat(
@@ -161,9 +167,9 @@ class HotLog:
     # Appending
 
     def append(self, header: FrameHeader, frame: bytes, *, bulk: bool = False) -> None:
-        """Write a frame. It is durable once `synced` returns. After an OSError, every call raises it.
+        """Append a frame, which is durable once `synced` returns. After an OSError, every call raises it.
 
-        `bulk`: the frame's segment is being loaded.
+        `bulk` means that the frame's segment is receiving a bulk load.
         """
         if self.failed is not None:
             raise self.failed
@@ -194,7 +200,7 @@ class HotLog:
             elif log is None or log.file.size >= _FILE_BYTES:
                 log = self._writing = self._create(bulk=False)
         except OSError as error:
-            # The present file grows until the process may open files again.
+            # The current file keeps growing until the process can open files again.
             if log is None or error.errno not in TOO_MANY_FILES:
                 raise
         return log
@@ -214,7 +220,7 @@ class HotLog:
         return key in self._bulk
 
     def synced_file(self) -> File | None:
-        """For the fast path: the file for small frames, if it has room and the whole log is synced."""
+        """Return the file for small frames to the fast path, or None unless it has space and the whole log is synced."""
         log = self._writing
         if log is None or log.file.size >= _FILE_BYTES or self.failed is not None:
             return None
@@ -226,7 +232,7 @@ class HotLog:
     def on_appended(
         self, last_lsns: Mapping[SegmentKey, Lsn], size: int, sync_times: Sequence[float]
     ) -> None:
-        """The fast path has appended this many bytes to `synced_file`, and synced them."""
+        """Record that the fast path has appended this many bytes to `synced_file`, and synced them."""
         assert self._writing is not None
         for key, lsn in last_lsns.items():
             self._writing.last_lsn[key] = max(lsn, self._writing.last_lsn.get(key, lsn))
@@ -235,14 +241,14 @@ class HotLog:
             self._note_sync(took_s, self.bytes_appended)
 
     def end_bulk_file(self, key: SegmentKey) -> BulkFile | None:
-        """Append no more frames to the segment's bulk file, and return it; None if there is none."""
+        """Stop appending to the segment's bulk file, and return it, or None if there is none."""
         if (log := self._bulk.pop(key, None)) is None:
             return None
         self._writing = None  # the segment's next frames must be in a later file
         return log.bulk if self.failed is None else None
 
     def sync_at_once(self) -> bool:
-        """Sync all appended frames before returning, if the disk is quick. False if that was not done. Raises OSError."""
+        """Sync all appended frames inline if the disk is fast. Return False if that was not done. Raises OSError."""
         if self.failed is not None:
             raise self.failed
         if self._in_sync or self._new_names or len(self._dirty) > 1:
@@ -262,7 +268,7 @@ class HotLog:
 
     @cached_property
     def _now(self) -> Callable[[], float]:
-        """Looking up the loop costs a system call."""
+        """The event loop's clock. It is cached, because looking up the loop costs a system call."""
         return asyncio.get_running_loop().time
 
     def _note_sync(self, took_s: float, size: int) -> None:
@@ -273,11 +279,11 @@ class HotLog:
 
     @property
     def recent_sync_s(self) -> float:
-        """How long a sync takes now; 0 if there was none in the last seconds."""
+        """The mean sync latency, or 0 if there was no sync in the last seconds."""
         return self.sync_s if self._now() - self._synced_at < _RECENT_S else 0.0
 
     async def synced(self) -> None:
-        """Return once all frames appended so far are on disk. Raises OSError."""
+        """Wait until all frames appended so far are durable. Raises OSError."""
         ended = asyncio.Event()
         self.after_sync(ended.set)
         await ended.wait()
@@ -285,9 +291,9 @@ class HotLog:
             raise self.failed
 
     def after_sync(self, call: Callable[[], None]) -> None:
-        """Call this function once all frames appended so far are on disk, or the log has `failed`. It must not raise.
+        """Call this function once all frames appended so far are durable, or the log has `failed`. It must not raise.
 
-        One sync runs at a time. All frames that arrive meanwhile share the next one.
+        One sync runs at a time. All frames that arrive meanwhile share the next one (group commit).
         """
         self._waiting.append((self.bytes_appended, call))
         self._serve_waiting()
@@ -327,16 +333,19 @@ class HotLog:
         if error is None:
             self._note_sync(self._now() - began, size)
         else:
-            # Nobody knows what a failed fsync has written, and a second fsync may report success. So the log stops here.
+            # After a failed fsync, the state on disk is unknown, and a retry may falsely report success. The log
+            # therefore fails for good.
             why = f"not synced: {type(error).__name__}: {error}"
             self.failed = error if isinstance(error, OSError) else OSError(errno.EIO, why)
         self._serve_waiting()
 
-    # Reading back
+    # Verification
 
     def verify(self, log: LogFile) -> Iterator[tuple[int, str]]:
-        """Check the file on the disk. Yields the size of each frame, and what is wrong with it; an empty text if it is
-        sound. Ends early if the file is removed. Raises OSError."""
+        """Verify the file on disk. Yield the size of each frame with its problem, which is "" for a valid frame.
+
+        Stop early if the file is removed. Raises OSError.
+        """
         if log.released or self.failed is not None:
             return
         file = UncachedFile(log.file)
@@ -345,15 +354,16 @@ class HotLog:
         for offset, _, frame, problem in _frames_of(log, file.read):
             yield len(frame), f"byte {offset} to {offset + len(frame)}: {problem}" if problem else ""
 
-    # Letting go
+    # Rotation and removal
 
     def begin_file(self) -> None:
-        """Write to a new file from now on, so that the older files can be removed. None of them becomes a layer."""
+        """Rotate to a new file, so that the older files can be removed. None of them becomes a layer."""
         self._bulk.clear()
         self._writing = None
 
     def release(self, flushed: Callable[[SegmentKey], Lsn]) -> None:
-        """Remove files whose frames are all in layers. `flushed`: up to which LSN a segment's log is in layers."""
+        """Remove the files whose frames are all in layers. `flushed` returns the LSN up to which a segment's log is in
+        layers."""
         kept = []
         for log in self.files:
             in_use = log is self._writing or log.file in self._dirty or log.file in self._in_sync
@@ -380,8 +390,11 @@ class HotLog:
 def _frames_of(
     log: LogFile, read: Callable[[int, int], bytes]
 ) -> Iterator[tuple[int, FrameHeader | None, bytes, str]]:
-    """Yields offset, header and bytes of each frame in the file, and an empty text. For a damaged place, the header is
-    None, the bytes reach up to the next sound frame, and the text says what is wrong. Ends if the file is removed."""
+    """Yield the offset, the header, the bytes and "" for each frame in the file. Stop if the file is removed.
+
+    For a corrupt range, the header is None, the bytes extend to the next valid frame, and the text describes the
+    problem.
+    """
     offset, end = _HEAD.size, log.torn_at or log.file.size
     while offset < end and not log.released:
         try:
@@ -400,7 +413,7 @@ def _frames_of(
 
 
 def _next_frame(data: bytes, offset: int) -> int:
-    """The offset of the next sound frame after the damage at `offset`; the end of the data if there is none."""
+    """Return the offset of the next valid frame after the corruption at `offset`, or else the end of the data."""
     at = data.find(MAGIC_BYTES, offset + 1)
     while at >= 0:
         try:

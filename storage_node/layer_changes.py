@@ -22,7 +22,8 @@ from volume.timeline import Timeline
 
 
 async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -> None:
-    """Complete a plan: add its image, or, without one, remove its inputs. Do nothing if the inputs are gone already."""
+    """Complete a compaction plan: add its image or, without one, remove its inputs. Do nothing if the inputs are
+    already gone."""
     async with segment.lock:
         segment.check_not_given_up()
         if not segment.layers.holds(done.inputs):
@@ -41,8 +42,10 @@ async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -
 async def replace_file(
     segment: SegmentStore, old: LayerInfo, path: str, crc: int, fits: Callable[[], bool]
 ) -> None:
-    """Replace a layer's file by a synced one with the same content, durably, if that `fits` once nothing else changes this
-    segment. Raises CorruptPage, OSError."""
+    """Durably replace a layer's file with a synced one of the same content, if `fits` is true under the segment's lock.
+
+    Raises CorruptPage, OSError.
+    """
     async with segment.lock:
         folder = segment.layers.folder
         if segment.failed is not None or old not in segment.layers.layers or not fits():
@@ -59,11 +62,12 @@ async def replace_file(
 async def inherit(
     segment: SegmentStore, source: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline
 ) -> None:
-    """Begin as a fork (forking.py) of the source at `lsn`, where its last record is `end`. Raises CorruptPage, OSError."""
+    """Initialize the segment as a fork (forking.py) of the source at `lsn`, with the last record `end`. Raises
+    CorruptPage, OSError."""
     needed = source.layers.seen_at(end, timeline)
     for info in needed:
         segment.layers.folder.link(source.layers.folder, info.name, info.name)
-    if len(needed) > len(segment.layers.remote):  # without files, there is no folder yet
+    if len(needed) > len(segment.layers.remote):  # without files, the directory does not exist yet
         await segment.disk.sync_folder(segment.folder)
     if bad := await segment.layers.open(needed, retained_from=lsn):
         source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.DAMAGED)
@@ -74,7 +78,7 @@ async def inherit(
 async def link_image(
     segment: SegmentStore, owner: SegmentStore, image: LayerInfo, fits: Callable[[], bool]
 ) -> None:
-    """Add another segment's image, durably, if it `fits` once nothing else changes this segment. Raises OSError."""
+    """Durably link another segment's image, if `fits` is true under this segment's lock. Raises OSError."""
     async with segment.lock:
         if not fits():
             return
@@ -97,7 +101,8 @@ async def restore(
     end: Lsn,
     timeline: Timeline,
 ) -> None:
-    """Begin as a backup (restoring.py) was at `lsn`, where its last record is `end`. Raises ArchiveDamaged, OSError."""
+    """Initialize the segment from a backup (restoring.py) at `lsn`, with the last record `end`. Raises ArchiveDamaged,
+    OSError."""
     await segment.layers.open_remote(base, retained_from=lsn)
     async for portion in log:
         await segment.layers.write_delta(*portion, timeline)
@@ -105,13 +110,13 @@ async def restore(
 
 
 def _begin_at(segment: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline) -> None:
-    """The layers hold another volume as of `lsn`. This segment's chain continues after their record `end`."""
+    """Continue the chain after the record `end` of the layers, which hold another volume as of `lsn`."""
     segment.chain = Chain(end, timeline.epoch, timeline, lsn)
     segment.flushed_lsn = segment.layers.inherited_end = end
 
 
 async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
-    """Replace a remote layer by this file, durably. Raises OSError, SegmentFailed."""
+    """Durably replace a remote layer with this file. Raises OSError, SegmentFailed."""
     async with segment.lock:
         segment.check_intact()
         if name in segment.layers.remote:
@@ -121,9 +126,9 @@ async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
 
 @runs_to_its_end
 async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], reach: Coverage) -> bool:
-    """Replace the layers of a sound segment by copied ones that reach further.
+    """Replace the layers of a healthy segment with copied ones that are further ahead.
 
-    False if the segment has this log by now, or has another timeline. Then the copied layers are removed.
+    If the segment has caught up meanwhile, or has another timeline, remove the copies and return False.
     """
     async with segment.lock:
         try:
@@ -145,10 +150,10 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], re
 
 @runs_to_its_end
 async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], reach: Coverage) -> bool:
-    """Replace the layers of a damaged segment by copied ones. The segment keeps the log above them, so its SCL does not
-    fall below the log that it has acknowledged.
+    """Replace the layers of a corrupt segment with copied ones.
 
-    False if the copied layers end too early, or belong to an older timeline. Then they are removed.
+    The segment keeps the log above them, so its SCL does not fall below the log that it has acknowledged. If the copies
+    end too early, or belong to an older timeline, remove them and return False.
     """
     async with segment.lock:
         chain, complete, timeline = segment.chain, reach.complete, reach.timeline
@@ -170,15 +175,17 @@ async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], r
         chain.learn_vdl(reach.known_vdl)
         segment.memory = memory
         gone = await _replace_layers(segment, opened, reach)
-        if segment.condition.may_become(SegmentHealth.SOUND):  # no worse failure has come meanwhile
+        if segment.condition.may_become(SegmentHealth.SOUND):  # no worse failure has occurred meanwhile
             segment.condition = Condition()
         segment.layers.folder.retire(gone)
         return segment.failed is None
 
 
 async def _replace_layers(segment: SegmentStore, opened: OpenLayers, reach: Coverage) -> list[str]:
-    """Replace the layers, durably, and return the names of the old ones. Only afterwards may their log be
-    acknowledged: until the manifest names the new layers, a crash would lose it. Raises SegmentFailed."""
+    """Durably replace the layers, and return the names of the old ones. Raises SegmentFailed.
+
+    Their log may be acknowledged only afterwards: until the manifest lists the new layers, a crash would lose it.
+    """
     layers = segment.layers
     gone = [*layers.replace(opened), *(info.name for info in segment.missing)]
     segment.missing = ()

@@ -9,13 +9,13 @@ from volume.errors import CorruptRecord, SegmentFailed, UnknownFormat, VolumeErr
 from volume.page import checksum
 
 MANIFEST: Final = "manifest"
-"""Its name in the segment's folder. A folder without a manifest has no segment."""
+"""The file's name in the segment's directory. A directory without a manifest holds no segment."""
 
 MANIFEST_FORMAT: Final = 4
-"""It names remote layers (layers/remote.py)."""
+"""The format of a manifest that lists remote layers (layers/remote.py)."""
 
 _LOCAL_FORMAT: Final = 3
-"""For a segment without remote layers. Format 2 had layers with changes packed as an XOR."""
+"""The format for a segment without remote layers. Format 2 had layers whose changes were encoded as an XOR."""
 
 
 def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
@@ -41,25 +41,28 @@ def read_manifest(disk: Disk, folder: str) -> dict[str, Any]:
 
 
 async def write_manifest(disk: Disk, folder: str, fields: dict[str, Any]) -> None:
-    """Replace the manifest. It is durable when this returns. Raises OSError."""
+    """Replace the manifest atomically and durably. Raises OSError."""
     line = json.dumps({"format": MANIFEST_FORMAT if "remote" in fields else _LOCAL_FORMAT, **fields}).encode()
     await disk.replace(f"{folder}/{MANIFEST}", b"%s\n%08x\n" % (line, checksum(line)))
 
 
 def manifest_problem(disk: Disk, folder: str, fields: dict[str, Any]) -> str:
-    """What is wrong with the manifest on disk; empty if it has these fields."""
+    """Return what is wrong with the manifest on disk, or "" if it has these fields."""
     try:
         found = read_manifest(disk, folder)
     except (VolumeError, OSError) as error:
         return str(error)
-    # The known VDL may be older on disk: nobody waits until it is durable.
+    # The known VDL may be older on disk, because it is not written synchronously.
     ours = json.loads(json.dumps(fields)) | {"known_vdl": found["known_vdl"]}
     wrong = [name for name in ours if ours[name] != found.get(name)]
     return f"open {folder}/manifest: {', '.join(wrong)} as it was before" if wrong else ""
 
 
 async def clear_folder(disk: Disk, folder: str) -> None:
-    """Remove a segment's files and its folder. The manifest goes first: a folder without one holds no segment. Raises SegmentFailed."""
+    """Remove a segment's files and its directory. Raises SegmentFailed.
+
+    The manifest is removed first, because a directory without one holds no segment.
+    """
     try:
         if disk.exists(f"{folder}/{MANIFEST}"):
             disk.remove(f"{folder}/{MANIFEST}")

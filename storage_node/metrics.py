@@ -1,4 +1,4 @@
-"""The metrics of a storage node for Prometheus. They are read from its state when Prometheus asks."""
+"""The Prometheus metrics of a storage node. They are computed from its state at each scrape."""
 
 from collections.abc import Iterator
 
@@ -10,6 +10,8 @@ from storage_node.node import StorageNode
 
 
 class _NodeCollector:
+    """The Prometheus collector for one storage node."""
+
     def __init__(self, node: StorageNode) -> None:
         self._node = node
 

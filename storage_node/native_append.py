@@ -10,7 +10,7 @@ from storage_node.fast_append import AppendGrant, AppendReport, RunAppend
 
 
 def native_append() -> RunAppend | None:
-    """None if the installation has no C extension."""
+    """Return the native implementation of a run, or None without the C extension or a suitable event loop."""
     try:
         from storage_node._fast_append import run_append  # type: ignore[import-not-found]
     except ImportError:

@@ -1,4 +1,5 @@
-"""Loads _bulk_log.c, which checks and indexes large amounts of log. Where a function gives None, its twin does the work."""
+"""Loads _bulk_log.c, which verifies and indexes large amounts of log. If a function returns None, use its Python
+fallback."""
 
 from types import ModuleType
 
@@ -16,7 +17,8 @@ except ImportError:
 
 
 def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
-    """The twin is the function of this name in runtime/rpc/log_messages.py. It copies each frame four times, and C once."""
+    """Decode a log message. The fallback of this name in runtime/rpc/log_messages.py copies each frame four times, and
+    C once."""
     if native is None or (found := native.read_log(message, BODY_BYTES_MAX)) is None:
         return None
     frames, vdl, read_floor = found
@@ -24,7 +26,7 @@ def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn]
 
 
 def index_frames(frames: list[bytes], starts: list[int]) -> BulkIndex | None:
-    """The twin is the function of this name in bulk_file.py."""
+    """Index the frames of a bulk file. The fallback is the function of this name in bulk_file.py."""
     if native is None or (found := native.index_frames(frames, starts, PACKED_ZEROS)) is None:
         return None
     entries, used_bytes, emptied, commit, others = found

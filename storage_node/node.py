@@ -1,8 +1,9 @@
-"""A storage node: its segments, its hot log, and its work in the background.
+"""A storage node: its segments, its hot log, and its background tasks.
 
-In the foreground, the node takes frames, appends them, syncs once for all frames that came meanwhile, and acknowledges
-them. In the background, it writes log to layers (flusher.py), compacts layers (compactor.py), gets missing log from
-peers (gossip.py) and checks all its files (scrub.py). leases.py and volume_retention.py answer for whole volumes.
+In the foreground, the node receives frames, appends them, syncs once for all frames that arrived meanwhile, and
+acknowledges them. In the background, it flushes log to layers (flusher.py), compacts layers (compactor.py), fetches
+missing log from peers (gossip.py) and verifies all its files (scrub.py). leases.py and volume_retention.py handle state
+that spans a whole volume.
 """
 
 import asyncio
@@ -42,10 +43,12 @@ events = get_logger("storage_node.node")
 
 _TICK_S: Final = 0.1
 _IDLE_TICK_S: Final = 1.0
-"""How often the node does its housekeeping: while log arrives, and while none arrives."""
+"""The housekeeping interval: while log arrives, and while none does."""
 
 
 class StorageNode:
+    """One storage node. It wires its components together, creates and drops segments, and runs the background tasks."""
+
     def __init__(
         self,
         id: str,
@@ -78,7 +81,7 @@ class StorageNode:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
-        """Read everything back. Raises CorruptRecord when the directory is not this node's."""
+        """Load the segments, and replay the hot log. Raises CorruptRecord if the directory belongs to another node."""
         await self._claim()
         for name in self.host.disk.list("segments"):
             folder = f"segments/{name}"
@@ -89,7 +92,7 @@ class StorageNode:
             try:
                 segment = await SegmentStore.load(self.host.disk, self.id, folder)
             except CorruptRecord as error:
-                # The node works without this segment. The control plane notices that it is missing, and replaces it.
+                # The node runs without this segment. The control plane notices that it is missing, and replaces it.
                 events.error("segment.lost", node=self.id, folder=name, reason=str(error))
                 continue
             self._add(segment)
@@ -99,7 +102,7 @@ class StorageNode:
             segment_of = self.host.segments.get((header.volume, header.group))
             if segment_of is not None and header.epoch <= segment_of.chain.timeline.epoch:
                 segment_of.offer(header, frame)  # frames of newer epochs belong to an earlier segment
-        # Data of a killed process can be read, but may not be on disk yet.
+        # Data that a killed process has written is readable, but may not be durable yet.
         await self.host.settle(self.host.segments.values())
         events.info("node.opened", node=self.id, segments=len(self.host.segments), frames_replayed=frames)
 
@@ -123,7 +126,7 @@ class StorageNode:
             self._tasks.append(task)
 
     def _on_ended(self, task: asyncio.Task[None]) -> None:
-        """Restart if a background task has failed: without it, the node would still answer, but fall behind."""
+        """Restart if a background task has failed. Without the task, the node would still respond, but fall behind."""
         if not task.cancelled() and (error := task.exception()) is not None:
             events.error("node.bug", exc_info=error)
             self._restart(f"a background task failed ({type(error).__name__}: {error})")
@@ -154,15 +157,17 @@ class StorageNode:
     async def create_segment(
         self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: SegmentOrigin | None = None
     ) -> None:
-        """Create an empty segment, or a fork's segment, which begins at `origin`. Safe to repeat: an existing segment
-        adopts the membership if it is newer."""
+        """Create an empty segment, or a fork's segment, which starts at `origin`.
+
+        This is idempotent: an existing segment adopts the membership if it is newer.
+        """
         await self.restorer.abandon((volume, id.group))
         async with self._changing:
             known = self.host.segments.get((volume, id.group))
             if known is not None and (
                 known.id != id or known.condition.health not in (SegmentHealth.SOUND, SegmentHealth.DAMAGED)
             ):
-                # The control plane has given up the segment that is here. An empty one replaces it.
+                # The control plane has abandoned the existing segment. A new one replaces it.
                 if membership.epoch < known.place.membership.epoch + (not known.place.removed):
                     raise StaleMembership(f"create {id} in membership epoch {membership.epoch}")
                 await self._forget(known)
@@ -186,12 +191,12 @@ class StorageNode:
 
     @runs_to_its_end
     async def drop_segment(self, volume: VolumeId, group: GroupId, membership_epoch: int) -> None:
-        """Remove a segment that is not a member of its group in this epoch. Safe to repeat."""
+        """Remove a segment that is not a member of its group in this epoch. This is idempotent."""
         await self.restorer.abandon((volume, group))
         async with self._changing:
             segment = self.host.segments.get((volume, group))
             if segment is None:
-                # A segment with a damaged manifest, or an interrupted removal, may have left files.
+                # A segment with a corrupt manifest, or an interrupted removal, may have left files.
                 await clear_folder(self.host.disk, f"segments/{volume}-{group}")
                 return
             if membership_epoch < segment.place.membership.epoch:
@@ -221,7 +226,7 @@ class StorageNode:
         vdl: Lsn,
         read_floor: Lsn,
     ) -> list[SegmentStore]:
-        """Wait for room in memory, then `take` the frames."""
+        """Wait for space in memory, then `take` the frames."""
         await self.flusher.wait_for_memory(frames)
         return self.take(volume, epoch, frames, vdl, read_floor)
 
@@ -233,7 +238,8 @@ class StorageNode:
         vdl: Lsn,
         read_floor: Lsn,
     ) -> list[SegmentStore]:
-        """Take a writer's frames. Returns the segments that got some. The caller makes the frames durable with `settle`."""
+        """Accept a writer's frames, and return the segments that they are for. The caller makes them durable with
+        `settle`."""
         touched: dict[SegmentKey, SegmentStore] = {}
         for header, frame in frames:
             segment = self.host.segments.get((volume, header.group))
@@ -246,7 +252,7 @@ class StorageNode:
                 self.host.append(segment, header, frame)
             touched[segment.key] = segment
             segment.on_streamed(self.host.clock.monotonic())
-        # Several times a second, a writer sends a message without frames. From these, the other segments learn the VDL.
+        # The other segments learn the VDL from the writer's heartbeats, which are messages without frames.
         for segment in touched.values() if frames else self.host.segments_of(volume):
             segment.on_writer_message(epoch, vdl, read_floor)
         self.host.batches += bool(touched)
@@ -255,13 +261,13 @@ class StorageNode:
     # Background
 
     async def _housekeeping(self) -> None:
-        """Check the free space, sync log that nobody waits for, and flush segments with much log in memory."""
+        """Check the free space, sync log for which no sync was requested, and flush the segments that are due."""
         while True:
             rested = self.host.rests
             if await self.host.wait_for_log(until_tick(RESTING_TICK_S if rested else _IDLE_TICK_S)):
                 await asyncio.sleep(_TICK_S)
             if rested and (not self.host.rests or self.gossip.lacks_log()):
-                self.gossip.now()  # its next turn may be far away
+                self.gossip.now()  # its next round may be far off
             self.host.lacks_room = self.host.free_bytes < RESERVE_BYTES
             if self.host.has_room_again():
                 self._restart("the disk was full, and has room again")

@@ -1,8 +1,8 @@
-"""Remembers which layer formats the other nodes can read. Pure.
+"""Tracks which layer formats the other nodes can read, for rolling upgrades. Pure.
 
-The members of a group copy layers from each other. So a segment writes a new format only if all members can read it,
-replacements included. Nodes name their newest format in each gossip message. Nothing is stored: after a start, and with a
-new member, a segment writes the oldest format until it has heard from all members.
+The members of a group copy layers from each other, so a segment writes a new format only if all members can read it,
+replacements included. Nodes announce their newest format in each gossip message. Nothing is persisted: after a restart,
+and with a new member, a segment writes the oldest format until all members have announced theirs.
 """
 
 from collections.abc import Iterable
@@ -13,12 +13,12 @@ from volume.errors import UnknownFormat
 
 
 def _meant(told: int) -> int:
-    """The newest layer format of a node whose message has this number. Older releases send none."""
+    """Return the newest layer format of a node that has announced this number. Older releases announce none."""
     return max(told, PAGES_FORMAT)
 
 
 def check_can_copy(told: int, formats: Iterable[int]) -> None:
-    """Refuse a node of an older release before it copies layers that it cannot read. Raises UnknownFormat."""
+    """Reject a node of an older release before it copies layers that it cannot read. Raises UnknownFormat."""
     if (newest := max(formats, default=0)) > _meant(told):
         raise UnknownFormat(
             f"copy layers of format {newest} to a node that knows {_meant(told)}: upgrade that node"
@@ -26,6 +26,8 @@ def check_can_copy(told: int, formats: Iterable[int]) -> None:
 
 
 class PeerFormats:
+    """The newest layer format that each peer has announced."""
+
     def __init__(self) -> None:
         self._told: dict[str, int] = {}
 
@@ -36,5 +38,5 @@ class PeerFormats:
         return node in self._told
 
     def readable_in(self, place: GroupMembership) -> int:
-        """The newest layer format that all members of the group can read."""
+        """Return the newest layer format that all members of the group can read."""
         return min([LAYER_FORMAT, *(_meant(self._told.get(peer.node, 0)) for peer in place.peers)])

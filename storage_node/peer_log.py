@@ -1,7 +1,7 @@
-"""Turns log that is in layers into frames for a peer that lacks this log.
+"""Rebuilds frames from delta layers, for a peer that lacks this log.
 
-A layer has its records by page. To put them in the order of the log, the whole layer is read. A peer fetches the frames in
-portions, so the frames of the last layer are kept while a peer asks for them.
+A layer's records are sorted by page, so restoring LSN order requires reading the whole layer. A peer fetches the frames
+over several requests, so the frames of the last layer are cached while requests continue.
 """
 
 from bisect import bisect_right
@@ -15,6 +15,8 @@ from volume.redo_record import encode_record
 
 
 class _Kept(NamedTuple):
+    """The cached frames of one layer, in the timeline of one epoch."""
+
     layer: str
     epoch: Epoch
     frames: list[bytes]
@@ -23,6 +25,8 @@ class _Kept(NamedTuple):
 
 
 class PeerLog:
+    """Serves a segment's flushed log to gossiping peers, with a cache of one layer's frames."""
+
     def __init__(self, layers: LayerMap, volume: VolumeId, group: GroupId) -> None:
         self._layers = layers
         self._volume = volume
@@ -31,7 +35,7 @@ class PeerLog:
         self._asked = False
 
     def frames_after(self, lsn: Lsn, chain: Chain) -> list[bytes]:
-        """The frames with records above `lsn`, of the oldest layer that has such records. Raises CorruptPage, OSError."""
+        """Return the frames with records above `lsn`, from the oldest layer that has any. Raises CorruptPage, OSError."""
         self._asked = True
         for info in self._layers.log_layers_after(lsn):
             kept = self._kept
@@ -42,7 +46,7 @@ class PeerLog:
         return []
 
     def _read(self, layer: str, chain: Chain) -> _Kept:
-        self._kept = None  # before the next one is in memory
+        self._kept = None  # free the old frames before loading the next ones
         counts = chain.timeline.counts
         records = [encode_record(each) for each in self._layers.deltas.records_of(layer) if counts(each.lsn)]
         epoch = chain.timeline.epoch
@@ -50,7 +54,7 @@ class PeerLog:
         return _Kept(layer, epoch, [frame for _, frame in frames], [last_lsn for last_lsn, _ in frames])
 
     def tidy(self) -> None:
-        """Free the frames if nobody has asked for them since the last call. The node calls this regularly."""
+        """Free the cached frames if no peer has requested them since the last call. The node calls this periodically."""
         if not self._asked:
             self._kept = None
         self._asked = False

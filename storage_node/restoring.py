@@ -1,7 +1,7 @@
-"""Makes the segments of a volume that is restored from a backup.
+"""Creates the segments of a volume that is restored from a backup.
 
-Such a segment is like a fork's (forking.py). The layers of the base stay in the backup for now (layers/remote.py), and the
-log above them becomes delta layers here. The manifest comes last, so a crash leaves no segment.
+Such a segment is like a fork's (forking.py). The layers of the base backup stay remote at first (layers/remote.py), and
+the log above them becomes local delta layers. The manifest is written last, so a crash leaves no partial segment.
 """
 
 import asyncio
@@ -36,21 +36,25 @@ _SECTIONS_AT_ONCE: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class BackupOrigin:
+    """The backup from which a segment is restored: its location, the group's restore plan, and the target LSN."""
+
     url: str
     recipe: GroupRestorePlan
     lsn: Lsn
     timeline: Timeline
-    """Of the restored volume."""
+    """The timeline of the restored volume."""
 
 
 class Restorer:
+    """Restores segments from backups in background tasks, which the control plane polls."""
+
     def __init__(self, host: SegmentHost, reads: BackupReads, add: Callable[[SegmentStore], None]) -> None:
         self._host = host
         self._reads = reads
         self._add = add
         self._making: dict[SegmentKey, asyncio.Task[VolumeError | None]] = {}
         self._turn = asyncio.Lock()
-        """One segment at a time has log in memory."""
+        """Only one segment at a time has its log in memory."""
 
     @property
     def is_idle(self) -> bool:
@@ -59,7 +63,8 @@ class Restorer:
     async def make(
         self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: BackupOrigin
     ) -> bool:
-        """True once the segment exists. Otherwise the work goes on, and the caller asks again."""
+        """Start or poll the restore of a segment. Return True once it exists; otherwise the work continues, and the
+        caller retries."""
         key = volume, id.group
         if key not in self._making:
             if key in self._host.segments:
@@ -77,7 +82,8 @@ class Restorer:
         return True
 
     async def abandon(self, key: SegmentKey) -> None:
-        """Wait until nothing writes to this segment's folder any more: the control plane has other plans for it."""
+        """Wait until no restore writes to this segment's directory, because the control plane drops or recreates the
+        segment."""
         if (task := self._making.pop(key, None)) is not None:
             await asyncio.wait([task])
 
@@ -132,7 +138,7 @@ async def _log_above_base(
 async def _log_in_portions(
     restore_plan: GroupRestorePlan, archive: BackupStore
 ) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
-    """For each delta layer: the records of its sections."""
+    """For each delta layer to be written, yield the records of its sections."""
     for portion in portions(restore_plan.sections, _DELTA_BYTES, lambda section: section.size):
         found = []
         for at in range(0, len(portion), _SECTIONS_AT_ONCE):

@@ -1,11 +1,12 @@
-"""Which part of a segment's history must stay readable.
+"""Decides which part of a segment's history must stay readable.
 
-The writer tells the lowest LSN that its own reads still use. The control plane tells where the volume's window begins.
-Each pin keeps one LSN. Everything that one of these three needs is kept. A pin ends unless its holder renews it; a new
-writer does not end it. A disk that is nearly full shortens the window, and nothing else.
+The writer reports the lowest LSN that its own reads still use. The control plane sets the start of the volume's
+retention window. Each pin retains one LSN. Everything that any of these three needs is retained. A pin expires unless
+its holder renews it, and survives a change of writer. A nearly full disk shortens only the retention window.
 
-Pins are in memory. A segment that has just been opened does not know them. So it collects nothing until every holder has
-had time to renew its pin. The manifest names the LSNs that earlier pins have kept readable.
+Pins are kept only in memory, so a segment that has just been opened does not know them. It therefore collects no
+garbage until every holder has had time to renew its pin. The manifest lists the LSNs that earlier pins have kept
+readable.
 """
 
 from collections.abc import Iterable
@@ -16,20 +17,25 @@ from volume.ids import LSN_ZERO, Lsn
 
 
 class Retention:
+    """The garbage collection horizon of one segment, from its read floor, retention window and pins."""
+
     def __init__(self) -> None:
         self.read_floor = LSN_ZERO
         """The writer no longer reads below this LSN."""
         self.window_from = NEWEST
-        """The volume's window begins here. NEWEST: it keeps no history."""
+        """The start of the volume's retention window. NEWEST means that it retains no history."""
         self._pressed_from = LSN_ZERO
-        """The disk has no room for older history, even if the window begins earlier."""
+        """The disk has no space for history below this LSN, even if the retention window starts earlier."""
         self._pins: dict[str, tuple[Lsn, float]] = {}
         self._knows_pins = True
         self._knows_pins_s = 0.0
 
     def begin(self, retained_from: Lsn, kept_points: Iterable[Lsn], knows_pins_s: float) -> None:
-        """Called when the segment is opened. It keeps everything until the control plane has told the window, and until
-        `knows_pins_s`, when every holder has had time to renew its pin."""
+        """Initialize a segment that was just opened.
+
+        It retains everything until the control plane has set the retention window, and until `knows_pins_s`, when every
+        holder has had time to renew its pin.
+        """
         self.window_from = retained_from
         for point in kept_points:
             self.pin(f"kept from before: {point}", point, knows_pins_s)
@@ -52,8 +58,10 @@ class Retention:
         self._knows_pins |= now_s >= self._knows_pins_s
 
     def shorten(self, layers: LayerMap) -> Lsn | None:
-        """Give up the history before the next image, except pins, because the disk needs room. Returns where the remaining
-        history begins; None if there was nothing to give up."""
+        """Give up the history before the next image, except for pins, to free disk space.
+
+        Return the start of the remaining history, or None if there was nothing to give up.
+        """
         ends = (info.lsn_to for info in layers.layers if info.kind == "image")
         begins = min((lsn for lsn in ends if lsn > layers.retained_from), default=None)
         if begins is None or begins > self.read_floor or begins <= self._pressed_from:

@@ -1,12 +1,12 @@
-"""Reads all files of the node and compares their checksums. This finds damage to data that nobody reads.
+"""Scrubbing: reads all files of the node and verifies their checksums, which finds corruption in data that is never read.
 
-Damage is mended from other copies of the data:
+Corruption is repaired from other copies of the data:
 
-    layer      the segment refuses requests until a peer's layers have replaced its own (copying.py)
-    hot log    the frames are also in memory: they are written to layers, and the file is removed
-    manifest   is written again from memory, like the file that names the node
+    layer      the segment rejects requests until a peer's layers have replaced its own (copying.py)
+    hot log    the frames are also in memory: they are flushed to layers, and the file is removed
+    manifest   is rewritten from memory, like the file that names the node
 
-A scrub that a user starts works slowly while clients are served. The daily scrub always works slowly.
+A scrub that a user starts is throttled while clients are served. The daily scrub is always throttled.
 """
 
 import random
@@ -35,13 +35,13 @@ from volume.quorum import WRITE_QUORUM
 events = get_logger("storage_node.scrub")
 
 EVERY_S: Final = 86_400.0
-"""Damage should be found before a second copy is damaged, and that takes months."""
+"""Corruption should be found before a second copy is corrupted, which takes months."""
 
 _REST_FACTOR: Final = 3
-"""While clients are served, a scrub rests three times as long as it works."""
+"""While clients are served, a scrub sleeps three times as long as it works."""
 
 _SLOW_REST_FACTOR: Final = 19
-"""The daily scrub uses a twentieth of a core, because nobody waits for it. It takes half a day instead of half an hour."""
+"""The daily scrub uses a twentieth of a core, because no user waits for it. It takes half a day instead of half an hour."""
 
 _SLICE_BYTES: Final = 256 * KIB
 _SLICE_STEPS: Final = 64
@@ -50,10 +50,10 @@ _SLICE_STEPS: Final = 64
 _LOOK_EVERY_S: Final = 0.1
 _NO_PROGRESS_S: Final = 60.0
 _REPAIR_S_MAX: Final = 1800.0
-"""How long a scrub waits until a segment is mended: without any progress, and in total."""
+"""How long a scrub waits for the repair of a segment: without any progress, and in total."""
 
 _LINES_MAX: Final = 1_000
-"""Only this many damaged places are listed, so that a report fits into one message."""
+"""A report lists at most this many findings, so that it fits into one message."""
 
 
 @dataclass(slots=True)
@@ -71,6 +71,8 @@ class ScrubProgress:
 
 
 class Scrubber:
+    """The background task that verifies the node's files, repairs corruption, and reports its findings."""
+
     def __init__(self, host: SegmentHost, flusher: Flusher, copier: Copier, rng: random.Random) -> None:
         self.report = ScrubProgress()
         self.bytes_read = 0
@@ -81,7 +83,7 @@ class Scrubber:
         self._copier = copier
         self._rng = rng
         self._checked: dict[int, Exception | None] = {}
-        """By file number: what is wrong with the file. Forks share files with their source, and each file is read once."""
+        """The result for each file, by inode number. Forks share files with their source, and each file is read once."""
         self._asked = Signal()
         self._slow = False
         self._served_before = 0
@@ -89,14 +91,14 @@ class Scrubber:
         self._slice_began = 0.0
 
     def start(self) -> None:
-        """Begin a scrub. If the daily one is running, it goes on faster."""
+        """Start a scrub. If the daily one is running, speed it up instead."""
         self._slow = False
         if not self.report.running:
             self._begin()
             self._asked.set()
 
     async def run(self) -> None:
-        """Scrub once a day, and when asked. Each node begins at another time of the day."""
+        """Scrub once a day, and on request. Each node starts at a random time of day."""
         wait_s = self._rng.uniform(0.0, EVERY_S)
         while True:
             if not await self._asked.wait(wait_s):
@@ -112,7 +114,7 @@ class Scrubber:
         self.report = ScrubProgress(self.report.number + 1, running=True)
 
     async def _scrub(self) -> None:
-        """Check the files of this moment. The next scrub checks newer ones."""
+        """Verify the files that exist now. The next scrub verifies newer ones."""
         self._checked.clear()
         files = {log: log.file.size for log in self._host.log.files}
         segments = {segment: segment.layers.local for segment in self._host.segments.values()}
@@ -145,7 +147,7 @@ class Scrubber:
     def _is_here(self, segment: SegmentStore) -> bool:
         return self._host.segments.get(segment.key) is segment and not segment.place.removed
 
-    # The name of the node
+    # The file that names the node
 
     async def _check_name(self) -> None:
         name, content = self._host.name_file
@@ -178,7 +180,7 @@ class Scrubber:
             self._note_end(line, "its log was written to layers, and the file was removed", why_not)
 
     async def _remove(self, log: LogFile) -> bool:
-        """Write the file's log to layers, and remove the file. A segment with a gap below this log must close it first."""
+        """Flush the file's log to layers, and remove the file. A segment with a gap below this log must fill it first."""
         deadline = self._clock.monotonic() + _NO_PROGRESS_S
         self._host.log.begin_file()
         while not log.released:
@@ -196,7 +198,7 @@ class Scrubber:
     # Segments
 
     async def _check_layers(self, segment: SegmentStore, infos: tuple[LayerInfo, ...]) -> None:
-        """Check layers up to the first damaged one: then a peer's layers replace all of them."""
+        """Verify layers up to the first corrupt one, after which a peer's layers replace all of them."""
         error: Exception | None = None
         for info in infos:
             if segment.failed is not None or (error := await self._error_in(segment, info)) is not None:
@@ -214,11 +216,11 @@ class Scrubber:
             found = await self._read_back(UncachedFile(segment.layers.folder.open_file(info.name)), info)
         except OSError as error:
             found = error
-        # If compaction has removed the layer meanwhile, nobody needs it.
+        # If compaction has removed the layer meanwhile, its corruption does not matter.
         return found if info in segment.layers.layers else None
 
     async def _read_back(self, file: Readable, info: LayerInfo) -> Exception | None:
-        """Read a layer's file, unless this scrub has read it already. Returns what is wrong with it."""
+        """Verify a layer's file, unless this scrub has already done so. Return its error, or None."""
         try:
             if file.number not in self._checked:
                 layer = LayerReader(file, info.name)
@@ -237,8 +239,11 @@ class Scrubber:
         return self._checked[file.number]
 
     async def _check_every_byte(self, file: Readable, info: LayerInfo) -> None:
-        """A layer that was log has bytes that no read needs. If they are damaged, peers refuse to copy the layer. A compressed
-        layer is checked in the same way, which saves decompressing it."""
+        """Verify the checksum of the whole file.
+
+        A layer made from a bulk file has bytes that no read needs, but if they are corrupt, peers reject their copy of
+        it. A compressed layer is verified in the same way, which avoids decompressing it.
+        """
         crc = 0
         for offset in range(0, file.size, _SLICE_BYTES):
             data = file.read(offset, _SLICE_BYTES)
@@ -248,7 +253,7 @@ class Scrubber:
             raise CorruptPage(f"read layer {info.name}: checksum differs")
 
     async def _repair(self, segment: SegmentStore, error: Exception | None) -> str:
-        """Wait until a peer's layers have replaced the segment's own. Returns why this has failed; empty if it has not."""
+        """Wait until a peer's layers have replaced the segment's own. Return why that has failed, or "" on success."""
         if segment.failed is None:
             others = await self._count_other_copies(segment)
             if others < WRITE_QUORUM:
@@ -268,7 +273,7 @@ class Scrubber:
         return ""
 
     async def _count_other_copies(self, segment: SegmentStore) -> int:
-        """How many other copies serve. Scrubs run on many nodes, and together they must not stop a quorum."""
+        """Count the other copies that are serving. Scrubs run on many nodes, and together they must not break a quorum."""
         deadline = self._clock.monotonic() + _NO_PROGRESS_S
         while True:
             await self._clock.sleep(self._rng.uniform(0.0, 1.0))
@@ -294,7 +299,7 @@ class Scrubber:
         return line
 
     def _note_end(self, line: str, how: str, why_not: str) -> None:
-        """Note `how` the damage was mended, or `why_not`."""
+        """Record `how` the corruption was repaired, or `why_not`."""
         found = self.report.found
         if why_not:
             events.error("scrub.not_mended", node=self._host.id, what=line, reason=why_not)
@@ -306,7 +311,7 @@ class Scrubber:
                 self.report.mended.append(f"{line}; {how}")
 
     async def _step(self, size: int) -> None:
-        """Count the bytes read. After a slice of work, let other tasks run, for longer while clients are served."""
+        """Count the bytes read. After a slice of work, yield to other tasks, for longer while clients are served."""
         self.report.bytes_done += size
         self.bytes_read += size
         self._slice_bytes += size

@@ -21,7 +21,7 @@ def read_pages(
     *,
     in_blocks: bool = True,
 ) -> PackedPages:
-    """The images and the records of the pages. Raises NotYetComplete, LsnCollected, CorruptPage."""
+    """Return the images and the records of the pages. Raises NotYetComplete, LsnCollected, CorruptPage."""
     _check_readable(segment, pages[0], read_lsn, required_scl)
     found, newer = segment.memory.look_up(pages, read_lsn)
     missing = [page for page in pages if page not in found] if found else pages
@@ -37,7 +37,7 @@ def read_pages(
 def read_natively(
     segment: SegmentStore, id: int, pages: list[PageNumber], read_lsn: Lsn, required_scl: Lsn
 ) -> bytes | None:
-    """The result of `read_pages` as an encoded reply, with the same errors. None if that function must do the read."""
+    """Like `read_pages`, but in C, and returning the encoded reply. Return None if `read_pages` must serve the read."""
     _check_readable(segment, pages[0], read_lsn, required_scl)
     timeline, in_memory = segment.chain.timeline, segment.memory.look_up(pages, read_lsn)
 
@@ -59,7 +59,7 @@ def _check_readable(segment: SegmentStore, page: PageNumber, read_lsn: Lsn, requ
 
 
 def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES_MAX) -> tuple[bytes, Lsn]:
-    """Log above `lsn` for a peer, about `room` bytes, and the LSN at which our log begins."""
+    """Return about `room` bytes of log above `lsn` for a peer, and the LSN at which our log begins."""
     log_start = segment.layers.log_start
     if lsn < log_start:
         return b"", log_start

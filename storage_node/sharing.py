@@ -1,7 +1,7 @@
-"""Keeps a fork and its source on the same files when compaction replaces the layers that they share.
+"""Keeps a fork and its source sharing files when compaction replaces the layers that they share.
 
-Whichever segment makes an image of shared layers, the others link it. Nothing records who was forked from whom: two
-segments have the same history up to an LSN if a file that both have ends there, and their timelines agree up to there.
+When any segment writes an image of shared layers, the others hard-link it. No lineage is recorded: two segments have
+the same history up to an LSN if a file that both have ends there, and their timelines agree up to there.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ class _Shared:
     """What one segment shares with the others."""
 
     state: object
-    """The segment's layers and timeline for which this holds."""
+    """The segment's layers and timeline epoch, for which this entry is valid."""
     ends: frozenset[Lsn]
     offers: list[tuple[SegmentStore, LayerInfo]]
     """The images that other segments have yet to link, oldest first."""
@@ -35,7 +35,8 @@ class LayerSharing:
         self._shared: dict[SegmentStore, _Shared] = {}
 
     def shared_ends(self, segment: SegmentStore) -> frozenset[Lsn]:
-        """For each segment that shares a file with this one: up to which LSN it could link an image. Raises CorruptPage."""
+        """For each segment that shares a file with this one, return the LSN up to which it could link an image. Raises
+        CorruptPage."""
         return self._shared_by(segment).ends if _can_share(segment) else frozenset()
 
     async def offer_images(self, owner: SegmentStore) -> None:
@@ -51,7 +52,7 @@ class LayerSharing:
                 await self._host.guard(taker, layer_changes.link_image(taker, owner, image, fits))
 
     def on_files_replaced(self) -> None:
-        """Segments may now share files although their own layers have not changed."""
+        """Invalidate the cache, because segments may now share files although their own layers have not changed."""
         self._shared.clear()
 
     def _shared_by(self, segment: SegmentStore) -> _Shared:
@@ -83,7 +84,7 @@ class LayerSharing:
                 yield other, next(filter(None, ends), LSN_ZERO)
 
     def _is_allowed(self, owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
-        """Is the image's log durable for the taker, too, and can all members of the taker's group read its format?"""
+        """Return whether the image's log is also durable for `taker`, and all members of its group can read the format."""
         return (
             _can_share(owner)
             and _can_share(taker)
@@ -97,7 +98,7 @@ class LayerSharing:
 
 
 def image_fits(owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
-    """Would the taker make the same image of its own layers?"""
+    """Return whether `taker` would produce the same image from its own layers."""
     inputs, files = replaced_by(image, _seen_now(taker), taker.counted_end), owner.layers.by_file()
     return (
         bool(inputs)
@@ -107,7 +108,7 @@ def image_fits(owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bo
 
 
 def _common_end(one: SegmentStore, info: LayerInfo, other: SegmentStore, its_info: LayerInfo) -> Lsn:
-    """Where a shared layer ends, if the same records of it count in both segments; otherwise 0."""
+    """Return the end of a shared layer if the same records of it are valid in both segments, or else 0."""
     end = one.counted_end(info)
     return end if end == other.counted_end(its_info) and _timelines_agree(one, other, end) else LSN_ZERO
 

@@ -1,4 +1,4 @@
-"""Builds a storage node's answer to NodeStatus. The control plane asks for it every second or two."""
+"""Builds a storage node's reply to NodeStatus, which the control plane requests every second or two."""
 
 from typing import Final
 
@@ -13,12 +13,12 @@ _STATES: Final = {state: pb.SegmentStatus.State.Value(state.name) for state in S
 
 
 class StatusReport:
-    """Reports the node and its segments. It keeps the sums over layers until a layer changes, since they cost the most."""
+    """Reports the node and its segments. It caches the sums over layers, the most expensive part, until a layer changes."""
 
     def __init__(self, node: StorageNode) -> None:
         self._node = node
         self._summed: object = None
-        """The segments, layers and timelines for which `_sums` holds."""
+        """The segments, layers and timelines for which `_sums` is valid."""
         self._sums: dict[SegmentKey, pb.SegmentStatus] = {}
 
     def build(self) -> pb.NodeStatusReply:
@@ -66,7 +66,7 @@ class StatusReport:
 
 
 def _sums_of(segment: SegmentStore, shared_bytes: int) -> pb.SegmentStatus:
-    """The part of a segment's status that changes only with the node's layers and timelines."""
+    """Compute the part of a segment's status that changes only with the node's layers and timelines."""
     kinds = [info.kind for info in segment.layers.layers]
     return pb.SegmentStatus(
         volume=segment.volume,

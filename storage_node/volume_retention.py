@@ -1,4 +1,4 @@
-"""Passes the pins and the window of a volume to the volume's segments on this node. retention.py applies them."""
+"""Forwards a volume's pins and retention window to its segments on this node. retention.py applies them."""
 
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
@@ -7,20 +7,23 @@ from volume.limits import PIN_S
 
 
 class VolumeRetention:
+    """The retention operations that apply to all of a volume's segments on this node."""
+
     def __init__(self, host: SegmentHost) -> None:
         self._host = host
 
     def begin(self, segment: SegmentStore) -> None:
-        """Called when a segment is opened. It keeps everything until holders have had time to renew their pins."""
+        """Initialize a segment that was just opened. It retains everything until holders have had time to renew their
+        pins."""
         layers = segment.layers
         segment.retention.begin(
             layers.retained_from, layers.kept_points, self._host.clock.monotonic() + PIN_S
         )
 
     def pin(self, volume: VolumeId, holder: str, lsn: Lsn) -> list[GroupId]:
-        """Keep the LSN readable for PIN_S from now on. Returns the groups that can be read at it here.
+        """Keep the LSN readable for PIN_S from now on. Return the groups that this node can read at it.
 
-        Segments that are being filled or mended are pinned, too: their new layers may have the LSN.
+        Segments that are being filled or repaired are pinned, too, because their new layers may contain the LSN.
         """
         until_s = self._host.clock.monotonic() + PIN_S
         own = self._host.segments_of(volume)
@@ -37,6 +40,6 @@ class VolumeRetention:
             segment.retention.unpin(holder)
 
     def set_window(self, volume: VolumeId, window_from: Lsn) -> None:
-        """The volume keeps its history from this LSN on."""
+        """Set the LSN from which the volume retains its history."""
         for segment in self._host.segments_of(volume):
             segment.retention.set_window(window_from)

@@ -1,4 +1,4 @@
-"""A bucket of S3, Google Cloud Storage or Azure as Objects (store.py). obstore is loaded with the first bucket."""
+"""The object store (store.py) for S3, Google Cloud Storage and Azure. obstore is imported lazily."""
 
 import atexit
 import os
@@ -17,7 +17,7 @@ from volume.errors import InvalidRequest, ObjectExists, ObjectMissing, StoreUnav
 
 _CLIENT: Final = {"timeout": "120s", "connect_timeout": "5s"}
 _RETRIES: Final = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
-"""Few, so that `status` soon names the trouble. Callers try again."""
+"""obstore retries only briefly, so that `status` reports a problem soon. Callers have their own retries."""
 
 _UNTRUSTED: Final = (
     "is not signed by a trusted CA; for S3, set AWS_CA_BUNDLE to the CA's certificate and repeat the command"
@@ -30,13 +30,15 @@ _CERTIFICATE_ERRORS: Final = {
     "NotValidYet": "is not valid yet; check this machine's clock",
     "CaUsedAsEndEntity": "is a CA's certificate (CA:TRUE); give the server one with CA:FALSE, and name its issuer in AWS_CA_BUNDLE",
 }
-"""By the error's name in obstore's TLS library."""
+"""Explanations, keyed by the error's name in obstore's TLS library."""
 
 _EXIT_S: Final = 2.0
 _EXIT_POLL_S: Final = 0.002
 
 
 class Bucket:
+    """An `ObjectStore` in a cloud bucket."""
+
     def __init__(self, access: ObjectStoreAccess) -> None:
         access.check()
         from obstore import exceptions, store
@@ -93,7 +95,7 @@ class Bucket:
         with self._doing("delete objects"):
             try:
                 await self._store.delete_async(list(names))
-            except FileNotFoundError:  # some stores stop at an object that is gone
+            except FileNotFoundError:  # some stores abort the batch at a missing object
                 for name in names:
                     with suppress(FileNotFoundError):
                         await self._store.delete_async(name)
@@ -110,7 +112,8 @@ class Bucket:
 
 
 def _reason(text: str, server: str) -> str:
-    """One line of obstore's long text. Of a server's answer only the codes stay: the rest may quote the request."""
+    """Reduce obstore's error to one line. Keep only the codes of a server's response, since the rest may quote the
+    request."""
     if status := re.search(r"status code: (\d{3}[A-Za-z ]*)", text):
         code = re.search(r"<Code>(\w+)</Code>", text)
         return f"the store answers {status[1].strip()}" + (f" ({code[1]})" if code else "")
@@ -124,9 +127,9 @@ def _reason(text: str, server: str) -> str:
 
 @cache
 def _wait_for_callbacks_at_exit() -> None:
-    """obstore delivers each result from a native thread, which may still run Python code when the program is done.
+    """Delay exit until obstore's native threads, which deliver its results, no longer run Python code.
 
-    If the interpreter is finalized at that moment, it terminates the thread, and the whole process aborts.
+    If the interpreter is finalized while one does, it terminates the thread, and the whole process aborts.
     """
 
     def have_returned() -> bool:
@@ -137,7 +140,7 @@ def _wait_for_callbacks_at_exit() -> None:
 
 @contextmanager
 def _hidden_variables(prefixes: tuple[str, ...]) -> Iterator[None]:
-    """obstore would mix the given keys with those that the process has inherited, such as an old session token."""
+    """Hide inherited credentials, such as an old session token, which obstore would mix with the explicit ones."""
     hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith(prefixes)}
     try:
         yield

@@ -1,1 +1,1 @@
-"""Layers: what a segment's log becomes. Immutable files that answer "page at LSN"."""
+"""Layers: the immutable files into which a segment's log is flushed and compacted. They serve reads of a page at an LSN."""

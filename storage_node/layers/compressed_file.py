@@ -1,4 +1,4 @@
-"""A layer file of format 6: the bytes of another layer file, the original, in chunks that zstd compresses one by one.
+"""A layer file of format 6 holds another layer file, the original, in chunks that zstd compresses independently.
 
     header   16 bytes   magic "SXLAYER1", u16 format, u16 zero, u32 size of a chunk in the original
     chunks              each a zstd frame, or, if it has the original's size, the original's bytes
@@ -31,7 +31,8 @@ _CHUNK_BYTES: Final = 32 * KIB
 """A read of one page decompresses a whole chunk. Larger chunks are hardly smaller on disk."""
 
 _PARAMETERS: Final = zstandard.ZstdCompressionParameters.from_level(1, source_size=_CHUNK_BYTES, min_match=4)
-"""Pages are packed with lz4 already, so the remaining matches are short. Level 5 saves 1 % more, for five times the CPU."""
+"""Pages are already compressed with lz4, so the remaining matches are short. Level 5 saves 1 % more, for five times the
+CPU."""
 
 _CACHED_CHUNKS: Final = 32
 _HEADER: Final = struct.Struct("<10s2xI")
@@ -40,14 +41,14 @@ _U32: Final = 4
 
 
 class CompressedFile:
-    """Reads the original of a compressed file. Raises CorruptPage, OSError."""
+    """A `Readable` that presents the original bytes of a compressed file. Its methods raise CorruptPage and OSError."""
 
     def __init__(self, file: Readable, name: str) -> None:
         self._file = file
         self._name = name
         self.number = file.number
         self.expanded_bytes = 0
-        """How much was decompressed since the caller last reset this counter."""
+        """The number of bytes decompressed since the caller last reset this counter."""
         footer_at = file.size - _FOOTER.size
         if footer_at < _HEADER.size:
             raise self._damaged("it is too short")
@@ -81,7 +82,7 @@ class CompressedFile:
             return stored
         self.expanded_bytes += size
         try:
-            # zstd would allocate whatever size a damaged frame names.
+            # zstd would allocate whatever size a corrupt frame declares.
             if zstandard.frame_content_size(stored) != size:
                 raise self._damaged(f"chunk {number} has the wrong size")
             return _decompressor().decompress(stored)
@@ -101,19 +102,19 @@ class CompressedFile:
 
 
 _cached_chunk: Final = lru_cache(_CACHED_CHUNKS)(CompressedFile.chunk)
-"""Neighbouring blobs are often read one after the other. All files share the cache, because a node has thousands."""
+"""Adjacent blobs are often read in sequence. All files share this cache, because a node has thousands of them."""
 
 _decompressor: Final = cache(zstandard.ZstdDecompressor)
 
 
 def original_of(file: Readable, name: str) -> Readable:
-    """The content of a layer file, whether it is compressed or not. Raises CorruptPage, OSError."""
+    """Return the uncompressed content of a layer file, whether it is compressed or not. Raises CorruptPage, OSError."""
     is_compressed = file.read(0, len(COMPRESSED_PREFIX)) == COMPRESSED_PREFIX
     return CompressedFile(file, name) if is_compressed else file
 
 
 def chunks_of(offset: int, size: int) -> range:
-    """The numbers of the chunks in which a new file stores this part of the original."""
+    """Return the numbers of the chunks in which a new file stores this range of the original."""
     return range(offset // _CHUNK_BYTES, -(-(offset + size) // _CHUNK_BYTES))
 
 
@@ -123,12 +124,12 @@ class CompressedWriter:
     def __init__(self, file: File) -> None:
         self._file = file
         self.crc = 0
-        """Checksum of the bytes written so far."""
+        """The checksum of the bytes written so far."""
         self.original_crc = 0
-        """Checksum of the bytes read so far. The caller compares it before it uses the file."""
+        """The checksum of the original's bytes read so far. The caller verifies it before it uses the file."""
 
     def write(self, original: Readable, cold: Set[int]) -> Iterator[None]:
-        """Write the whole file, with these chunks compressed. Yields after each chunk, so that the caller can rest.
+        """Write the whole file, with these chunks compressed. Yields after each chunk, so that the caller can throttle.
 
         Raises CorruptPage, OSError.
         """
@@ -137,7 +138,7 @@ class CompressedWriter:
         for number in chunks_of(0, original.size):
             try:
                 chunk = original.read(number * _CHUNK_BYTES, _CHUNK_BYTES)
-            except OSError as error:  # an unreadable place counts as damaged
+            except OSError as error:  # an unreadable range counts as corrupt
                 raise CorruptPage(f"read chunk {number} of a layer: {error}") from None
             self.original_crc = extend_checksum(self.original_crc, chunk)
             if number in cold:

@@ -1,4 +1,4 @@
-"""Which layers a read needs, and which layers no read needs any more. Pure.
+"""Decides which layers a read needs, and which layers can be garbage-collected. Pure.
 
 A layer covers the LSNs in (lsn_from, lsn_to]. A delta has every change in this range. An image has every page that
 changed in this range, as of lsn_to. So a read at some LSN searches the deltas down to the newest image at or below the
@@ -20,21 +20,23 @@ Identity = tuple[str, Lsn, Lsn, int, int]
 
 @dataclass(frozen=True, slots=True)
 class LayerInfo:
+    """The metadata of a layer, as the manifest stores it. `kind` is "delta" or "image"."""
+
     name: str
     kind: str
     lsn_from: Lsn
-    """Exclusive."""
+    """The exclusive start of the layer's LSN range."""
     lsn_to: Lsn
-    """Inclusive."""
+    """The inclusive end of the layer's LSN range."""
     page_count: int
     size_bytes: int
     crc: int = 0
-    """crc32c of the file."""
+    """The crc32c of the file."""
     commit_lsn: Lsn = LSN_ZERO
     commit_us: int = 0
-    """The last commit that ends in the layer, or in the layers that it was made of."""
+    """The last commit that ends in the layer, or in the layers that it was compacted from."""
     emptied: int = 0
-    """How many pages became empty in this layer. Older layers waste space for their content."""
+    """The number of pages that became empty in this layer. Their content in older layers is wasted space."""
 
     @property
     def commit(self) -> Commit:
@@ -42,24 +44,24 @@ class LayerInfo:
 
     @property
     def identity(self) -> Identity:
-        """The same for every copy of the layer, on any node and under any name."""
+        """A key that is equal for every copy of the layer, on any node and under any name."""
         return self.kind, self.lsn_from, self.lsn_to, self.size_bytes, self.crc
 
 
 CountedEnd = Callable[[LayerInfo], Lsn]
-"""The last LSN of a layer that counts. An image has only one LSN: 0 if this LSN does not count."""
+"""Returns the last valid LSN of a layer. An image has only one LSN, so the result is 0 if that is annulled."""
 
 SPARSE_DELTAS: Final = 32
-"""An image with fewer deltas than this in its range is removed once a larger image covers it. Then reads of the past must
-search these deltas, but the past takes less space."""
+"""An image with fewer deltas than this in its range is removed once a larger image covers it. Historical reads must
+then search these deltas, but the history takes less space."""
 
 NEWEST: Final = Lsn(2**63 - 1)
-"""Above every LSN."""
+"""A value above every LSN."""
 
 
 @dataclass(frozen=True, slots=True)
 class RetainedHistory:
-    """What must stay readable: every LSN from `since` on, and pinned LSNs below it."""
+    """The LSNs that must stay readable: all from `since` on, and the pinned `points` below it."""
 
     since: Lsn
     points: frozenset[Lsn] = frozenset()
@@ -67,7 +69,7 @@ class RetainedHistory:
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """How much log the layers of a segment have, and as of which LSNs they can be read."""
+    """How much log the layers of a segment contain, and at which LSNs they can be read."""
 
     complete: Lsn
     """The layers have every record up to here."""
@@ -80,13 +82,16 @@ class Coverage:
     """For a fork: the last record that it shares with its source."""
 
     def covers(self, end: Lsn) -> bool:
-        """Can these layers replace damaged ones that end here? If the timeline annuls this end, nobody knows how much of
-        the damaged layers counts. Then these layers must reach beyond the annulled range."""
+        """Return whether these layers can replace corrupt ones that end at `end`.
+
+        If the timeline annuls `end`, it is unknown how much of the corrupt layers is valid. These layers must then
+        extend beyond the annulled range.
+        """
         return self.complete >= (end if self.timeline.counts(end) else self.timeline.skip(end) + 1)
 
 
 def seen_at(layers: Iterable[LayerInfo], lsn: Lsn, counted_end: CountedEnd) -> list[LayerInfo]:
-    """The layers that a read at `lsn` searches, in this order. `layers`: all layers of the segment, newest first."""
+    """Return the layers that a read at `lsn` searches, in search order. `layers` are all of the segment's, newest first."""
     found = []
     below = lsn
     for info in layers:
@@ -101,21 +106,21 @@ def seen_at(layers: Iterable[LayerInfo], lsn: Lsn, counted_end: CountedEnd) -> l
 
 
 def base_of(images: Iterable[LayerInfo], kept: RetainedHistory) -> list[LayerInfo]:
-    """The images that every read from `kept.since` on can use. Collection works from the newest of them."""
+    """Return the images that every read from `kept.since` on can use. Garbage collection works from the newest of them."""
     return [image for image in images if image.lsn_to <= kept.since]
 
 
 def unneeded(
     layers: Sequence[LayerInfo], kept: RetainedHistory, vdl: Lsn, counted_end: CountedEnd
 ) -> list[LayerInfo]:
-    """The layers that can be removed. `layers`: all layers of the segment, newest first."""
+    """Return the layers that can be removed. `layers` are all of the segment's, newest first."""
     images = [info for info in layers if info.kind == "image" and counted_end(info)]
     base = base_of(images, kept)
     pinned = {info.name for point in kept.points for info in seen_at(layers, point, counted_end)}
     starts = unbroken_starts(layers)
 
     def is_unneeded(info: LayerInfo) -> bool:
-        if info.lsn_to > vdl or info.name in pinned:  # above the VDL, annulled log may count again
+        if info.lsn_to > vdl or info.name in pinned:  # above the VDL, annulled log may become valid again
             return False
         if any(_covers(image, info, counted_end(info)) for image in base):
             return True
@@ -129,15 +134,15 @@ def unneeded(
 
 
 def _covers(image: LayerInfo, info: LayerInfo, end: Lsn) -> bool:
-    """Does the image replace the layer for reads above both? `end`: the last LSN of the layer that counts."""
+    """Return whether the image replaces the layer for reads above both. `end` is the layer's last valid LSN."""
     same = info.kind == "image" and (image.lsn_from, image.lsn_to) == (info.lsn_from, info.lsn_to)
     return image.lsn_from <= info.lsn_from and end <= image.lsn_to and not same
 
 
 def replaced_by(image: LayerInfo, seen: Sequence[LayerInfo], counted_end: CountedEnd) -> list[LayerInfo]:
-    """The layers that another segment's image would replace for reads. `seen`: the layers that the newest read searches.
+    """Return the layers that another segment's image would replace. `seen` are the layers that the newest read searches.
 
-    Empty unless whole layers fill the image's range, and no delta without an image lies below them.
+    The result is empty unless whole layers fill the image's range, and no delta without an image lies below them.
     """
     covered = max((info.lsn_to for info in seen if info.kind == "image"), default=LSN_ZERO)
     if any(covered < counted_end(info) <= image.lsn_from for info in seen):
@@ -152,7 +157,7 @@ def replaced_by(image: LayerInfo, seen: Sequence[LayerInfo], counted_end: Counte
 
 
 def unbroken_starts(layers: Sequence[LayerInfo]) -> list[Lsn]:
-    """The last LSN of all layers, and where each delta begins, descending, down to the first gap between deltas."""
+    """Return the last LSN of all layers, then the start of each delta, descending, down to the first gap between deltas."""
     starts = [layers[0].lsn_to if layers else LSN_ZERO]
     for info in layers:
         if info.kind == "delta":
@@ -163,6 +168,6 @@ def unbroken_starts(layers: Sequence[LayerInfo]) -> list[Lsn]:
 
 
 def _is_sparse(image: LayerInfo, starts: Sequence[Lsn]) -> bool:
-    """Are all deltas of the image's range still there, and are they few?"""
+    """Return whether all deltas of the image's range still exist, and are few."""
     inside = sum(image.lsn_from <= start < image.lsn_to for start in starts)
     return starts[-1] <= image.lsn_from and inside < SPARSE_DELTAS

@@ -1,4 +1,4 @@
-"""Reads the delta layers of one segment as log: their records in the order of their LSNs."""
+"""Reads the delta layers of one segment as a log, with their records in LSN order."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
@@ -13,18 +13,18 @@ from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
 class DeltaRecords:
-    """Finds records, commits and runs of LSNs in delta layers, and keeps the results that are asked for again."""
+    """Finds records, commits and runs of LSNs in delta layers, and caches the results that are needed repeatedly."""
 
     def __init__(self, folder: LayerDirectory) -> None:
         self._folder = folder
         self._ends: dict[str, Lsn] = {}
-        """For delta layers whose end is annulled: the last LSN that counts in the timeline of epoch `_ends_in`."""
+        """For each delta layer whose end is annulled: its last valid LSN in the timeline of epoch `_ends_in`."""
         self._ends_in = Epoch(0)
         self._runs: dict[str, list[KeyRun]] = {}
         """The runs of delta layers that `read_runs` has read."""
 
     def counted_end(self, info: LayerInfo, timeline: Timeline) -> Lsn:
-        """The layer's last LSN that counts; 0 if none does. An image has only one LSN."""
+        """Return the layer's last valid LSN, or 0 if it has none. An image has only one LSN."""
         if timeline.counts(info.lsn_to):
             return info.lsn_to
         if info.kind == "image":
@@ -39,13 +39,14 @@ class DeltaRecords:
         return end
 
     def records_of(self, name: str, timeline: Timeline = EMPTY_TIMELINE) -> list[RedoRecord]:
-        """The records of one delta layer that count in the timeline, ascending."""
+        """Return the records of one delta layer that are valid in the timeline, in LSN order."""
         reader = self._folder.whole(name)
         found = (record for entry in reader.entries() for record in iter_records(reader.blob(entry)))
         return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
 
     def last_record(self, name: str, fits: Callable[[RedoRecord], bool]) -> RedoRecord | None:
-        """The newest record of a delta layer that fits. Only pages that have changed since then are read."""
+        """Return the newest record of a delta layer that satisfies `fits`. Only pages that have changed since then are
+        read."""
         reader, lsn_of = self._folder.whole(name), attrgetter("lsn")
         last: RedoRecord | None = None
         for entry in sorted(reader.entries(), key=lsn_of, reverse=True):
@@ -56,15 +57,17 @@ class DeltaRecords:
         return last
 
     def last_commit(self, info: LayerInfo, timeline: Timeline) -> Commit:
-        """The last counted commit of the layer."""
+        """Return the layer's last valid commit."""
         if info.kind == "image" or timeline.counts(info.commit_lsn):
             return info.commit
         last = self.last_record(info.name, lambda record: record.is_cpl and timeline.counts(record.lsn))
         return commits_in([last])[0] if last else NO_COMMIT
 
     async def read_runs(self, deltas: Iterable[LayerInfo]) -> None:
-        """Read every record of these layers, and keep the runs. During a large transaction, this may
-        outlast the caller's timeout. The retry then uses the runs that are kept."""
+        """Read every record of these layers, and cache the runs.
+
+        During a large transaction, this may outlast the caller's timeout. The retry then uses the cached runs.
+        """
         infos = list(deltas)
         names = {info.name for info in infos}
         self._runs = {name: runs for name, runs in self._runs.items() if name in names}
@@ -74,7 +77,7 @@ class DeltaRecords:
                 await asyncio.sleep(0)
 
     def runs_in(self, deltas: Iterable[LayerInfo]) -> Iterator[KeyRun]:
-        """The runs of these layers, in their order."""
+        """Yield the runs of these layers, in order."""
         for info in deltas:
             yield from self._runs_of(info.name)
 

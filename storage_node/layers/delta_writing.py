@@ -1,4 +1,4 @@
-"""Writes log, sorted by page, as a delta layer. Other tasks run after each portion of the work."""
+"""Writes log, sorted by page, as a delta layer. The work yields to the event loop at short intervals."""
 
 import asyncio
 from bisect import bisect_right
@@ -25,14 +25,14 @@ _PAGES_A_PORTION: Final = 200
 _RECORDS_A_PORTION: Final = 256
 
 _LONG_CHAIN: Final = 1024
-"""If a page has this many records in a delta layer, the last one is stored as a whole page."""
+"""If a page has this many records in a delta layer, the last one is stored as a full-page image."""
 
 
 class BulkIndex(NamedTuple):
-    """A segment's log in memory, divided into the records that stay where a bulk file has them, and the others."""
+    """A segment's log in memory, divided into the records that stay in place in a bulk file, and the others."""
 
     entries: bytes
-    """Index entries, ascending, of the pages whose only record is in the file."""
+    """The index entries, ascending, of the pages whose only record is in the file."""
     used_bytes: int
     """The size of those records."""
     emptied: int
@@ -43,13 +43,13 @@ class BulkIndex(NamedTuple):
 
 
 class LoggedRecords(NamedTuple):
-    """A file of the hot log that gets no more frames, and can become a layer."""
+    """A hot log file that receives no more frames, and can become a layer."""
 
     path: str
     crc: int
     contents: BulkIndex
     synced: Callable[[], Awaitable[None]]
-    """Waits for the hot log's own sync. If that has failed, a second sync of the file may wrongly succeed."""
+    """Waits for the hot log's own sync. If that has failed, a second sync of the file may falsely succeed."""
 
 
 async def write_records(
@@ -59,10 +59,11 @@ async def write_records(
     page_before: Callable[[PageNumber], bytes],
     entries: bytes,
 ) -> None:
-    """`by_page`: encoded records, ascending. Newer ones than `up_to` may be added meanwhile, and are left out.
+    """Write the records up to `up_to`, and finish the layer.
 
-    `page_before` returns a page as it was before these records. It may raise CorruptPage.
-    `entries`: of further pages, as in BulkIndex.
+    `by_page` has each page's encoded records, ascending; newer ones may be added meanwhile, and are skipped.
+    `page_before` returns a page as it was before these records, and may raise CorruptPage. `entries` are the index
+    entries of further pages, as in BulkIndex.
     """
     later = memoryview(entries)
     for count, page in enumerate(sorted(by_page), 1):
@@ -83,7 +84,7 @@ async def write_records(
 
 
 def _newer_commit(records: Sequence[bytes], known: Commit) -> Commit:
-    """The last commit that ends with one of these records, or the known one if that is newer."""
+    """Return the last commit that ends with one of these records, or `known` if that is newer."""
     for record in reversed(records):
         if lsn_of(record) <= known.lsn:
             return known
@@ -95,7 +96,7 @@ def _newer_commit(records: Sequence[bytes], known: Commit) -> Commit:
 async def _with_whole_page(
     page: PageNumber, records: Sequence[bytes], page_before: Callable[[PageNumber], bytes]
 ) -> Sequence[bytes]:
-    """The page's records, with the last one moved to the front and holding the whole page."""
+    """Return the page's records, with the last one moved to the front as a full-page image."""
     first = next((at for at in range(len(records) - 1, -1, -1) if is_whole(records[at])), None)
     try:
         content = page_before(page) if first is None else ZERO_PAGE
@@ -105,6 +106,6 @@ async def _with_whole_page(
     except ChunksMissing:
         return records  # commits do not wait for a backup
     except (CorruptPage, ArchiveDamaged):
-        return records  # the next read of the page finds the same damage, and reports it
+        return records  # the next read of the page finds the same corruption, and reports it
     (last,) = iter_records(records[-1])
     return [encode_record(whole_page_record(last, content)), *records[:-1]]

@@ -1,4 +1,4 @@
-"""The layer files in the folder of one segment: their names, their readers, and their removal."""
+"""Manages the layer files in the directory of one segment: their names, their readers, and their removal."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -26,7 +26,7 @@ OpenLayers = dict[LayerInfo, LayerReader]
 
 
 class LayerAttributes(NamedTuple):
-    """The facts of a LayerInfo that the layer's file does not contain."""
+    """The fields of a LayerInfo that the layer's file does not contain."""
 
     crc: int
     commit_lsn: Lsn = LSN_ZERO
@@ -35,25 +35,25 @@ class LayerAttributes(NamedTuple):
 
 
 class LayerDirectory:
-    """Creates, opens, links and removes the files. The LayerMap decides which of them count."""
+    """Creates, opens, links and removes a segment's layer files. The LayerMap decides which of them are live."""
 
     def __init__(self, disk: Disk, folder: str) -> None:
         self._disk = disk
         self._folder = folder
         self.readers: dict[str, LayerReader] = {}
-        """By name: the layers that are in the map, or have left it and are not retired yet."""
+        """The readers of the layers that are in the map, or have left it and are not retired yet, by name."""
         self.remote: dict[str, RemoteFile] = {}
         """Layers whose files are still in a backup. All of them are inherited. The caller sets this before `open`."""
         self._count = 0
         self._held = Counter[str]()
-        """By file: how many callers of `hold` still need it."""
+        """The number of outstanding `hold` calls for each file."""
         self._remove_when_released: dict[str, int] = {}
         """Files that were retired while they were held, and their sizes in bytes."""
 
     def open(self, names: Sequence[str]) -> list[str]:
-        """Open these layers, and remove others. Returns the names of missing and damaged layers."""
+        """Open these layers, and remove all others. Return the names of those that are missing or corrupt."""
         named, here = set(names), self._disk.list(self._folder)
-        # The names of missing layers stay in use, too, until a peer's layers replace them.
+        # The names of missing layers stay reserved, too, until a peer's layers replace them.
         self._count = max([self._count, *map(_number, [*named, *here])])
         for name in here:
             if name.endswith(".layer") and name not in named:
@@ -84,7 +84,7 @@ class LayerDirectory:
         return self._disk.open(self.path(name))
 
     def link(self, other: "LayerDirectory", its_name: str, name: str) -> None:
-        """Link another segment's layer into this segment's folder. The link is durable once the folder is synced."""
+        """Hard-link another segment's layer into this directory. The link is durable once the directory is synced."""
         if its_name in other.remote:
             self.remote[name] = other.remote[its_name]
         else:
@@ -99,7 +99,7 @@ class LayerDirectory:
         format: int = PAGES_FORMAT,
         logged: LoggedRecords | None = None,
     ) -> Iterator[LayerWriter]:
-        """A writer for a new layer. At the end, the file is removed unless the map has taken the layer."""
+        """Yield a writer for a new layer. On exit, the file is removed unless the layer was added to the map."""
         name = self.new_name(_KIND_NAMES[kind], lsn_from, lsn_to)
         if logged:
             self._disk.link(logged.path, self.path(name))
@@ -126,8 +126,7 @@ class LayerDirectory:
             raise
 
     def _open_complete(self, layers: Mapping[str, LayerAttributes]) -> OpenLayers:
-        """Open layers that are complete on disk: all of them, or none if one cannot be read. Raises CorruptPage,
-        UnknownFormat, OSError."""
+        """Open layers that are complete on disk: either all of them or none. Raises CorruptPage, UnknownFormat, OSError."""
         opened: OpenLayers = {}
         try:
             for name, sealed in layers.items():
@@ -160,25 +159,25 @@ class LayerDirectory:
         )
 
     async def take_fetched(self, name: str, path: str) -> None:
-        """A synced file takes the place of a remote layer."""
-        self._disk.remove(self.path(name))  # a crash may have come before the manifest
+        """Replace a remote layer with a synced local file."""
+        self._disk.remove(self.path(name))  # a crash before the manifest was written may have left this file
         self._disk.link(path, self.path(name))
         await self._disk.sync_folder(self._folder)
         self.readers[name] = self._local_reader(name)
         del self.remote[name]
 
     def file_number(self, info: LayerInfo) -> int:
-        """Segments that share a file have the same number for it."""
+        """Return the layer's inode number, which is equal for all segments that share the file."""
         return self.readers[info.name].file.number
 
     def whole(self, name: str) -> LayerReader:
-        """The reader of a layer. All of a remote layer must have arrived."""
+        """Return the reader of a layer that is fully available. Raises ChunksMissing while a remote layer lacks chunks."""
         if name in self.remote:
             self.remote[name].need(0, self.readers[name].file.size)
         return self.readers[name]
 
     def retire(self, names: Iterable[str]) -> None:
-        """Close and remove layers that the manifest no longer names."""
+        """Close and remove layers that the manifest no longer lists. A held file is removed when it is released."""
         for name in names:
             reader = self.readers.pop(name, None)
             if reader is not None:
@@ -207,7 +206,7 @@ class LayerDirectory:
 
     @contextmanager
     def holding_all(self) -> Iterator[None]:
-        """Keep all files of this moment, even if they are retired."""
+        """Hold all current files for the duration of the block, even if they are retired."""
         release = self.hold([*self.readers, *self._remove_when_released])
         try:
             yield
@@ -217,7 +216,7 @@ class LayerDirectory:
 
     @property
     def retired_bytes(self) -> int:
-        """How many bytes become free once peers have copied the layers that are retired already."""
+        """The size of the retired layers that are still held, which is freed once peers have copied them."""
         return sum(self._remove_when_released.values())
 
     def has(self, name: str) -> bool:
@@ -228,7 +227,8 @@ class LayerDirectory:
             reader.close()
 
     def forget(self) -> None:
-        """The caller removes all files of the segment, even if a peer copies them: the peer then asks another node."""
+        """Close and forget all layers, even held ones, because the caller removes the files. A copying peer then tries
+        another node."""
         self.close()
         self.readers.clear()
         self.remote.clear()

@@ -1,4 +1,4 @@
-"""Answers a read with _page_search.c, which does the work of PageSearch and of pages_message for each page."""
+"""Serves a read with _page_search.c, which does the per-page work of PageSearch and of pages_message."""
 
 from array import array
 from collections.abc import Callable, Iterable, Mapping
@@ -35,10 +35,10 @@ def search_natively(
     timeline: Timeline,
     read_singly: Callable[[list[PageNumber]], Mapping[PageNumber, PageParts]],
 ) -> bytes | None:
-    """The encoded ReadPagesReply, with blocks. None leaves the read to PageSearch. Raises CorruptPage.
+    """Return the encoded ReadPagesReply, with blocks, or None to leave the read to PageSearch. Raises CorruptPage.
 
-    `in_memory`: the result of MemoryTable.look_up. `layers`: newest first. `read_singly` gets the pages whose records must
-    be filtered or applied first.
+    `in_memory` is the result of MemoryTable.look_up, and `layers` are newest first. `read_singly` is called for the
+    pages whose records must be filtered or applied first.
     """
     if find_pages is None:
         return None
@@ -52,4 +52,4 @@ def search_natively(
     try:
         return find_pages(id, pages, *in_memory, handles, read_lsn, annulled, limits, read_singly)
     except ChunksMissing:
-        return None  # PageSearch names the missing chunks of all layers at once
+        return None  # PageSearch reports the missing chunks of all layers together

@@ -1,7 +1,7 @@
 """Searches a segment's layers for pages: for the newest image of each page, and the records after it.
 
-All pages are searched for together. Each layer is asked once, for the pages that are not complete yet. So neighbouring
-pages are read from its file in one piece.
+The search is batched: each layer is queried once, for the pages that are not complete yet, so adjacent pages share one
+read of its file.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -25,6 +25,8 @@ _changes: Final[Callable[[tuple[Lsn, Lsn, bool, bytes]], PageChanges]] = partial
 
 
 class PageSearch:
+    """The state of one search for a set of pages at an LSN, as it proceeds from newer layers to older ones."""
+
     def __init__(self, pages: Iterable[PageNumber], read_lsn: Lsn, timeline: Timeline) -> None:
         self._read_lsn = read_lsn
         self._timeline = timeline
@@ -32,17 +34,17 @@ class PageSearch:
         """The pages that are not complete yet, ascending."""
         self._images: dict[PageNumber, PageParts] = {}
         self._changes: dict[PageNumber, list[PageChanges]] = {}
-        """Newest first."""
+        """The changes found for each page, newest first."""
         self._blocks: list[tuple[IndexEntry, bytes]] = []
-        """Newest first."""
+        """The blocks found, newest first."""
 
     @property
     def incomplete(self) -> Sequence[PageNumber]:
-        """The pages that older layers must still be asked for."""
+        """The pages that must still be searched for in older layers."""
         return self._wanted
 
     def begin_with(self, newer: Mapping[PageNumber, PageChanges]) -> None:
-        """Add the changes that are in memory, up to the LSN that is read."""
+        """Add the changes that are in memory, up to the read's LSN."""
         self._changes = {page: [changes] for page, changes in newer.items()}
         self._settle({page for page, changes in newer.items() if changes.need_nothing_before})
 
@@ -63,7 +65,7 @@ class PageSearch:
                     else:
                         self._take_images(found)
             except ChunksMissing as error:
-                lacking += error.chunks  # go on, so that the chunks of all layers are fetched together
+                lacking += error.chunks  # continue, so that the chunks of all layers are fetched together
         if lacking:
             raise ChunksMissing(lacking)
 
@@ -100,8 +102,10 @@ class PageSearch:
         self._settle(settled)
 
     def _changes_in(self, blob: bytes, last: Lsn, all_count: bool) -> PageChanges | None:
-        """The counted records of a page in a delta layer. `last`: the LSN of the last record. If the last record comes
-        first, it is the only one, or it holds the whole page."""
+        """Return the records in a delta layer's blob that the read needs. `last` is the LSN of the last record.
+
+        If the last record comes first, it is either the only one, or a full-page image.
+        """
         first, _, previous, _, _, flags, size = HEADER.unpack_from(blob)
         changes = _changes((first, last, previous == LSN_ZERO or flags & FLAG_WHOLE_PAGE != 0, blob))
         if first == last:
@@ -120,7 +124,7 @@ class PageSearch:
         return last <= self._read_lsn and self._timeline.counts_all(first, last)
 
     def packed(self) -> PackedPages:
-        """The result for all pages, with blocks as the layers have them. Raises CorruptPage."""
+        """Return the result for all pages, with blocks as the layers store them. Raises CorruptPage."""
         singles = dict.fromkeys(self._wanted, NEVER_WRITTEN) | self._images
         for page, changes in self._changes.items():
             image = self._images.get(page) or self._in_block(page, changes[-1])
@@ -133,11 +137,11 @@ class PageSearch:
         return PackedPages([block for _, block in blocks], [entry.crc for entry, _ in blocks], singles)
 
     def packed_singly(self, pages: Iterable[PageNumber]) -> PackedPages:
-        """The result for a reader that knows no blocks. Raises CorruptPage."""
+        """Return the result for a client that does not support blocks. Raises CorruptPage."""
         return PackedPages([], [], {page: self.parts(page) for page in pages})
 
     def _in_block(self, page: PageNumber, oldest: PageChanges) -> PageParts:
-        """The LSN of the state to which a page's changes apply, without the image."""
+        """Return the LSN of the version to which a page's changes apply, as parts without an image."""
         if oldest.need_nothing_before or (block := self._block_by_page.get(page)) is None:
             return NEVER_WRITTEN
         head = head_of(block)
@@ -145,7 +149,7 @@ class PageSearch:
 
     @cached_property
     def _block_by_page(self) -> dict[int, bytes]:
-        """The newest block that has each page. Only for use after the search."""
+        """The newest block that has each page. Use this only after the search."""
         return {
             entry.page + place: block
             for entry, block in reversed(self._blocks)
@@ -153,7 +157,7 @@ class PageSearch:
         }
 
     def parts(self, page: PageNumber) -> PageParts:
-        """The result for one of the pages, without blocks. Raises CorruptPage."""
+        """Return the result for one page, without blocks. Raises CorruptPage."""
         changes = self._changes.get(page)
         if changes is None:
             return self._image(page)
@@ -169,8 +173,11 @@ class PageSearch:
 
 
 def _with_changes(image: PageParts, newest_first: Sequence[PageChanges]) -> PageParts:
-    """Records may repeat. They can be in memory and in a layer that a peer has sent, and an image can cover a part of a
-    delta layer whose end was annulled."""
+    """Combine an image with the changes after it, and remove duplicate records.
+
+    A record can be both in memory and in a layer from a peer, and an image can cover part of a delta layer whose end
+    was annulled.
+    """
     if newest_first[-1].first_lsn <= image.lsn or any(
         older.last_lsn >= newer.first_lsn for newer, older in pairwise(newest_first)
     ):

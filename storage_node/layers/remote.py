@@ -1,6 +1,7 @@
 """A remote layer belongs to a restored segment, and its file is still in the backup.
 
-Reads never wait. A read that lacks bytes raises ChunksMissing. Its caller fetches them (backup_reads.py) and reads again.
+Reads never block. A read that lacks bytes raises ChunksMissing, and its caller fetches them (backup_reads.py) and
+retries.
 """
 
 from collections.abc import Sequence
@@ -19,6 +20,8 @@ CHUNK_BYTES: Final = 256 * KIB
 
 @dataclass(frozen=True, slots=True)
 class RemoteLayer:
+    """The location and the metadata of a layer in a backup."""
+
     url: str
     layer: BackupLayer
 
@@ -28,20 +31,24 @@ class RemoteLayer:
 
 @dataclass(eq=False)
 class Chunk:
+    """The fetched bytes of one chunk, in an object that can be weakly referenced."""
+
     data: bytes
 
 
 class RemoteFile:
+    """A `Readable` for a remote layer. It reads from the layer's head and tail in the metadata, and from fetched chunks."""
+
     number = 0
 
     def __init__(self, source: RemoteLayer) -> None:
         self.source: Final = source
         self.size = source.layer.size_bytes
         self.chunks = WeakValueDictionary[int, Chunk]()
-        """A chunk stays while the node's cache or a waiting read holds it."""
+        """The fetched chunks. Each stays while the node's cache or a waiting read references it."""
 
     def need(self, offset: int, size: int) -> list[Chunk]:
-        """The chunks of this range. Raises ChunksMissing."""
+        """Return the chunks of this range. Raises ChunksMissing."""
         numbers = range(offset // CHUNK_BYTES, -(-min(offset + size, self.size) // CHUNK_BYTES))
         if any(number not in self.chunks for number in numbers):
             raise ChunksMissing([ChunkId(self, number) for number in numbers])
@@ -61,20 +68,26 @@ class RemoteFile:
 
 
 class ChunkId(NamedTuple):
+    """Identifies one chunk of a remote file."""
+
     file: RemoteFile
     number: int
 
 
 class ChunksMissing(VolumeError):
+    """A read needs chunks that must first be fetched from the backup."""
+
     def __init__(self, chunks: Sequence[ChunkId]) -> None:
         super().__init__(f"read {chunks[0].file.source.layer.name}: it is still in the backup")
         self.chunks: Final = chunks
 
 
 class RemoteReader(LayerReader):
+    """A LayerReader for a remote layer, which attributes corruption to the backup."""
+
     file: RemoteFile
 
     def damage(self, problem: str) -> VolumeError:
-        """The segment stays sound: its peers have the same backup, and the next fetch may bring the right bytes."""
+        """Drop the fetched chunks. The segment stays healthy: its peers use the same backup, and a refetch may succeed."""
         self.file.chunks.clear()
         return self.file.source.damaged(problem)

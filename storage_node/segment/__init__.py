@@ -1,1 +1,1 @@
-"""The decisions of a segment. Pure: this code is told what happened, and answers what to do."""
+"""The state machine of a segment. Pure: it receives events, and returns what the caller must do."""

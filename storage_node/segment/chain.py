@@ -1,9 +1,9 @@
-"""A segment's chain of log: which frames it takes, which it holds until a gap closes, and how far it is complete. Pure.
+"""A segment's log chain: which frames it accepts, which it buffers until a gap is filled, and its SCL. Pure.
 
-Frames arrive from the writer or from a peer, in any order and any number of times. The chain answers which bytes to append
-to the hot log. Appended bytes count as durable (`durable_scl`) once the node says that they are synced.
+Frames arrive from the writer or from a peer, in any order and any number of times. The chain returns the bytes to
+append to the hot log. They become durable (`durable_scl`) once the node reports that they are synced.
 
-Invariants:  durable_scl <= scl;  each held frame begins above scl;  nothing taken is annulled.
+Invariants: durable_scl <= scl; each buffered frame begins above scl; no accepted record is annulled.
 """
 
 from bisect import bisect_left
@@ -19,14 +19,19 @@ from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
 class AcceptedFrames(NamedTuple):
-    """Append `frame` to the hot log; nothing if it is empty. `chained`: the frames that now continue the chain, in order.
-    Add them to the memory table."""
+    """What the caller must do after offering a frame.
+
+    It appends `frame` to the hot log, unless that is empty. It adds `chained`, the frames that now continue the chain,
+    to the memory table in order.
+    """
 
     frame: bytes
     chained: list[bytes]
 
 
 class _Held(NamedTuple):
+    """An out-of-order frame that is buffered until the gap before it is filled."""
+
     prev_lsn: Lsn
     last_lsn: Lsn
     frame: bytes
@@ -36,6 +41,8 @@ NOTHING: Final = AcceptedFrames(b"", [])
 
 
 class Chain:
+    """The replication state of one segment: its SCL, promised epoch, timeline, known VDL, and out-of-order frames."""
+
     def __init__(
         self,
         scl: Lsn = LSN_ZERO,
@@ -57,7 +64,7 @@ class Chain:
 
     @property
     def is_settled(self) -> bool:
-        """Everything is synced, no frame is held, and no LSN above the SCL is annulled."""
+        """True if everything is synced, no frame is buffered, and no LSN above the SCL is annulled."""
         annulled = self.timeline.annulled
         return (
             self.durable_scl == self.scl and not self._held and (not annulled or annulled[-1][1] < self.scl)
@@ -65,11 +72,11 @@ class Chain:
 
     @property
     def held_frames(self) -> list[bytes]:
-        """Frames above a gap, ascending. They are in the hot log, too."""
+        """The buffered frames above a gap, ascending. They are in the hot log, too."""
         return [held.frame for held in self._held]
 
     def check_writer(self, epoch: Epoch) -> None:
-        """Refuse a writer unless the promise and the timeline are of its epoch. Raises StaleEpoch, StaleTimeline."""
+        """Reject a writer unless both the promise and the timeline are of its epoch. Raises StaleEpoch, StaleTimeline."""
         self.check_promised(epoch, "append")
         if epoch != self.promised or epoch != self.timeline.epoch:
             raise StaleTimeline(
@@ -77,22 +84,23 @@ class Chain:
             )
 
     def check_promised(self, epoch: Epoch, doing: str) -> None:
-        """Refuse requests of an epoch if a newer one is promised. Raises StaleEpoch."""
+        """Reject a request of this epoch if a newer one is promised. Raises StaleEpoch."""
         if epoch < self.promised:
             raise StaleEpoch(f"{doing} in epoch {epoch}: epoch {self.promised} is promised")
 
     def learn_vdl(self, vdl: Lsn) -> None:
-        """The volume is durable up to here. The known VDL never falls."""
+        """Record that the volume is durable up to `vdl`. The known VDL never decreases."""
         if vdl > self.known_vdl:
             self.known_vdl = vdl
 
     def offer(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
-        """Take a frame that was checked. Nothing is appended if the frame is known, annulled, or too far above a gap."""
+        """Accept a verified frame. Nothing is appended if it is a duplicate, is annulled, or does not fit into the
+        buffer."""
         if header.epoch > self.timeline.epoch:
             raise StaleTimeline(
                 f"take frame of epoch {header.epoch}: the timeline is of {self.timeline.epoch}"
             )
-        # Not earlier: the VDL of a newer timeline would cover log that is annulled there.
+        # This must follow the check above: the VDL of a newer timeline would cover records that are annulled in it.
         self.learn_vdl(header.vdl)
         if header.last_lsn <= self.scl:
             return NOTHING
@@ -110,8 +118,9 @@ class Chain:
 
     def _hold(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
         if self._held_bytes + len(frame) > WAITING_BYTES_MAX:
-            return NOTHING  # gossip brings it again
-        # Is a frame held that begins at the same place and reaches as far? The list is sorted, because it may be long.
+            return NOTHING  # gossip fetches it again later
+        # Skip the frame if a buffered one has the same start and ends no earlier. The list is sorted, because it may be
+        # long.
         at = bisect_left(self._held, (header.prev_lsn, header.last_lsn))
         if at < len(self._held) and self._held[at].prev_lsn == header.prev_lsn:
             return NOTHING
@@ -120,7 +129,7 @@ class Chain:
         return AcceptedFrames(frame, [])
 
     def _take_held(self) -> list[bytes]:
-        """Take the held frames that continue the chain now."""
+        """Remove and return the buffered frames that now continue the chain."""
         chained = []
         while self._held and self._held[0].prev_lsn <= self.scl:
             held = self._held.pop(0)
@@ -136,18 +145,19 @@ class Chain:
         return chained
 
     def on_synced(self, scl: Lsn) -> None:
-        """All frames up to `scl` are on disk."""
+        """Record that all frames up to `scl` are durable."""
         self.durable_scl = max(self.durable_scl, min(scl, self.scl))
 
     def promise(self, epoch: Epoch) -> bool:
-        """Refuse older epochs from now on. True if the promise is new: it must be durable before anyone is told."""
+        """Reject older epochs from now on. Return True if the promise is new; it must then be durable before it is
+        reported."""
         self.check_promised(epoch, "promise")
         new = epoch > self.promised
         self.promised = epoch
         return new
 
     def install(self, timeline: Timeline, counted_scl: Lsn) -> None:
-        """Adopt a newer timeline. `counted_scl`: the last LSN of the chain that counts there."""
+        """Adopt a newer timeline. `counted_scl` is the chain's last LSN that is valid in it."""
         assert timeline.epoch > self.timeline.epoch
         self.timeline = timeline
         self.promised = max(self.promised, timeline.epoch)
@@ -160,7 +170,7 @@ class Chain:
                 self._hold(read_header(frame), frame)
 
     def jump(self, scl: Lsn) -> list[bytes]:
-        """Continue after `scl`: copied layers have the log up to there. Returns the held frames that follow."""
+        """Advance the SCL to `scl`, up to which copied layers have the log. Return the buffered frames that follow."""
         assert scl > self.scl
         self.scl = self.durable_scl = scl
         return self._take_held()
@@ -185,7 +195,7 @@ class KeyRun(NamedTuple):
 
 
 def key_runs(keys: Iterable[RecordKey]) -> list[KeyRun]:
-    """Join keys with consecutive LSNs into runs. The keys ascend; a record may come twice."""
+    """Join keys with consecutive LSNs into runs. The keys are ascending, and may contain duplicates."""
     runs: list[KeyRun] = []
     cpls: list[Lsn] = []
     first = last = before = LSN_ZERO
@@ -203,7 +213,7 @@ def key_runs(keys: Iterable[RecordKey]) -> list[KeyRun]:
 
 
 def report(held: Iterable[KeyRun], scl: Lsn, known_vdl: Lsn) -> TailReport:
-    """The runs and CPLs above `known_vdl`. The runs in `held` ascend; a record may come twice."""
+    """Report the runs and CPLs above `known_vdl`. The runs in `held` are ascending, and may contain duplicate records."""
     runs: list[tuple[Lsn, Lsn]] = []
     cpls: list[Lsn] = []
     chain_base = scl
@@ -227,5 +237,5 @@ def report(held: Iterable[KeyRun], scl: Lsn, known_vdl: Lsn) -> TailReport:
 
 
 def keys_in(frames: Iterable[bytes]) -> list[RecordKey]:
-    """The keys of all records in the frames, ascending and without repeats."""
+    """Return the keys of all records in the frames, ascending and without duplicates."""
     return sorted({key_of(record) for frame in frames for record in frame_records(frame)})

@@ -1,4 +1,4 @@
-"""The condition of a segment: whether it works, and which changes are possible. Pure."""
+"""The health of a segment, and its allowed transitions. Pure."""
 
 import errno
 from collections.abc import Mapping
@@ -10,15 +10,17 @@ from volume.errors import CorruptPage
 
 
 class SegmentHealth(Enum):
+    """Whether a segment works, and otherwise what kind of failure it has."""
+
     SOUND = auto()
     DAMAGED = auto()
-    """Some of its layers are damaged. Once a peer's layers have replaced them (copying.py), the segment is sound again."""
+    """Some of its layers are corrupt. It is healthy again once a peer's layers have replaced them (copying.py)."""
     FULL = auto()
-    """Its disk had no room. A restart of the node reads what is on the disk, and makes the segment sound."""
+    """Its disk ran out of space. A restart of the node reloads it from the disk, which makes it healthy again."""
     FAILED = auto()
-    """Its memory and its disk differ. The control plane replaces the segment."""
+    """Its state in memory differs from that on disk. The control plane replaces the segment."""
     GIVEN_UP = auto()
-    """It is being removed. A new segment of the group may soon use its folder."""
+    """It is being removed. A new segment of the group may soon use its directory."""
 
 
 _MAY_BECOME: Final[Mapping[SegmentHealth, frozenset[SegmentHealth]]] = {
@@ -32,22 +34,25 @@ _MAY_BECOME: Final[Mapping[SegmentHealth, frozenset[SegmentHealth]]] = {
     SegmentHealth.FAILED: frozenset({SegmentHealth.GIVEN_UP}),
     SegmentHealth.GIVEN_UP: frozenset(),
 }
-"""The first failure stays, except that a damaged segment can be mended or fail for a worse reason."""
+"""The allowed transitions. The first failure sticks, except that a corrupt segment can be repaired or fail in a worse
+way."""
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
+    """A segment's health, with the reason for a failure."""
+
     health: SegmentHealth = SegmentHealth.SOUND
     why: str = ""
     by_disk: bool = False
-    """The cause was an error of the disk."""
+    """True if a disk error caused the failure."""
 
     def may_become(self, health: SegmentHealth) -> bool:
         return health in _MAY_BECOME[self.health]
 
 
 def health_after(error: BaseException) -> SegmentHealth:
-    """The health of a segment after this error during a write."""
+    """Return the health of a segment after this error during a write."""
     if isinstance(error, CorruptPage):
         return SegmentHealth.DAMAGED
     return SegmentHealth.FULL if is_out_of_room(error) else SegmentHealth.FAILED
@@ -58,7 +63,7 @@ def is_out_of_room(error: BaseException) -> bool:
 
 
 def is_of_the_disk(error: BaseException | None) -> bool:
-    """Is it an error of the disk, or was it raised because of one?"""
+    """Return whether this is a disk error, or was caused by one."""
     if isinstance(error, OSError):
         return error.errno in (errno.EIO, errno.ENOSPC, errno.EROFS, errno.EDQUOT)
     return error is not None and is_of_the_disk(error.__cause__ or error.__context__)

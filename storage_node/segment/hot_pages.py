@@ -1,4 +1,4 @@
-"""Remembers the last read version of pages with many records. Pure.
+"""Caches the most recently read version of pages with many records. Pure.
 
 The next read of such a page then applies only the records that are newer than this version.
 """
@@ -16,12 +16,14 @@ _PAGES_MAX: Final = 64
 
 
 class HotPages:
+    """A small cache of materialized pages of one segment."""
+
     def __init__(self) -> None:
         self._pages: dict[PageNumber, PageParts] = {}
-        """Whole pages, in the order in which they were read."""
+        """The cached page images, in the order in which they were stored."""
 
     def find(self, page: PageNumber, records: Sequence[bytes], read_lsn: Lsn) -> PageParts | None:
-        """The page as of `read_lsn`; None if no earlier version is known, or if `records` begin after that version.
+        """Return the page as of `read_lsn`, or None if no earlier version is cached, or `records` begin after that version.
 
         Raises CorruptPage.
         """
@@ -37,7 +39,7 @@ class HotPages:
         return found
 
     def remember(self, page: PageNumber, parts: PageParts) -> None:
-        """`parts` must have an image, and no records."""
+        """Cache a page. `parts` must have an image, and no records."""
         assert parts.image and not parts.records
         self._pages.pop(page, None)
         self._pages[page] = parts

@@ -1,6 +1,6 @@
-"""The part of a segment's log that is not in layers yet: its frames, and their records by page. Pure.
+"""The part of a segment's log that is not flushed to layers yet: its frames, and their records by page. Pure.
 
-Records are indexed by page only when somebody reads a page of the segment, or at the flush.
+Records are indexed by page lazily: when a page of the segment is read, or at the flush.
 """
 
 from bisect import bisect_right
@@ -19,14 +19,16 @@ _FRAMES_A_STEP: Final = 50
 
 
 class MemoryTable:
+    """A segment's memtable: the chained frames above its flushed LSN."""
+
     def __init__(self, frames: Iterable[bytes] = ()) -> None:
         self.frames: list[bytes] = []
-        """Ascending, as the chain is."""
+        """The frames in chain order."""
         self.size_bytes = 0
         self.record_count = 0
         self.last_lsn = LSN_ZERO
         self.indexed: dict[PageNumber, list[bytes]] = {}
-        """Each page's encoded records, ascending, of the frames that are indexed so far."""
+        """Each page's encoded records, ascending, from the frames that are indexed so far."""
         self.hot_pages = HotPages()
         self._indexed_frames = 0
         self._ends: list[Lsn] = []
@@ -75,8 +77,10 @@ class MemoryTable:
     def look_up(
         self, pages: Sequence[PageNumber], lsn: Lsn
     ) -> tuple[dict[PageNumber, PageParts], dict[PageNumber, PageChanges]]:
-        """Returns the pages that are known as of this LSN without their layers, and for other pages the changes that
-        are in memory. Raises CorruptPage."""
+        """Return the pages that are known as of this LSN without their layers, and the in-memory changes of other pages.
+
+        Raises CorruptPage.
+        """
         known, changed = {}, {}
         by_page = self.by_page
         for page in filter(by_page.__contains__, pages):
@@ -87,11 +91,11 @@ class MemoryTable:
         return known, changed
 
     def frames_after(self, lsn: Lsn) -> list[bytes]:
-        """The frames that have records above this LSN."""
+        """Return the frames that have records above this LSN."""
         return self.frames[bisect_right(self._ends, lsn) :]
 
     def last_counted(self, limit: Lsn, timeline: Timeline) -> Lsn:
-        """The last LSN at or below `limit` that is in memory and counts; 0 if there is none."""
+        """Return the last valid LSN at or below `limit` that is in memory, or 0."""
         for frame in reversed(self.frames):
             if read_header(frame).first_lsn <= limit:
                 lsns = [record.lsn for record in frame_records(frame) if record.lsn <= limit]
@@ -100,7 +104,7 @@ class MemoryTable:
         return LSN_ZERO
 
     def clipped(self, timeline: Timeline, above: Lsn = LSN_ZERO) -> "MemoryTable":
-        """A new table with the records above this LSN that count in the timeline."""
+        """Return a new table with the records above `above` that are valid in the timeline."""
         kept = MemoryTable()
         for frame in self.frames:
             header = read_header(frame)

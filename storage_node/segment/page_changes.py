@@ -18,12 +18,14 @@ from volume.redo_record import (
 
 
 class PageChanges(NamedTuple):
+    """A sequence of encoded records of one page, with its LSN range."""
+
     first_lsn: Lsn
     last_lsn: Lsn
     need_nothing_before: bool
-    """The first record holds the whole page, or is the page's first one ever."""
+    """True if the first record is a full-page image, or the page's first record ever."""
     data: bytes
-    """Encoded records, one after the other."""
+    """The encoded records, concatenated."""
 
 
 def page_changes(data: bytes, last_lsn: Lsn) -> PageChanges:
@@ -32,7 +34,7 @@ def page_changes(data: bytes, last_lsn: Lsn) -> PageChanges:
 
 
 def changes_up_to(encoded: Sequence[bytes], lsn: Lsn) -> PageChanges | None:
-    """The records of a page that a read at this LSN needs; None if all of them are newer."""
+    """Return the records of a page that a read at this LSN needs, or None if all of them are newer."""
     end = len(encoded)
     if not end:
         return None
@@ -47,14 +49,14 @@ def changes_up_to(encoded: Sequence[bytes], lsn: Lsn) -> PageChanges | None:
 
 
 def changes_where(data: bytes, counts: Callable[[Lsn], bool]) -> PageChanges | None:
-    """The records that count; None if none does."""
+    """Return the records whose LSN satisfies `counts`, from the last full-page image on, or None if there are none."""
     return _encoded([record for record in iter_records(data) if counts(record.lsn)])
 
 
 def merged_changes(overlapping: Sequence[PageChanges], after: Lsn) -> PageChanges | None:
-    """Each record above `after`, once; None if there is none.
+    """Merge the records above `after` without duplicates. Return None if there are none.
 
-    Of two copies of a record, one that holds the whole page is kept: the records before it may not have been read.
+    Of two copies of a record, a full-page image is preferred, because the records before it may not have been read.
     """
     by_lsn: dict[Lsn, RedoRecord] = {}
     for changes in overlapping:
