@@ -1,72 +1,66 @@
-"""`python -m launcher`: a machine that runs instances for a control plane elsewhere.
-
-The machine asks and the control plane answers, so the machine needs no port. The answer is kept in cluster.json: instances
-are restarted while no control plane answers.
-"""
+"""`python -m launcher`: a machine that runs instances for a control plane elsewhere."""
 
 import argparse
 import asyncio
-import random
 import sys
 from dataclasses import replace
 from pathlib import Path
 
 from clients.control import CONTROL
 from clients.pki import with_tls_renewal
-from cluster.engine import EngineName, engine_called
+from cluster.engine import EngineName
+from cluster.processes import DesiredState
+from launcher.agent import RETRY_S, Agent
+from launcher.assignment import process_from
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
-from launcher.local_processes import ProcessSupervisor
+from launcher.machine_processes import MachineProcesses
 from launcher.nursery import ForkServer
-from proto import control_pb2 as pb
+from proto import control_pb2
+from proto import machines_pb2 as pb
 from runtime import lifecycle, logs
 from runtime.addresses import host_and_port
-from runtime.clock import RealClock
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import add_tls_option
-from volume.errors import VolumeError
-from volume.limits import TIER_USUAL
 
 
-async def _apply_assignments(given: argparse.Namespace, local: ProcessSupervisor) -> None:
-    transport, last_error = SocketTransport(given.tls), ""
-    while True:
-        report = pb.ReportMachineRequest(machine=given.id, az=given.az, host=given.host)
-        for facts in local.facts():
-            report.process.add(
-                **{name: getattr(facts, name) for name in pb.MachineProcess.DESCRIPTOR.fields_by_name}
-            )
-        try:
-            reply = await CONTROL.ask(transport, given.control, report, pb.ReportMachineReply)
-            wanted = {_process(each, given.options, given.engine) for each in reply.wanted}
-            present = {replace(each, tier=TIER_USUAL) for each in local.spec().instances}
-            if gone := [each.id for each in present - wanted]:
-                await local.stop(gone)
-            for id in gone:
-                await local.remove(id)
-            for process in wanted - present:
-                local.add(process)
-            last_error = ""
-        except VolumeError as error:
-            if last_error != (last_error := str(error)):
-                logs.get_logger("machine").warning("machine.without_orders", reason=last_error)
-            await asyncio.sleep(random.uniform(0.5, 1.0))
+class ContainerAgent(Agent):
+    """The agent of a machine that runs only instances. It calls `Control.ReportMachine`, which needs no certificate."""
+
+    def __init__(self, given: argparse.Namespace, processes: MachineProcesses) -> None:
+        super().__init__(processes)
+        self._given = given
+        self._transport = SocketTransport(given.tls)
+
+    async def _send_report(self) -> pb.ReportReply:
+        given, names = self._given, control_pb2.MachineProcess.DESCRIPTOR.fields_by_name
+        if {it.id for it in self._processes.spec().instances} != {it.id for it in self._assignment.process}:
+            await asyncio.sleep(RETRY_S)  # until the assignment is applied, each report is answered at once
+        report = control_pb2.ReportMachineRequest(machine=given.id, az=given.az, host=given.host)
+        for each in self._processes.facts():
+            report.process.add(**{name: getattr(each, name) for name in names})
+        reply = await CONTROL.ask(self._transport, given.control, report, control_pb2.ReportMachineReply)
+        return pb.ReportReply(process=map(_as_process, reply.wanted))
+
+    async def _apply(self, assignment: pb.ReportReply) -> bool:
+        instances = [self._with_options(process_from(each)) for each in assignment.process]
+        await self._processes.apply(lambda spec: replace(spec, processes=(spec.control, *instances)))
+        return True
+
+    def _with_options(self, process: ProcessSpec) -> ProcessSpec:
+        options = self._given.options
+        has_settings = process.engine is self._given.engine
+        return replace(process, options=tuple(options if has_settings else _without_settings(options)))
 
 
-def _process(wanted: pb.AddInstanceRequest, options: list[str], options_engine: EngineName) -> ProcessSpec:
-    if (engine := engine_called(wanted.engine)) is not options_engine:
-        options = _without_settings(options)
+def _as_process(wanted: control_pb2.AddInstanceRequest) -> pb.Process:
     host, port = host_and_port(wanted.address)
-    addresses = wanted.address, f"{host}:{port + 1}", wanted.sql
-    return ProcessSpec(
-        wanted.instance,
-        "instance",
-        wanted.az,
-        *addresses,
-        TIER_USUAL,  # only the control plane needs the tier, and a change must not restart the process
-        wanted.cluster,
-        tuple(options),
-        engine=engine,
+    return pb.Process(
+        **{name: getattr(wanted, name) for name in ("az", "address", "sql", "cluster", "engine")},
+        id=wanted.instance,
+        role="instance",
+        metrics=f"{host}:{port + 1}",
+        wanted=DesiredState.RUNNING,
     )
 
 
@@ -83,13 +77,7 @@ async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
     folder.save(
         DeploymentSpec(given.id, 0, 0, "", (ProcessSpec("control", "control", "", given.control, ""), *kept))
     )
-    local = ProcessSupervisor(folder, RealClock(), random.Random(), fork_server=ForkServer())
-    async with asyncio.TaskGroup() as group:
-        tasks = group.create_task(local.run()), group.create_task(_apply_assignments(given, local))
-        await stopping.wait()
-        for task in tasks:
-            task.cancel()
-    await local.stop_all()
+    await ContainerAgent(given, MachineProcesses(folder, ForkServer())).run(stopping)
     return 0
 
 

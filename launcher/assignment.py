@@ -39,36 +39,41 @@ def with_assignment(spec: DeploymentSpec, assignment: pb.ReportReply) -> Deploym
     """Return the machine's cluster.json with an assignment of the control plane applied."""
     assert spec.machine is not None
     before = {each.id: each for each in spec.processes}
+    processes = (
+        with_local_fields(process_from(it), before.get(it.id), keeps_fault=it.role in ("control", "etcd"))
+        for it in assignment.process
+    )
     return replace(
         with_settings(spec, assignment.settings),
-        processes=tuple(_process(each, before.get(each.id)) for each in assignment.process),
+        processes=tuple(processes),
         machine=replace(spec.machine, stage=Stage.MEMBER),
     )
 
 
-def _process(told: pb.Process, before: ProcessSpec | None) -> ProcessSpec:
-    """Convert an assigned process, and keep what only the machine knows.
-
-    That is its options, the API's address, and whether the control plane or etcd was killed or frozen.
-    """
-    process = ProcessSpec(
-        told.id,
-        told.role,
-        told.az,
-        told.address,
-        told.metrics,
-        told.sql,
-        cluster=told.cluster or MAIN_VOLUME,
-        wanted=DesiredState(told.wanted),
-        engine=engine_called(told.engine),
+def process_from(assigned: pb.Process) -> ProcessSpec:
+    return ProcessSpec(
+        *(assigned.id, assigned.role, assigned.az, assigned.address, assigned.metrics, assigned.sql),
+        cluster=assigned.cluster or MAIN_VOLUME,
+        wanted=DesiredState(assigned.wanted),
+        engine=engine_called(assigned.engine),
     )
+
+
+def with_local_fields(assigned: ProcessSpec, before: ProcessSpec | None, *, keeps_fault: bool) -> ProcessSpec:
+    """Complete an assigned process with what only the machine knows.
+
+    That is its options, the API's address, the metrics port of a process that stays at its address, and with
+    `keeps_fault` whether it was killed or frozen.
+    """
     if before is None:
-        return process
+        return assigned
+    is_faulty = keeps_fault and DesiredState.STOPPED not in (assigned.wanted, before.wanted)
     return replace(
-        process,
+        assigned,
         options=before.options,
-        address=before.address if told.role == "api" else told.address,
-        wanted=before.wanted if told.role in ("control", "etcd") else process.wanted,
+        address=before.address if assigned.role == "api" else assigned.address,
+        metrics=before.metrics if before.address == assigned.address else assigned.metrics,
+        wanted=before.wanted if is_faulty else assigned.wanted,
     )
 
 
@@ -83,5 +88,5 @@ def _is_same(one: ProcessSpec, other: ProcessSpec) -> bool:
 
     A control plane's addresses come from its machine, not from cluster.json.
     """
-    names = ("address", "metrics", "sql", "cluster", "engine")
+    names = ("address", "metrics", "sql", "cluster", "engine", "options")
     return one.role == "control" or all(getattr(one, name) == getattr(other, name) for name in names)

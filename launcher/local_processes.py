@@ -169,7 +169,7 @@ class ProcessSupervisor:
     async def _want(self, ids: set[str], wanted: DesiredState) -> None:
         if self.ending:
             raise VolumeBusy(f"{', '.join(sorted(ids))}: the deployment is stopping")
-        self._change(lambda spec: spec.with_wanted(ids, wanted))
+        self.change(lambda spec: spec.with_wanted(ids, wanted))
         for id in ids:
             self._forget_crashes(id)
         self.step()
@@ -183,7 +183,7 @@ class ProcessSupervisor:
         """Stop these processes cleanly, and do not restart them. Raises VolumeBusy if one does not exit."""
         ours = [process for process in self._ours() if process.id in ids]
         if any(process.wanted is not DesiredState.STOPPED for process in ours):
-            self._change(lambda spec: spec.with_wanted(set(ids), DesiredState.STOPPED))
+            self.change(lambda spec: spec.with_wanted(set(ids), DesiredState.STOPPED))
         await self._end(ours)
         if not self._all_dead(list(ids)):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
@@ -192,9 +192,6 @@ class ProcessSupervisor:
 
     def has(self, role: str, id: str) -> bool:
         return any((process.role, process.id) == (role, id) for process in self._ours())
-
-    def add(self, process: ProcessSpec) -> None:
-        self._change(lambda spec: spec.with_process(process))
 
     def engine_lives(self, id: str) -> bool:
         """Is any process of the instance's database engine still alive?"""
@@ -214,7 +211,7 @@ class ProcessSupervisor:
             await asyncio.to_thread(shutil.rmtree, self._folder.data_dir(id))
         except OSError as error:
             events.warning("process.folder_left", id=id, reason=str(error))
-        self._change(lambda spec: spec.without(id))  # last, so that an interrupted removal can be finished
+        self.change(lambda spec: spec.without(id))  # last, so that an interrupted removal can be finished
         self._watched.pop(id, None)
         self._folder.pid_file(id).unlink(missing_ok=True)
         events.info("process.removed", id=id)
@@ -226,13 +223,13 @@ class ProcessSupervisor:
         await self._end([process for process in ours if process.role == "instance"])
         await self._end(ours)
 
-    def _change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> DeploymentSpec:
+    def change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> None:
+        """Edit cluster.json. Raises VolumeBusy."""
         try:
-            edited = self._folder.change(edit)
+            self._folder.change(edit)
         except (OSError, LocalClusterError) as error:
             raise VolumeBusy(f"cannot save the desired state: {error}") from error
         self.wake()
-        return edited
 
     def _ours(self) -> list[ProcessSpec]:
         return [process for process in self.spec().processes if process.role != "control"]

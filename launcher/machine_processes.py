@@ -1,17 +1,17 @@
-"""The processes of one machine among several. Unlike on loopback, the control plane is one of them."""
+"""The processes that an agent (launcher/agent.py) runs. On several machines, the control plane is one of them."""
 
 import asyncio
 import random
+from collections.abc import Callable
 from typing import Final
 
 from cluster.engine import EngineName
 from cluster.processes import plan_processes
-from launcher.assignment import must_end, with_assignment
-from launcher.data_directory import DataDirectory, ProcessSpec, Stage
+from launcher.assignment import must_end
+from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
 from launcher.engine_fetches import EngineFetches
 from launcher.local_processes import SETTLE_S_MAX, ProcessSupervisor
 from launcher.nursery import ForkServer
-from proto import machines_pb2 as pb
 from runtime.clock import RealClock
 
 _LAST_WORDS_S: Final = 5.0
@@ -39,10 +39,10 @@ class MachineProcesses(ProcessSupervisor):
         super().step()
         self._note_changes()
 
-    async def carry_out(self, assignment: pb.ReportReply) -> None:
+    async def apply(self, assign: Callable[[DeploymentSpec], DeploymentSpec]) -> None:
         """Make cluster.json and the processes match an assignment. Idempotent. Raises VolumeBusy."""
         before = self.spec()
-        if (after := with_assignment(before, assignment)) == before:
+        if (after := assign(before)) == before:
             return
         if ending := must_end(before, after):
             await self.stop(ending)
@@ -50,12 +50,12 @@ class MachineProcesses(ProcessSupervisor):
             await self.remove(id)
         for process in set(after.processes) - set(before.processes):
             self._forget_crashes(process.id)
-        self._change(lambda spec: with_assignment(spec, assignment))
+        self.change(assign)
         self.step()
         await self._until(lambda: not plan_processes(self.facts()), SETTLE_S_MAX / 10)
         self._note_changes()
 
-    async def end_in_order(self, *, with_all_machines: bool) -> None:
+    async def stop_in_order(self, *, with_all_machines: bool) -> None:
         """Stop all processes role by role, because each role needs the later ones while it shuts down."""
         self.ending = True
         self._fetches.close()
@@ -68,10 +68,6 @@ class MachineProcesses(ProcessSupervisor):
         await self._end(control)
         await self._end(ours)
 
-    def note(self, **changes: Stage | bool) -> None:
-        """Change fields of the machine itself in cluster.json."""
-        self._change(lambda spec: spec.with_machine(**changes))
-
     def _note_changes(self) -> None:
         before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in self.facts()]
         if self._seen != before and self._waiter is not None and not self._waiter.done():
@@ -81,10 +77,12 @@ class MachineProcesses(ProcessSupervisor):
         spec = self.spec()
         process = spec.process(id)
         own_programs = spec.mysql if process.engine is EngineName.MYSQL else spec.postgres
-        if process.role != "instance" or own_programs or not self._fetches.is_busy_with(process.engine):
+        may_fetch = process.role == "instance" and spec.machine and not own_programs
+        if not (may_fetch and self._fetches.is_busy_with(process.engine)):
             super()._start(id)
 
     def _ours(self) -> list[ProcessSpec]:
         spec = self.spec()
-        is_founding = spec.machine is not None and spec.machine.stage is Stage.FOUNDING
-        return [spec.control] if is_founding else list(spec.processes)
+        if spec.machine is None:
+            return super()._ours()
+        return [spec.control] if spec.machine.stage is Stage.FOUNDING else list(spec.processes)

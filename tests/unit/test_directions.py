@@ -79,7 +79,7 @@ PROTO_EDGES: Final = {
     "launcher/__main__.py",
     "launcher/machine.py",
     "launcher/assignment.py",
-    "launcher/machine_processes.py",
+    "launcher/agent.py",
     "control_plane/state/model.py",
     "control_plane/status/cluster_status.py",
     "runtime/rpc/log_messages.py",
