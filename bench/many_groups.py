@@ -117,7 +117,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
     repairs = RepairController(metadata, rpc_clients, observer, world, RepairTimeouts(), volumes.is_asking)
     gauges = Gauges(CollectorRegistry(), metadata)
     supervisor = StorageController(
-        observer, volumes, repairs, ContainerMachines(world), gauges, None, world, random.Random()
+        observer, volumes, repairs, ContainerMachines(metadata, world), gauges, None, world, random.Random()
     )
 
     async def one_round(pause_s: float) -> float:

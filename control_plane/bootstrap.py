@@ -1,83 +1,84 @@
-"""Bootstraps the metadata from the control plane's command line and from cluster.json."""
+"""Records in the metadata what the control plane's command line and `sixfold up` have configured.
+
+`up` runs before the control plane does, so it leaves its options and new processes in cluster.json. Once a
+process is recorded, the metadata defines it, and cluster.json has a copy.
+"""
 
 from dataclasses import replace
-from typing import NamedTuple
 
-from cluster.endpoint import READER_ENDPOINT, Endpoint
-from cluster.engine import EngineName
+from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
 from control_plane.config import Config, instance_of
 from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
+from control_plane.machines.process_rules import managed_ids
 from control_plane.metadata.metadata import Metadata
-from control_plane.state import rules
 from control_plane.state.cluster_specs import as_configured, move_to_port
-from control_plane.state.machine_model import Machine, SharedSettings
+from control_plane.state.machine_model import LOOPBACK, Machine, SharedSettings
 from control_plane.state.model import Node, NodeId
 from control_plane.state.multi_writer import put_members
-from control_plane.state.rules import put_endpoints
+from control_plane.state.rules import put_endpoints, put_nodes
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectory, DeploymentSpec
+from launcher.local_instances import instance_at
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 
-class BootstrapInfo(NamedTuple):
-    """The deployment's name, and the segment size and engine of `main`."""
-
-    name: str
-    segment_size: int
-    engine: EngineName
-
-
-async def record_processes(config: Config, metadata: Metadata) -> BootstrapInfo:
-    if config.machine is None:
-        folder = DataDirectory(config.local_cluster) if config.local_cluster else None
-        return await _record_processes(config, folder, metadata)
-    if not (await metadata.state()).machines:
-        await _record_first_machine(config, DataDirectory(config.machine), metadata)
-    shared = (await metadata.state()).shared
-    return BootstrapInfo(shared.name, shared.segment_size, shared.engine)
-
-
-async def _record_first_machine(config: Config, folder: DataDirectory, metadata: Metadata) -> None:
-    """Record the first machine. cluster.json still has loopback addresses; from now on it is only a copy."""
-    if not config.first_machine:
+async def record_processes(config: Config, metadata: Metadata) -> SharedSettings:
+    """Record the configured processes, and return the deployment's settings."""
+    state, path = await metadata.state(), config.machine or config.local_cluster
+    if state.machines:
+        if not config.machine:
+            raise InvalidRequest("this deployment runs on several machines: start it with `sixfold up`")
+        return state.shared
+    if config.machine and not config.first_machine:
         raise InvalidRequest("the metadata lists no machine, and this is not the deployment's first machine")
-    (name, az), spec = config.first_machine, folder.load()
-    await _record_processes(config, folder, metadata)
-    machine = Machine(name, az, host_and_port(config.listen)[0], spec.base_port, runs_control=True)
+    engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
+    instances = [as_configured(state, replace(each, engine=engine)) for each in config.instances]
+    await metadata.change(put_nodes, config.nodes, instances)
+    settings = SharedSettings(config.id, config.segment_size, engine=engine)
+    if path:
+        await _record_group(folder := DataDirectory(path), metadata)
+        settings = (await metadata.change(adopt, folder.load())).shared
+    if config.reader_endpoint:
+        await metadata.change(put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
+    if config.machine:
+        (name, az), host = config.first_machine, host_and_port(config.listen)[0]
+        await metadata.change(found, Machine(name, az, host, settings.base_port, runs_control=True), settings)
+    return settings
+
+
+def adopt(state: State, spec: DeploymentSpec) -> State:
+    """Record the settings of a loopback deployment's cluster.json, and the processes that are new in it.
+
+    All processes are recorded again if `up` has moved the ports, or a restore has chosen another engine. That
+    includes the first start with the metadata of an earlier release, which has no base port.
+    """
+    recorded = managed_ids(state)
+    if (state.shared.base_port, state.shared.engine) != (spec.base_port, spec.engine):
+        recorded, spec = set(), _with_unlisted_instances(spec, state)
+    new = [each for each in spec.processes if each.id not in recorded]
+    nodes = [Node(NodeId(it.id), it.az, it.address, machine=LOOPBACK) for it in new if it.role == "storage"]
+    instances = [replace(instance_of(it), machine=LOOPBACK) for it in new if it.role == "instance"]
+    state = put_nodes(state, nodes, [as_configured(state, each) for each in instances])
     shared = SharedSettings(
         *(spec.name, spec.segment_size, spec.base_port, spec.engine),
         *(spec.settings, spec.locale, spec.local_cache_mib),
     )
-    await metadata.change(lambda state: found(state, machine, shared))
+    return _with_endpoints(replace(state, shared=shared), spec)
 
 
-async def _record_processes(
-    config: Config, folder: DataDirectory | None, metadata: Metadata
-) -> BootstrapInfo:
-    """Record the nodes and instances that were configured."""
-    state = await metadata.state()
-    engine = state.engine_of(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else config.engine
-    nodes, instances = list(config.nodes), [replace(each, engine=engine) for each in config.instances]
-    name, segment_size = config.id, config.segment_size
-    if folder is not None:
-        spec = folder.load()
-        name, segment_size, engine = spec.name, spec.segment_size, spec.engine
-        for each in spec.processes:
-            if each.role == "storage":
-                nodes.append(Node(NodeId(each.id), each.az, each.address))
-            if each.role == "instance":
-                instances.append(instance_of(each))
-        await metadata.change(lambda state: _with_endpoints(state, spec))
-        if spec.is_group:
-            await _record_group(folder, metadata)
-    if config.reader_endpoint:
-        await metadata.change(rules.put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
-    await metadata.change(rules.put_nodes, nodes, [as_configured(state, each) for each in instances])
-    return BootstrapInfo(name, segment_size, engine)
+def _with_unlisted_instances(spec: DeploymentSpec, state: State) -> DeploymentSpec:
+    """Add the instances that were recorded just before a crash, so that their ports move with the others."""
+    for each in state.instances:
+        if each.machine and each.id not in spec.ids:
+            host = host_and_port(each.sql)[0]
+            spec = spec.with_process(
+                instance_at(spec, each.id, each.az, host, spec.base_port, each.cluster, each.engine)
+            )
+    return spec
 
 
 def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
@@ -87,7 +88,8 @@ def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
     """
     if spec.machine:  # the first machine is being recorded, and the addresses are still those of loopback
         spec = replace(spec, endpoint=f"127.0.0.1:{spec.base_port}")
-    clusters = sorted({MAIN_VOLUME, *(each.cluster for each in spec.instances)})
+    complete = {each.cluster for each in state.endpoints if each.name == SAME_PORT_READER_ENDPOINT}
+    clusters = sorted({MAIN_VOLUME, *({each.cluster for each in spec.instances} - complete)})
     state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
     for name in sorted({each.cluster for each in state.endpoints} - {MAIN_VOLUME}):
         state = move_to_port(state, name, state.profile(name).port or spec.base_port)
@@ -96,9 +98,8 @@ def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
 
 async def _record_group(folder: DataDirectory, metadata: Metadata) -> None:
     try:
-        await metadata.change(
-            lambda state: put_members(state, folder.load().group_addresses, RealClock().now())
-        )
+        if addresses := folder.load().group_addresses:
+            await metadata.change(put_members, addresses, RealClock().now())
     except InvalidRequest:
         # Without the multi-writer flag the next start succeeds, with one writer.
         folder.change(lambda spec: replace(spec, is_group=False))

@@ -5,6 +5,7 @@ import json
 import math
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from clients.as_json import json_object
@@ -28,6 +29,7 @@ from control_plane.probes.rpc_clients import RpcClients, member_messages
 from control_plane.regions.rpc import RegionHandlers
 from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import refuse_idle, why_idle
+from control_plane.state.machine_model import LOOPBACK
 from control_plane.state.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.state import State
 from control_plane.status.cluster_status import StatusSources, describe
@@ -144,7 +146,9 @@ class ControlServer:
                 raise InvalidRequest(f"cannot add {added.id}: {node.address} is the address of {node.id}")
             if node.id == added.id and node.machine:
                 return node
-        if not self._machines.has("storage", added.id):
+        if self._machines.has("storage", added.id):
+            added = replace(added, machine=LOOPBACK)
+        else:
             await self._check_identity(added)
         await self._metadata.change(rules.put_nodes, [added], [])
         return added
@@ -175,6 +179,8 @@ class ControlServer:
                     start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
                 )
         elif added.id and added.az and added.address and added.sql:
+            if any((it.id, it.machine) == (added.id, LOOPBACK) for it in self._metadata.known.instances):
+                added = replace(added, machine=LOOPBACK)
             await self._metadata.change(rules.put_nodes, [], [added])
         else:
             raise InvalidRequest("cannot add an instance without a name, a zone and two addresses")

@@ -11,18 +11,18 @@ from control_plane.auth.audit import AuditLog
 from control_plane.auth.authentication import local_owners
 from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.bootstrap import record_processes
-from control_plane.clusters.controller import start_known
 from control_plane.config import Config
 from control_plane.election.leadership import Leadership
 from control_plane.machines.containers import ContainerMachines
-from control_plane.machines.interface import Machines
 from control_plane.machines.loopback import LoopbackMachine
+from control_plane.machines.process_rules import managed_ids
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import adopt_ca
 from control_plane.state.event_log import with_events
 from control_plane.wiring import Components
 from launcher.data_directory import DataDirectory, LocalClusterError
+from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess
 from runtime import lifecycle, logs
@@ -30,7 +30,7 @@ from runtime.addresses import host_and_port
 from runtime.clock import Clock, RealClock
 from runtime.encryption.master_key import cluster_key
 from runtime.metrics import serve_metrics
-from volume.errors import InvalidRequest, VolumeError
+from volume.errors import VolumeError
 
 log = logs.get_logger("control")
 
@@ -44,10 +44,11 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     metadata = Metadata(
         store, lambda old, new: leadership.files.carry(with_events(old, new, clock.now())), key
     )
-    machines = await _take_over_machines(config, metadata, fork_server, clock)
-    first = await record_processes(config, metadata)
+    settings = await record_processes(config, metadata)
+    machines = _machine_registry(config, metadata, fork_server, clock)
+    machines.start(managed_ids(metadata.known))
     await adopt_ca(metadata, config.tls)
-    parts = Components(config, first, metadata, machines, clock)
+    parts = Components(config, settings, metadata, machines, clock)
     await parts.assemble(leadership, stop.set)
     if config.local_cluster and fork_server:
         parts.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), fork_server).run)
@@ -76,25 +77,16 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
         await metadata.close()
 
 
-async def _take_over_machines(
+def _machine_registry(
     config: Config, metadata: Metadata, fork_server: ForkServer | None, clock: Clock
-) -> Machines:
-    """Choose how processes are run, and hand over the instances that the metadata lists."""
-    state = await metadata.state()
-    machines: Machines
+) -> MachineRegistry:
     if config.machine:
-        machines = MachineRegistry(metadata, clock, config.listen)
-    elif state.machines:
-        raise InvalidRequest("this deployment runs on several machines: start it with `sixfold up`")
-    elif config.local_cluster:
-        machines = LoopbackMachine(
-            DataDirectory(config.local_cluster), clock, random.Random(), fork_server=fork_server
-        )
-    else:
-        machines = ContainerMachines(clock)
-    for name in {each.cluster for each in state.instances}:
-        start_known(state, machines, name)
-    return machines
+        return MachineRegistry(metadata, clock, config.listen)
+    if not config.local_cluster:
+        return ContainerMachines(metadata, clock)
+    folder = DataDirectory(config.local_cluster)
+    supervisor = ProcessSupervisor(folder, clock, random.Random(), fork_server=fork_server)
+    return LoopbackMachine(metadata, clock, supervisor)
 
 
 async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) -> int:

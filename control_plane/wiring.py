@@ -21,7 +21,6 @@ from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
 from control_plane.backup.restore_rpc import RestoreHandlers
 from control_plane.backup.rpc import BackupHandlers
-from control_plane.bootstrap import BootstrapInfo
 from control_plane.capacity.pause_controller import AutoPauseController
 from control_plane.capacity.rpc import CapacityHandlers
 from control_plane.capacity.scaling_controller import Autoscaler
@@ -34,7 +33,6 @@ from control_plane.config import Config
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership
 from control_plane.machines.address_conflicts import AddressConflicts
-from control_plane.machines.interface import Machines
 from control_plane.machines.registry import MachineRegistry
 from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
@@ -49,7 +47,7 @@ from control_plane.regions.controller import RegionController
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.rpc import RegionHandlers
 from control_plane.rpc import ControlServer, own_facts
-from control_plane.state.machine_model import CONTROL_PORT
+from control_plane.state.machine_model import CONTROL_PORT, SharedSettings
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
@@ -57,21 +55,25 @@ from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from control_plane.volumes.repair_controller import RepairController
 from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import DataDirectory, LocalClusterError
+from launcher.data_directory import DataDirectory
 from runtime.clock import Clock
 from runtime.deployment import ID_LENGTH
 from runtime.objects.keyring import Keyring
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from runtime.tls.directory import ca_hash
-from volume.errors import VolumeError
 
 
 class Components:
     """The leader's components, with their RPC handlers, control loops and metrics."""
 
     def __init__(
-        self, config: Config, first: BootstrapInfo, metadata: Metadata, machines: Machines, clock: Clock
+        self,
+        config: Config,
+        settings: SharedSettings,
+        metadata: Metadata,
+        machines: MachineRegistry,
+        clock: Clock,
     ) -> None:
         """Create the components that several features share. `assemble` adds the features."""
         self.handlers = Handlers()
@@ -80,7 +82,7 @@ class Components:
         self.registry: Final = CollectorRegistry()
         self.transport: Final = SocketTransport(config.tls, deployment=config.deployment)
         self._config = config
-        self._first = first
+        self._settings = settings
         self._metadata = metadata
         self._machines = machines
         self._rng = random.Random()
@@ -92,7 +94,7 @@ class Components:
         self._rpc_clients = rpc_clients = RpcClients(self.transport)
         self._observer = observer = NodePoller(rpc_clients, metadata, clock, config.replace_after_s)
         self._clock = clock = observer.deployment_clock
-        self._volumes = Volumes(metadata, rpc_clients, observer, clock, first.engine)
+        self._volumes = Volumes(metadata, rpc_clients, observer, clock, settings.engine)
         forks = Forks(metadata, rpc_clients, self._volumes)
         self._clusters = Clusters(rpc_clients, metadata, observer, forks, machines, clock)
         self._controller = ClusterController(metadata, self._clusters, machines, clock)
@@ -116,7 +118,7 @@ class Components:
         self._add_trust()
         self.handlers |= ControlServer(
             own_facts(_own_name(self._config, state), self._config.listen),
-            self._first.name,
+            self._settings.name,
             self._metadata,
             self._volumes,
             self._observer,
@@ -149,7 +151,7 @@ class Components:
             self._metadata, self._rpc_clients, observer, clock, patience, volumes.is_asking
         )
         gauges = Gauges(self.registry, self._metadata, self._conflicts)
-        size = None if self._config.awaits_restore else self._first.segment_size
+        size = None if self._config.awaits_restore else self._settings.segment_size
         supervisor = StorageController(
             observer, volumes, repairs, self._machines, gauges, size, clock, self._rng
         )
@@ -203,20 +205,9 @@ class Components:
 
         Containers pass them on the command line instead.
         """
-        state, folder = self._metadata.known, self._config.local_cluster
-        if state.machines:
-            shared = state.shared
-            return ClusterProperties(
-                0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
-            )
-        try:
-            spec = DataDirectory(folder).load() if folder else None
-        except (OSError, LocalClusterError) as error:
-            raise VolumeError(str(error)) from error
-        return (
-            ClusterProperties(0, engine=spec.engine, settings=spec.settings, locale=spec.locale)
-            if spec
-            else ClusterProperties(0)
+        shared = self._metadata.known.shared
+        return ClusterProperties(
+            0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
         )
 
     def _add_meter(self) -> None:
@@ -228,7 +219,7 @@ class Components:
 
     def _add_machines(self, leadership: Leadership) -> None:
         metadata, clock = self._metadata, self._clock
-        machine_registry = self._machines if isinstance(self._machines, MachineRegistry) else None
+        machine_registry = self._machines if self._config.machine else None
         self.handlers |= MACHINES.handlers_of(
             MachineHandlers(metadata, machine_registry, self._config.machine, clock, self._conflicts)
         )

@@ -77,7 +77,7 @@ class ProcessSupervisor:
         command: CommandLine = command_line,
         fork_server: ForkServer | None = None,
     ) -> None:
-        self._folder = folder
+        self.folder = folder
         self._clock = clock
         self._rng = rng
         self._command = command
@@ -91,10 +91,10 @@ class ProcessSupervisor:
 
     def spec(self) -> DeploymentSpec:
         """The content of cluster.json. The file is only read again if it was replaced."""
-        stat = self._folder.spec_file.stat()
+        stat = self.folder.spec_file.stat()
         version = (stat.st_ino, stat.st_mtime_ns)
         if version != self._spec_version:
-            self._spec, self._spec_version = self._folder.load(), version
+            self._spec, self._spec_version = self.folder.load(), version
         return self._spec
 
     def facts(self) -> list[ProcessStatus]:
@@ -195,7 +195,7 @@ class ProcessSupervisor:
 
     def engine_lives(self, id: str) -> bool:
         """Is any process of the instance's database engine still alive?"""
-        return engine_lock.is_held(self._folder.data_dir(id))
+        return engine_lock.is_held(self.folder.data_dir(id))
 
     async def remove(self, id: str) -> None:
         """Kill a process permanently, and delete its directory.
@@ -208,12 +208,12 @@ class ProcessSupervisor:
         if not self._all_dead([id]):
             raise VolumeBusy(f"cannot remove {id}: its process has not exited yet; try again")
         try:
-            await asyncio.to_thread(shutil.rmtree, self._folder.data_dir(id))
+            await asyncio.to_thread(shutil.rmtree, self.folder.data_dir(id))
         except OSError as error:
             events.warning("process.folder_left", id=id, reason=str(error))
         self.change(lambda spec: spec.without(id))  # last, so that an interrupted removal can be finished
         self._watched.pop(id, None)
-        self._folder.pid_file(id).unlink(missing_ok=True)
+        self.folder.pid_file(id).unlink(missing_ok=True)
         events.info("process.removed", id=id)
 
     async def stop_all(self) -> None:
@@ -226,7 +226,7 @@ class ProcessSupervisor:
     def change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> None:
         """Edit cluster.json. Raises VolumeBusy."""
         try:
-            self._folder.change(edit)
+            self.folder.change(edit)
         except (OSError, LocalClusterError) as error:
             raise VolumeBusy(f"cannot save the desired state: {error}") from error
         self.wake()
@@ -271,7 +271,7 @@ class ProcessSupervisor:
         # watched.
         find = pids.search if watched.pid is not None or not watched.searched else pids.find
         watched.searched = True
-        return find(self._folder, id)
+        return find(self.folder, id)
 
     def _note_exit(self, process: ProcessSpec, watched: _Watched, now: float) -> None:
         watched.last_exit = _exit_of(watched.child)
@@ -292,9 +292,9 @@ class ProcessSupervisor:
     def _start(self, id: str) -> None:
         watched, spec = self._watch(id), self.spec()
         try:
-            words = self._command(self._folder, spec, spec.process(id))
+            words = self._command(self.folder, spec, spec.process(id))
             run = self._fork_server.run if self._fork_server is not None else pids.run
-            watched.child = pids.start(self._folder, id, words, run)
+            watched.child = pids.start(self.folder, id, words, run)
         except OSError as error:
             # Usually the disk is full. The other processes must be started all the same.
             watched.last_exit = f"not started: {error}"

@@ -49,19 +49,19 @@ class ControlPlaneProcess(ProcessSupervisor):
         self._stopping = stopping
 
     def step(self) -> None:
-        if not self._folder.exists() or self.spec().machine:
+        if not self.folder.exists() or self.spec().machine:
             self._stopping.set()
             return
         (control,) = self.facts()
-        if control.pid is None and not any(pids.find(self._folder, id) for id in self.spec().ids):
+        if control.pid is None and not any(pids.find(self.folder, id) for id in self.spec().ids):
             self._stopping.set()
         elif plan_processes([control]).get(control.id) is Action.START:
             self._restart(control.id)
 
     def _restart(self, id: str) -> None:
         # Whoever holds the lock starts the control plane.
-        with suppress(BlockingIOError), self._folder.lock(CONTROL_LOCK, wait=False):
-            if pids.search(self._folder, id) is None:
+        with suppress(BlockingIOError), self.folder.lock(CONTROL_LOCK, wait=False):
+            if pids.search(self.folder, id) is None:
                 self._start(id)
 
     def _put_off(self, event: str, id: str, lived_s: float, now: float) -> None:

@@ -183,8 +183,7 @@ class AutoPauseController:
     async def _start_writer(self, state: State, name: str) -> None:
         promoted = [it.writer for it in state.appointments(name)[:1]]
         writers = [each for each in state.instances_of(name) if each.id in promoted]
-        for each in writers:
-            self._machines.start(each, state.profile(name))
+        self._machines.start([each.id for each in writers])
         await self._clusters.follow()
         if writers:
             await self._until_serving(name, any, _HEAD_START_S)

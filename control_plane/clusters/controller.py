@@ -91,7 +91,7 @@ class ClusterController:
 
     def _check_droppable(self, state: State, name: str, id: str) -> None:
         self._clusters.refuse_group(state, name)
-        if not (state.instance(id).machine or self._machines.has("instance", id)):
+        if not state.instance(id).machine:
             raise InvalidRequest(
                 f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"
                 f" remove-reader {id}`"
@@ -132,14 +132,7 @@ class ClusterController:
             await self._machines.stop([each.id for each in instances])
         if profile.halting:
             await self._metadata.change(lambda now: change_profile(now, name, halting=False))
-        start_known(await self._metadata.state(), self._machines, name)
+        self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])
         self._clusters.directory.note_change()
         self._clusters.wake()
         self._unsettled.discard(name)
-
-
-def start_known(state: State, machines: Machines, name: str) -> None:
-    """Tell the machines about the cluster's instances, except those that are managed externally."""
-    for each in state.instances_of(name):
-        if each.machine or machines.has("instance", each.id):
-            machines.start(each, state.profile(name))

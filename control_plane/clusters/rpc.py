@@ -120,7 +120,7 @@ class ClusterHandlers:
 
     def _check_stoppable(self, state: State, name: str) -> None:
         for each in state.instances_of(name):
-            if not (each.machine or self._machines.has("instance", each.id)):
+            if not each.machine:
                 raise InvalidRequest(f"{each.id} is managed externally: stop and start its container instead")
 
     def _with_port(self, state: State, name: str, port: int) -> State:

@@ -14,7 +14,14 @@ from cluster.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
 from control_plane.state.cluster_specs import KEPT_NAMES
-from control_plane.state.machine_model import ZONE_NAMES, JoinToken, Machine, SharedSettings, is_full_name
+from control_plane.state.machine_model import (
+    LOOPBACK,
+    ZONE_NAMES,
+    JoinToken,
+    Machine,
+    SharedSettings,
+    is_full_name,
+)
 from control_plane.state.model import Instance
 from control_plane.state.rules import put_endpoints, put_nodes
 from control_plane.state.state import State
@@ -112,7 +119,7 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
     name = name or next(it for number in count(2) if (it := f"m{number}") not in taken)
     if not _NAME.fullmatch(name):
         raise InvalidRequest(f"invalid machine name {name[:80]!r}: use up to 32 of a-z, 0-9 and `-`")
-    if name in taken or KEPT_NAMES.fullmatch(name):
+    if name in (*taken, LOOPBACK) or KEPT_NAMES.fullmatch(name):
         raise InvalidRequest(f"the name {name} is or was in use in this deployment: choose another one")
     tokens = (each for each in state.join_tokens if each != token)
     return replace(

@@ -1,44 +1,105 @@
-"""The `Machines` of a loopback deployment, in which the control plane runs all processes itself."""
+"""A loopback deployment: one machine, whose agent runs in the control plane's process.
 
-import asyncio
+The registry calls that agent's supervisor directly, so a dead writer is noticed at once. Kills and freezes are
+kept in cluster.json and not in the metadata, because `sixfold kill` also works without a control plane.
+"""
+
 import socket
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
-from cluster.processes import DesiredState
+from cluster.processes import DesiredState, ProcessStatus
 from control_plane.config import instance_of
+from control_plane.machines.registry import MachineRegistry
+from control_plane.metadata.metadata import Metadata
 from control_plane.state.cluster_specs import PORTS
-from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance
-from launcher.data_directory import DeploymentSpec, ProcessSpec
-from launcher.local_instances import (
-    OWN_PORTS,
-    check_zone,
-    emptiest_zone,
-    free_endpoint,
-    instance_at,
-    next_instance,
-)
+from control_plane.state.machine_model import LOOPBACK, Machine
+from control_plane.state.model import Instance
+from control_plane.state.state import State
+from launcher.assignment import with_local_fields
+from launcher.data_directory import DeploymentSpec
+from launcher.local_instances import OWN_PORTS, check_zone, emptiest_zone, free_endpoint, next_instance
 from launcher.local_processes import ProcessSupervisor
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
+from runtime.clock import Clock
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 
-class LoopbackMachine(ProcessSupervisor):
-    """The local process supervisor, extended by the placement of instances and endpoints."""
+class LoopbackMachine(MachineRegistry):
+    """The registry of a loopback deployment."""
 
-    placing = asyncio.Lock()
+    def __init__(self, metadata: Metadata, clock: Clock, supervisor: ProcessSupervisor) -> None:
+        super().__init__(metadata, clock)
+        self._supervisor = supervisor
+
+    def _state(self) -> State:
+        return replace(super()._state(), machines=(Machine(LOOPBACK, "", "127.0.0.1", self.first_port),))
+
+    # The agent
+
+    def start(self, ids: Collection[str]) -> None:
+        if self._with_assigned(spec := self._supervisor.spec(), ids) != spec:
+            self._supervisor.change(lambda spec: self._with_assigned(spec, ids))
+
+    def _with_assigned(self, spec: DeploymentSpec, ids: Collection[str]) -> DeploymentSpec:
+        """Return cluster.json with these processes as the metadata has them."""
+        listed = {each.id: each for each in spec.processes}
+        endpoints = _writer_endpoints(self._metadata.known.endpoints) | {MAIN_VOLUME: ""}
+        for each in self._processes_of(LOOPBACK):
+            if each.id in ids:
+                process = with_local_fields(each, listed.get(each.id), keeps_fault=True)
+                process = replace(process, endpoint=endpoints.get(each.cluster, ""))
+                spec = spec.with_changed(process) if each.id in listed else spec.with_process(process)
+        return spec
+
+    async def stop(self, ids: Sequence[str]) -> None:
+        await self._supervisor.stop(ids)
+
+    async def remove(self, id: str) -> None:
+        await self._supervisor.remove(id)
+
+    async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
+        return await self._supervisor.set_wanted(target, wanted)
+
+    async def stop_all(self) -> None:
+        self.ending = True
+        await self._supervisor.stop_all()
+
+    async def run(self) -> None:
+        await self._supervisor.run()
+
+    def wake(self) -> None:
+        self._supervisor.wake()
+
+    def facts(self) -> list[ProcessStatus]:
+        return self._supervisor.facts()
+
+    def crashes(self) -> dict[str, int]:
+        return self._supervisor.crashes()
+
+    def engine_lives(self, id: str) -> bool:
+        return self._supervisor.engine_lives(id)
+
+    def has(self, role: str, id: str) -> bool:
+        """Also True for a node that `sixfold add-node` has just listed, and after an interrupted removal."""
+        return super().has(role, id) or self._supervisor.has(role, id)
+
+    async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
+        raise InvalidRequest("this deployment listens only on loopback, so no other machine can join it")
+
+    # The address plan
 
     @property
     def first_port(self) -> int:
-        return self.spec().base_port
+        return self._metadata.known.shared.base_port
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
         port = port or self.first_port
-        taken = {each.cluster: each.address for each in endpoints if each.name == WRITER_ENDPOINT}
-        host, present = host_and_port(taken.get(cluster) or free_endpoint(self.spec(), taken.values()))
+        taken, spec = _writer_endpoints(endpoints), self._supervisor.spec()
+        host, present = host_and_port(taken.get(cluster) or free_endpoint(spec, taken.values()))
         wanted = endpoints_at(f"{host}:{port}", cluster)
         if port != present:
             self._check_port(cluster, port, {it.address for it in wanted} - {it.address for it in endpoints})
@@ -58,57 +119,24 @@ class LoopbackMachine(ProcessSupervisor):
                     f"{address} is in use by another program; choose another port"
                 ) from error
 
-    def place(self, wish: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
-        spec = self.spec()
-        check_zone(spec, wish.az or None)
-        if wish.id and (spec.matching(wish.id) or self._folder.data_dir(wish.id).exists()):
-            raise InvalidRequest(f"{self._folder.data_dir(wish.id)} already exists; choose another name")
-        faulty = {
-            each.az for each in spec.processes if each.wanted in (DesiredState.KILLED, DesiredState.PAUSED)
-        }
-        own = (it.address for it in endpoints if (it.cluster, it.name) == (wish.cluster, WRITER_ENDPOINT))
-        az = wish.az or emptiest_zone(spec, "instance", faulty)
+    def place(self, spec: Instance, endpoints: Sequence[Endpoint]) -> Instance:
+        recorded = {each.id for each in self._metadata.known.instances}
+        local = self._with_assigned(self._supervisor.spec(), recorded)
+        check_zone(local, spec.az or None)
+        folder = self._supervisor.folder.data_dir(spec.id)
+        if spec.id and (local.matching(spec.id) or folder.exists()):
+            raise InvalidRequest(f"{folder} already exists; choose another name")
+        faulty = {it.az for it in local.processes if it.wanted in (DesiredState.KILLED, DesiredState.PAUSED)}
+        az = spec.az or emptiest_zone(local, "instance", faulty)
+        endpoint = _writer_endpoints(endpoints).get(spec.cluster, "")
         process = next_instance(
-            spec, az, wish.tier, wish.cluster, wish.engine, id=wish.id, endpoint=next(own, "")
+            local, az, spec.tier, spec.cluster, spec.engine, id=spec.id, endpoint=endpoint
         )
-        return replace(instance_of(process), machine="own")
-
-    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
-        if _with_instance(self.spec(), instance, profile) != self.spec():
-            self._change(lambda spec: _with_instance(spec, instance, profile))
-
-    def is_gone(self, id: str) -> bool:
-        return False
-
-    def heard(self) -> set[str]:
-        return set()
-
-    def master_key_of(self, name: str) -> str:
-        return ""
-
-    async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:
-        raise InvalidRequest("this deployment listens only on loopback, so no other machine can join it")
+        return replace(instance_of(process), machine=LOOPBACK)
 
 
-def _with_instance(spec: DeploymentSpec, instance: Instance, profile: ClusterSpec) -> DeploymentSpec:
-    """Return the spec with the instance as the metadata has it. A killed or frozen process stays so."""
-    port = profile.port or spec.base_port
-    if not spec.matching(instance.id):
-        host = host_and_port(instance.sql)[0]
-        spec = spec.with_process(
-            instance_at(spec, instance.id, instance.az, host, port, instance.cluster, instance.engine)
-        )
-    process = replace(spec.process(instance.id), tier=instance.tier)
-    if instance.leaving or not profile.runs:
-        process = replace(process, wanted=DesiredState.STOPPED)
-    elif process.wanted is DesiredState.STOPPED:
-        process = replace(process, wanted=DesiredState.RUNNING)
-    return spec.with_changed(_on_port(process, port) if process.endpoint else process)
-
-
-def _on_port(process: ProcessSpec, port: int) -> ProcessSpec:
-    sql, endpoint = (f"{host_and_port(each)[0]}:{port}" for each in (process.sql, process.endpoint))
-    return replace(process, sql=sql, endpoint=endpoint)
+def _writer_endpoints(endpoints: Sequence[Endpoint]) -> dict[str, str]:
+    return {each.cluster: each.address for each in endpoints if each.name == WRITER_ENDPOINT}
 
 
 def endpoints_at(address: str, cluster: str) -> list[Endpoint]:

@@ -33,8 +33,8 @@ def port_of(address: str) -> int:
 
 def metrics_of(machine: Machine, address: str) -> str:
     """Return the metrics address of the process that listens at this address."""
-    port = port_of(address)
-    return machine.at_port(port + (_METRICS_ABOVE if port - machine.base_port in _KEPT else 1))
+    host, port = address.rpartition(":")[0], port_of(address)
+    return f"{host}:{port + (_METRICS_ABOVE if port - machine.base_port in _KEPT else 1)}"
 
 
 def ports_of_processes(state: State, machine: str = "") -> set[int]:

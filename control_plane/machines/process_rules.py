@@ -39,6 +39,7 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
     found += [
         ProcessSpec(
             *(each.id, "instance", each.az, each.address, metrics_of(machine, each.address), each.sql),
+            tier=each.tier,
             cluster=each.cluster,
             engine=each.engine,
             wanted=DesiredState.RUNNING
@@ -55,6 +56,11 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
         else each
         for each in found
     ]
+
+
+def managed_ids(state: State) -> set[str]:
+    """Return the storage nodes and instances that run on a machine, and are not managed externally."""
+    return {it.id for it in state.nodes if it.machine} | {it.id for it in state.instances if it.machine}
 
 
 def full_name(process: ProcessSpec, machine: str) -> str:

@@ -1,8 +1,11 @@
-"""The machine registry: the `Machines` of a deployment that listens beyond loopback.
+"""The machine registry, through which the control plane runs processes.
 
 Each machine's desired processes are derived from the metadata alone. A machine reports every second, and the
 response carries its assignment. Only the latest reports are kept in memory. The processes of an unreachable
 machine may still be running.
+
+Two subclasses describe machines that the metadata does not list, and give them their own address plans:
+loopback.py and containers.py.
 """
 
 import asyncio
@@ -17,13 +20,15 @@ from control_plane.machines import placement_rules
 from control_plane.machines.process_rules import full_name, hold, processes_of, targets_of
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.cluster_specs import PORTS
-from control_plane.state.model import NO_PROFILE, ClusterSpec, Instance
+from control_plane.state.model import Instance
+from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
 from launcher.local_instances import check_room, next_name
 from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
+from runtime.loops import Signal
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
@@ -48,10 +53,9 @@ class _MachineReport(NamedTuple):
 class MachineRegistry:
     """The machine registry. It controls processes through the machines' assignments and reports."""
 
-    first_port = 0
-
-    def __init__(self, metadata: Metadata, clock: Clock, own_address: str) -> None:
+    def __init__(self, metadata: Metadata, clock: Clock, own_address: str = "") -> None:
         self.ending = False
+        """True while an operator is stopping the deployment."""
         self.placing = asyncio.Lock()
         self._metadata = metadata
         self._clock = clock
@@ -63,7 +67,12 @@ class MachineRegistry:
 
         None until the instances of a stopping deployment have stopped.
         """
-        self._changed = asyncio.Event()
+        self.changed = Signal()
+        """Set when an assignment may have changed."""
+
+    def _state(self) -> State:
+        """Return the metadata, with the machines that can run processes."""
+        return self._metadata.known
 
     # Reports
 
@@ -73,9 +82,11 @@ class MachineRegistry:
         )
 
     def master_key_of(self, name: str) -> str:
+        """Return the id of the master key that this machine has reported; empty if there is none."""
         return self._reports[name].master_key if name in self._reports else ""
 
     def heard(self) -> set[str]:
+        """Return the machines that are reporting."""
         now_s = self._clock.monotonic()
         return {name for name, each in self._reports.items() if now_s - each.at_s < _SILENT_S}
 
@@ -96,15 +107,18 @@ class MachineRegistry:
         return name in self.gone()
 
     def is_gone(self, id: str) -> bool:
+        """Has the instance's machine been unreachable for so long that nothing should wait for it?"""
         return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
 
     def facts(self) -> list[ProcessStatus]:
-        """Return the observed state of the processes on reporting machines, except this control plane."""
-        state = self._metadata.known
+        """Return the observed state of the processes on reporting machines, except this control plane.
+
+        All other processes are judged by their responses.
+        """
         return [
             self._facts_of(each, name)
             for name in sorted(self.heard())
-            for each in processes_of(state, name)
+            for each in self._processes_of(name)
             if each.address != self._own_address
         ]
 
@@ -123,9 +137,11 @@ class MachineRegistry:
         return {each.id: each.crashes for each in self.facts()}
 
     def engine_lives(self, id: str) -> bool:
+        """Return True unless every process of the instance's engine has certainly exited."""
         return True  # a report may be stale, so a new writer waits for the old one's response or lease
 
     def has(self, role: str, id: str) -> bool:
+        """Does a machine run this storage node or instance? Otherwise it is unknown, or managed externally."""
         state = self._metadata.known
         return any(
             it.id == id and it.machine for it in (state.nodes if role == "storage" else state.instances)
@@ -138,10 +154,13 @@ class MachineRegistry:
 
     # Assignments
 
+    def _processes_of(self, machine: str) -> list[ProcessSpec]:
+        return processes_of(self._state(), machine)
+
     def desired_processes(self, machine: str) -> list[ProcessSpec]:
         return [
             replace(each, wanted=DesiredState.STOPPED) if self.ending and each.role == "instance" else each
-            for each in processes_of(self._metadata.known, machine)
+            for each in self._processes_of(machine)
         ]
 
     def must_end(self, machine: str) -> bool:
@@ -160,42 +179,51 @@ class MachineRegistry:
         return True
 
     def wake(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
-
-    async def until_woken(self) -> None:
-        await self._changed.wait()
+        self.changed.set()
 
     async def run(self) -> None:
         """Do nothing: the machines restart their processes themselves."""
 
-    # Requests
+    # Address plan
+
+    @property
+    def first_port(self) -> int:
+        """The port of clusters that have none of their own; 0 if there is no such shared port."""
+        return 0
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
+        """Plan a cluster's endpoints beside the existing ones. Raises InvalidRequest if the port is unavailable."""
         if cluster == MAIN_VOLUME:
             raise InvalidRequest("the port of main is the base port, and cannot be changed")
         if port and port not in PORTS:
             raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}")
         return placement_rules.endpoints_for(self._metadata.known, cluster, port)
 
-    def place(self, spec: Instance, instances: Sequence[Instance], endpoints: Sequence[Endpoint]) -> Instance:
-        state = replace(self._metadata.known, endpoints=tuple(endpoints))
+    def place(self, spec: Instance, endpoints: Sequence[Endpoint]) -> Instance:
+        """Plan an instance's machine and addresses, and its name if it has none. Changes nothing."""
+        state = replace(self._state(), endpoints=tuple(endpoints))
+        check_room(len(state.instances_of(spec.cluster)))
+        id = spec.id or next_name(spec.cluster, {each.id for each in state.instances})
+        return self._with_addresses(state, replace(spec, id=id))
+
+    def _with_addresses(self, state: State, spec: Instance) -> Instance:
         if spec.az:
             placement_rules.check_zone(state, spec.az)
-        check_room(len(state.instances_of(spec.cluster)))
-        spec = replace(spec, id=spec.id or next_name(spec.cluster, {each.id for each in instances}))
         # A control plane that has just started has no reports from some machines yet.
         is_new = self._clock.monotonic() - self._started_s < _SILENT_S
         able = self.heard() or {each.name for each in state.machines if is_new}
         return placement_rules.instance_on(state, spec, placement_rules.machine_for(state, spec, able))
 
-    def start(self, instance: Instance, profile: ClusterSpec = NO_PROFILE) -> None:
+    # Requests
+
+    def start(self, ids: Collection[str]) -> None:
+        """Have these processes run as the metadata says. Idempotent. Externally managed ones are ignored."""
         self.wake()
 
     async def stop(self, ids: Sequence[str]) -> None:
-        """Wait for processes that the metadata already marks as stopped.
+        """Wait for the clean shutdown of instances that the metadata already marks as stopped.
 
-        An unreachable machine stops them later.
+        An unreachable machine stops them later. Raises VolumeBusy if one does not exit.
         """
         if not await self._until(lambda: not self._running(ids), END_S_MAX + SETTLE_S_MAX):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
@@ -208,6 +236,7 @@ class MachineRegistry:
         await self.stop([id])
 
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
+        """Kill, freeze or resume a process, a zone or a machine. Returns the affected processes."""
         if self.ending:
             raise VolumeBusy(f"{target}: the deployment is stopping")
         machines = targets_of(await self._metadata.state(), target)

@@ -1,9 +1,7 @@
 """The RPC handlers of proto/machines.proto."""
 
-import asyncio
 import secrets
 import zlib
-from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
@@ -118,12 +116,14 @@ class MachineHandlers:
             async with machine_registry.placing:
                 await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))
             machine_registry.wake()
-        reply = _orders(await self._metadata.state(), machine_registry, name)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(until_tick(_WAIT_S)):
-                while reply.version == request.known_version:
-                    await machine_registry.until_woken()
-                    reply = _orders(self._metadata.known, machine_registry, name)
+        reply = pb.ReportReply()
+
+        def has_changed() -> bool:
+            nonlocal reply
+            reply = _assignment(self._metadata.known, machine_registry, name)
+            return reply.version != request.known_version
+
+        await machine_registry.changed.until(has_changed, until_tick(_WAIT_S))
         self._metadata.check_leading()  # a stale assignment would make the machine delete newer processes
         return reply
 
@@ -170,7 +170,7 @@ class MachineHandlers:
         machine_registry.wake()
 
 
-def _orders(state: State, machine_registry: MachineRegistry, name: str) -> pb.ReportReply:
+def _assignment(state: State, machine_registry: MachineRegistry, name: str) -> pb.ReportReply:
     """Build a machine's assignment.
 
     Its version is a checksum, so every control plane computes the same one.

@@ -100,7 +100,7 @@ class DeploymentClock:
 
         The key is the machine, or the storage node if it has no machine, or "control" for this process.
         """
-        names = {each.id: each.machine or each.id for each in self._metadata.known.nodes}
+        names = {each.id: each.failure_domain or each.id for each in self._metadata.known.nodes}
         offsets = {names.get(node, node): offset_s for node, offset_s in sorted(self._offsets().items())}
         found = {name: each - self._correction_s for name, each in {**offsets, "control": 0.0}.items()}
         return {name: ahead_s for name, ahead_s in found.items() if abs(ahead_s) > SKEW_S}

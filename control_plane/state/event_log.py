@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from control_plane.state.machine_model import Machine
+from control_plane.state.machine_model import LOOPBACK, Machine
 from control_plane.state.model import Event, Instance
 from control_plane.state.state import State, VolumeRecord
 from volume.ids import MAIN_VOLUME
@@ -125,7 +125,7 @@ def _of_instance(old: Instance | None, new: Instance | None) -> _EventText:
             yield "availability", "The instance answers clients"
         if old.restarts != new.restarts:
             yield "availability", "The instance restarts"
-        if old.machine != new.machine and old.machine not in ("", "own") and new.machine:
+        if old.machine != new.machine and old.machine not in ("", LOOPBACK) and new.machine:
             yield _CHANGE, f"The instance was moved from {old.machine} to {new.machine}"
         if old.tier != new.tier:
             yield _CHANGE, f"The tier was changed to {new.tier}"

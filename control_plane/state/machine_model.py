@@ -9,6 +9,9 @@ from cluster.processes import DesiredState
 
 ZONE_NAMES: Final = ("az1", "az2", "az3")
 
+LOOPBACK: Final = "own"
+"""The name of the only machine of a loopback deployment. It has no record."""
+
 CONTROL_PORT: Final = 10
 """An offset from the base port."""
 

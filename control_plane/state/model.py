@@ -14,6 +14,7 @@ from cluster.capacity import NO_CAPACITY, Capacity, Scaling
 from cluster.engine import Database, EngineName
 from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment, GroupBootstrap
+from control_plane.state.machine_model import LOOPBACK
 from proto import instance_pb2
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import MIB, TIER_USUAL
@@ -44,7 +45,12 @@ class Node:
     draining: bool = False
     """Its segments are to be moved elsewhere, and none are placed on it."""
     machine: str = ""
-    """The machine on which the control plane has placed it; empty on loopback, and if it was configured."""
+    """The machine that runs it; empty if it is managed externally."""
+
+    @property
+    def failure_domain(self) -> str:
+        """The machine whose other nodes should hold no copy of the same group; empty if that does not apply."""
+        return "" if self.machine == LOOPBACK else self.machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +67,7 @@ class Instance:
     cluster: str = MAIN_VOLUME
     """The cluster that it belongs to. A cluster has the name of its volume."""
     machine: str = ""
-    """The machine on which the control plane has placed it; empty if it was configured."""
+    """The machine that runs it; empty if it is managed externally."""
     engine: EngineName = EngineName.POSTGRES
     """The engine of its cluster."""
     restarts: int = 0

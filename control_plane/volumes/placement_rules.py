@@ -49,7 +49,10 @@ def place(
 def _pair(nodes: Sequence[Node], fit: Collection[NodeId]) -> list[Node]:
     """The best of a zone's nodes, and the best one on another machine."""
     first, *others = nodes
-    return [first, min(others, key=lambda node: (node.id not in fit, node.machine == first.machine != ""))]
+    return [
+        first,
+        min(others, key=lambda node: (node.id not in fit, node.failure_domain == first.failure_domain != "")),
+    ]
 
 
 def replacement_for(
@@ -76,14 +79,14 @@ def replacement_for(
         with_room = free
     own = next((az_of.get(member.node) for member in group.members if member.slot == slot), None)
 
-    machine_of = {node.id: node.machine for node in nodes}
+    machine_of = {node.id: node.failure_domain for node in nodes}
     machines = [machine_of.get(member.node) or None for member in others.values()]
 
     def cost(node: Node) -> tuple[int, bool, int, int, str]:
         # Among zones without room, prefer the one with the fewest members: a group split three and three survives the loss
         # of a zone, one split two and four does not.
         crowd = max(held.count(node.az), COPIES_PER_ZONE - 1)
-        return crowd, node.az != own, machines.count(node.machine), load.get(node.id, 0), node.id
+        return crowd, node.az != own, machines.count(node.failure_domain), load.get(node.id, 0), node.id
 
     best = min(with_room, key=cost, default=None)
     return best.id if best is not None else None

@@ -391,13 +391,13 @@ class _Planner:
     def _unsettled(self, group: Group) -> list[SlotHolder]:
         """Return the members that may have a better node. Finding one scans all nodes, so it must be rare."""
         holders = [self._nodes[member.node] for member in group.voters]
-        zones, machines = [each.az for each in holders], [each.machine for each in holders]
+        zones, machines = [each.az for each in holders], [each.failure_domain for each in holders]
         return [
             member
             for member, node in zip(group.voters, holders, strict=True)
             if node.draining
             or zones.count(node.az) > 2
-            or (node.machine and machines.count(node.machine) > 1)
+            or (node.failure_domain and machines.count(node.failure_domain) > 1)
             or self._load[node.id] - self._least_load.get(node.az, 0) >= 2
         ]
 
@@ -412,8 +412,10 @@ class _Planner:
         to = self._nodes[target].az
         if zones.count(node.az) > 2 > zones.count(to):
             return f"{zones.count(node.az)} of the group are in {node.az}", target
-        machines = [self._nodes[other.node].machine or None for other in group.voters if other != member]
-        relief = machines.count(node.machine) - machines.count(self._nodes[target].machine)
+        machines = [
+            self._nodes[other.node].failure_domain or None for other in group.voters if other != member
+        ]
+        relief = machines.count(node.failure_domain) - machines.count(self._nodes[target].failure_domain)
         if to == node.az and relief > 0:
             return f"{node.machine} has another copy of the group", target
         if to == node.az and not relief and self._load[member.node] - self._load[target] >= 2:

@@ -1,8 +1,13 @@
 """The machines of a control plane whose processes a test starts itself."""
 
+from typing import cast
+
 from control_plane.machines.containers import ContainerMachines
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.store import Store
 from runtime.clock import RealClock
 
 
 def no_machines() -> ContainerMachines:
-    return ContainerMachines(RealClock())
+    """No machine ever reports, so the registry never reads the metadata."""
+    return ContainerMachines(Metadata(cast(Store, None)), RealClock())

@@ -70,7 +70,6 @@ PROTO_EDGES: Final = {
     "control_plane/backup/restore_rpc.py",
     "control_plane/backup/rpc.py",
     "control_plane/backup/nodes.py",
-    "control_plane/machines/interface.py",
     "control_plane/machines/rpc.py",
     "control_plane/machines/registry.py",
     "control_plane/status/machine_status.py",

@@ -26,6 +26,7 @@ from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
 from launcher import local_processes, pids
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.local_processes import ProcessSupervisor
 from proto import control_pb2 as pb
 from runtime.clock import RealClock
 from tests.harness.waiting import wait_until_async
@@ -61,8 +62,8 @@ class World:
         self.programs = {each.id: WAIT for each in SPEC.processes}
         self.local = self.control_plane()
 
-    def control_plane(self) -> LoopbackMachine:
-        return LoopbackMachine(self.folder, RealClock(), random.Random(1), self._command)
+    def control_plane(self) -> ProcessSupervisor:
+        return ProcessSupervisor(self.folder, RealClock(), random.Random(1), self._command)
 
     def _command(self, folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
         words = [sys.executable, "-S", "-E", "-c", self.programs[process.id]]
@@ -313,9 +314,12 @@ async def test_without_the_cluster_file_the_control_plane_continues(
 ) -> None:
     monkeypatch.setattr("control_plane.storage_controller.CLUSTER_EVERY_S", 0.01)
     metadata, nothing = Metadata(SqliteStore(tmp_path / "metadata.db")), cast(Any, _Idle())
-    gauges = Gauges(CollectorRegistry(), metadata)
+    gauges, machine = (
+        Gauges(CollectorRegistry(), metadata),
+        LoopbackMachine(metadata, RealClock(), world.local),
+    )
     supervisor = StorageController(
-        nothing, nothing, nothing, world.local, gauges, 1 << 20, RealClock(), random.Random(1)
+        nothing, nothing, nothing, machine, gauges, 1 << 20, RealClock(), random.Random(1)
     )
     if damaged:
         world.folder.spec_file.write_bytes(b"\xff")

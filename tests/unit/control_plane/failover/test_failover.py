@@ -20,6 +20,7 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
 from control_plane.state.model import Instance, Node, NodeId, SlotHolder
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.local_processes import ProcessSupervisor
 from proto import instance_pb2, storage_pb2
 from runtime.clock import RealClock
 from runtime.rpc.transport import Handlers, Server, Stream
@@ -123,10 +124,10 @@ class Network:
 
 
 class Cluster:
-    def __init__(self, folder: Path, local: LoopbackMachine | None = None) -> None:
+    def __init__(self, folder: Path, local: ProcessSupervisor | None = None) -> None:
         self.network = Network()
-        self._local = local or no_machines()
         self.metadata = Metadata(SqliteStore(folder / "metadata.db"))
+        self._local = LoopbackMachine(self.metadata, RealClock(), local) if local else no_machines()
         self.failover = self._new_failover()
         self.running: asyncio.Task[None] | None = None
 
@@ -341,7 +342,7 @@ async def test_it_continues_after_an_error(tmp_path: Path) -> None:
     control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
     folder = DataDirectory(tmp_path)
     folder.save(DeploymentSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
-    cluster = Cluster(tmp_path, LoopbackMachine(folder, RealClock(), random.Random(1)))
+    cluster = Cluster(tmp_path, ProcessSupervisor(folder, RealClock(), random.Random(1)))
     await cluster.metadata.change(rules.create_volume, MAIN_VOLUME, 1 << 20)
     await cluster.add("db1")
     missing = folder.spec_file.rename(tmp_path / "elsewhere")

@@ -6,15 +6,19 @@ import pytest
 
 from cluster.endpoint import Endpoint
 from control_plane.machines.containers import ContainerMachines
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state.cluster_specs import change_instance
 from control_plane.state.model import Instance
+from control_plane.state.rules import put_nodes
 from proto import control_pb2 as pb
 from volume.errors import VolumeBusy
 
 
-async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None:
-    clock = SimpleNamespace(monotonic=lambda: 0.0)
-    machines, placed = ContainerMachines(clock), []
-    running = [pb.MachineProcess(id="dev-db1", pid=7)]
+async def test_instances_spread_over_the_zones_of_machines_that_answer(tmp_path) -> None:
+    clock, metadata = SimpleNamespace(monotonic=lambda: 0.0), Metadata(SqliteStore(tmp_path / "metadata.db"))
+    machines = ContainerMachines(metadata, clock)
+    running = [pb.MachineProcess(id="dev-db1", pid=7, paused=True, age_s=2, crashes=3, last_exit="ended")]
     reports = [
         pb.ReportMachineRequest(machine=f"m{n}", az=f"az{n}", host=f"h{n}", process=running) for n in (1, 2)
     ]
@@ -22,19 +26,22 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer() -> None
         assert not (await machines.report_machine(report)).wanted
     spec = Instance("", "", "", cluster="dev")
     for _ in range(3):
-        instance = machines.place(spec, placed, [])
-        machines.start(instance)
-        placed.append(instance)
-    assert [each.sql for each in placed] == ["h1:5500", "h2:5500", "h1:5503"]
+        await metadata.change(put_nodes, (), [machines.place(spec, [])])
+    assert [each.sql for each in metadata.known.instances] == ["h1:5500", "h2:5500", "h1:5503"]
     endpoints = machines.endpoints_for("dev", 0, [Endpoint("reader", "e:5441")])
     assert endpoints == [Endpoint("reader", "e:6441", cluster="dev")]
-    assert [each.instance for each in (await machines.report_machine(reports[0])).wanted] == [
+    assert [it.instance for it in (await machines.report_machine(reports[0])).wanted] == [
         "dev-db1",
         "dev-db3",
     ]
-    assert machines.facts()[0].pid == 7
+    first = machines.facts()[0]
+    assert (first.pid, first.paused, first.age_s, first.crashes, first.last_exit) == (7, True, 2, 3, "ended")
+
+    await metadata.change(change_instance, "dev-db1", leaving=True)
+    assert [it.instance for it in (await machines.report_machine(reports[0])).wanted] == ["dev-db3"]
 
     clock.monotonic = lambda: 10.0
     assert not machines.facts() and machines.engine_lives("dev-db1")
     with pytest.raises(VolumeBusy, match="no machine is reachable"):
-        machines.place(spec, placed, [])
+        machines.place(spec, [])
+    await metadata.close()

@@ -145,7 +145,7 @@ async def test_a_node_that_this_control_plane_is_to_start_joins_before_it_answer
     await server(store, NodeAgents(), LeftOver()).add_node(
         pb.AddNodeRequest(node="s7", az="az2", address="h:70")
     )
-    assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az2", "h:70")
+    assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az2", "h:70", machine="own")
 
 
 async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
