@@ -77,10 +77,12 @@ def _sha256_crypt(password: bytes, salt: bytes) -> bytes:
     by_bits = b"".join(other if bit == "1" else password for bit in reversed(f"{size:b}"))
     digest = _sha256(password + salt + _repeated(other, size) + by_bits)
     key = _repeated(_sha256(password * size), size)
-    spice = _repeated(_sha256(salt * (16 + digest[0])), len(salt))
-    for turn in range(_CRYPT_ROUNDS):
-        first, last = (key, digest) if turn % 2 else (digest, key)
-        digest = _sha256(first + spice * (turn % 3 != 0) + key * (turn % 7 != 0) + last)
+    salt_sequence = _repeated(_sha256(salt * (16 + digest[0])), len(salt))
+    for round_number in range(_CRYPT_ROUNDS):
+        first, last = (key, digest) if round_number % 2 else (digest, key)
+        digest = _sha256(
+            first + salt_sequence * (round_number % 3 != 0) + key * (round_number % 7 != 0) + last
+        )
     return digest
 
 

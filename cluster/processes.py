@@ -57,18 +57,18 @@ class Action(Enum):
 
 def plan_processes(processes: Iterable[ProcessStatus]) -> dict[str, Action]:
     """Return the action for each process that is not in its desired state."""
-    actions = {facts.id: _action_for(facts) for facts in processes}
+    actions = {status.id: _action_for(status) for status in processes}
     return {id: action for id, action in actions.items() if action is not None}
 
 
-def _action_for(facts: ProcessStatus) -> Action | None:
-    alive = facts.pid is not None
-    match facts.wanted:
+def _action_for(status: ProcessStatus) -> Action | None:
+    alive = status.pid is not None
+    match status.wanted:
         case DesiredState.RUNNING if not alive:
-            return Action.START if facts.restart_in_s <= 0 else None
-        case DesiredState.RUNNING if facts.paused:
+            return Action.START if status.restart_in_s <= 0 else None
+        case DesiredState.RUNNING if status.paused:
             return Action.RESUME
-        case DesiredState.PAUSED if alive and not facts.paused:
+        case DesiredState.PAUSED if alive and not status.paused:
             return Action.PAUSE
         case DesiredState.KILLED if alive:
             return Action.KILL

@@ -21,12 +21,12 @@ from volume.ids import VolumeId
 from volume.quorum import WRITE_QUORUM
 
 
-def describe_all(state: State, observer: NodePoller, targets: Iterable[Target]) -> pb.DescribeReply:
+def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) -> pb.DescribeReply:
     segments: dict[VolumeId, list[SegmentReport]] = defaultdict(list)
-    for seen in observer.node_reports().values():
+    for seen in poller.node_reports().values():
         for segment in seen.report.segments:
             segments[segment.volume].append(segment)
-    reports = {id: seen.report for id, seen in observer.instance_reports().items()}
+    reports = {id: seen.report for id, seen in poller.instance_reports().items()}
     serving = {(each.cluster, each.id) for each in targets if each.serves}
     reply = pb.DescribeReply()
     for name, record in state.named().items():
@@ -40,7 +40,7 @@ def describe_all(state: State, observer: NodePoller, targets: Iterable[Target]) 
 
 
 def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) -> pb.Cluster:
-    volume, profile = record.volume, record.profile
+    volume, spec = record.volume, record.profile
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == volume.name}
     return pb.Cluster(
         name=volume.name,
@@ -50,22 +50,22 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
         source=state.source_of(volume.name),
         created_s=record.created_s,
-        moment_s=profile.moment_s,
-        expires_s=profile.expires_s,
-        stopped=profile.stopped,
-        stopping=profile.halting,
-        deleting=profile.deleting,
-        paused=profile.paused,
-        paused_s=profile.paused_s,
-        woken_s=profile.woken_s,
-        woken_by=profile.woken_by,
-        capacity=capacity_message(profile.capacity),
-        scaling=scaling_message(profile.scaling) if profile.scaling else None,
+        moment_s=spec.moment_s,
+        expires_s=spec.expires_s,
+        stopped=spec.stopped,
+        stopping=spec.halting,
+        deleting=spec.deleting,
+        paused=spec.paused,
+        paused_s=spec.paused_s,
+        woken_s=spec.woken_s,
+        woken_by=spec.woken_by,
+        capacity=capacity_message(spec.capacity),
+        scaling=scaling_message(spec.scaling) if spec.scaling else None,
         window_s=volume.window_s,
         readable_since_s=time_of(forkable_from(volume, segments), record.moments) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),
         reader_endpoint=addresses.get(SAME_PORT_READER_ENDPOINT) or addresses.get(READER_ENDPOINT, ""),
-        options=_options(profile.options),
+        options=_options(spec.options),
         custom_endpoint=[
             pb.CustomEndpoint(
                 name=it.name, address=it.address, only=it.only, besides=it.besides, spread=it.spread

@@ -27,29 +27,29 @@ class ChangeBatcher:
     def __init__(self, metadata: Metadata) -> None:
         self._metadata = metadata
         self._waiting: list[_QueuedChange] = []
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def change(self, rule: Rule) -> State:
         """Like `Metadata.change`.
 
         The rule must be safe to retry: it runs again if another caller's write fails.
         """
-        self._waiting.append(spec := _QueuedChange(rule))
+        self._waiting.append(change := _QueuedChange(rule))
         try:
             await asyncio.sleep(0)  # lets other ready tasks queue their changes
-            async with self._turn:
-                if spec.stored is None:
+            async with self._lock:
+                if change.stored is None:
                     await self._store([each for each in self._waiting if each.stored is None])
         finally:
-            self._waiting.remove(spec)
-        if spec.refusal:
-            raise spec.refusal
-        assert spec.stored is not None
-        return spec.stored
+            self._waiting.remove(change)
+        if change.refusal:
+            raise change.refusal
+        assert change.stored is not None
+        return change.stored
 
-    async def _store(self, desired: list[_QueuedChange]) -> None:
+    async def _store(self, queued: list[_QueuedChange]) -> None:
         def all_rules(state: State) -> State:
-            for each in desired:
+            for each in queued:
                 try:
                     state, each.refusal = each.rule(state), None
                 except VolumeError as error:
@@ -57,5 +57,5 @@ class ChangeBatcher:
             return state
 
         stored = await self._metadata.change(all_rules)
-        for each in desired:
+        for each in queued:
             each.stored = stored

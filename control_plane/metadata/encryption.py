@@ -6,7 +6,7 @@ from typing import Final
 from runtime.encryption.ciphers import AeadCipher, Key
 from volume.errors import InvalidRequest
 
-_SEALED: Final = b"\1"
+_ENCRYPTED: Final = b"\1"
 """The first byte of an encrypted value, and its format number. No JSON starts with it."""
 
 
@@ -20,14 +20,14 @@ class ValueEncryption:
         if (cipher := self._cipher) is None:
             return changed
         return {
-            name: value and _SEALED + cipher.seal(value, name.encode()) for name, value in changed.items()
+            name: value and _ENCRYPTED + cipher.seal(value, name.encode()) for name, value in changed.items()
         }
 
     def open(self, stored: Mapping[str, bytes]) -> dict[str, bytes]:
         return {name: self._open(name, value) for name, value in stored.items()}
 
     def _open(self, name: str, value: bytes) -> bytes:
-        if not value.startswith(_SEALED):
+        if not value.startswith(_ENCRYPTED):
             if self._cipher is None:
                 return value
             raise InvalidRequest(

@@ -79,8 +79,8 @@ class EtcdClient:
             with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
                 await call.write(request.SerializeToString())
                 async for answer in call:
-                    told = pb.WatchResponse.FromString(answer)
-                    if told.events or told.canceled:
+                    reply_message = pb.WatchResponse.FromString(answer)
+                    if reply_message.events or reply_message.canceled:
                         return
             await asyncio.sleep(0.05)
         finally:

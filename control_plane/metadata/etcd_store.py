@@ -27,7 +27,7 @@ from volume.limits import MIB
 T = TypeVar("T")
 
 _LEADER: Final = b"leader"
-_HEAD: Final = b"state/"
+_PREFIX: Final = b"state/"
 _END: Final = b"state0"
 _PAGE_KEYS: Final = 256
 
@@ -61,18 +61,20 @@ class EtcdStore:
     async def read(self) -> tuple[dict[str, bytes], int]:
         while True:
             found = await self._read_pages()
-            revision = next((each.mod_revision for each in found if each.key == _HEAD), 0)
+            revision = next((each.mod_revision for each in found if each.key == _PREFIX), 0)
             if not (self._in_doubt and self.leads()):
-                return {it.key[len(_HEAD) :].decode(): it.value for it in found if it.key != _HEAD}, revision
+                return {
+                    it.key[len(_PREFIX) :].decode(): it.value for it in found if it.key != _PREFIX
+                }, revision
             with suppress(Conflict):
                 await self.write({}, revision)  # this write makes the one in flight fail
 
     async def _read_pages(self) -> list[pb.KeyValue]:
         """All keys of the state, as of the revision of the first page."""
-        request = pb.KeyRange(key=_HEAD, range_end=_END, limit=_PAGE_KEYS)
+        request = pb.KeyRange(key=_PREFIX, range_end=_END, limit=_PAGE_KEYS)
         found: list[pb.KeyValue] = []
         while True:
-            page = await self._insist(lambda: self.client.ask("KV/Range", request, pb.RangeResponse))
+            page = await self._retry(lambda: self.client.ask("KV/Range", request, pb.RangeResponse))
             found += page.kvs
             if not page.more:
                 return found
@@ -86,7 +88,7 @@ class EtcdStore:
         if not self.leads():
             raise Conflict
         self._in_doubt = True
-        done = await self._insist(lambda: self.client.ask("KV/Txn", request, pb.TxnResponse))
+        done = await self._retry(lambda: self.client.ask("KV/Txn", request, pb.TxnResponse))
         self._in_doubt = False
         if done.succeeded:
             await self._compact_if_due(size, done.header.revision)
@@ -98,14 +100,14 @@ class EtcdStore:
 
     def _transaction(self, changed: Mapping[str, bytes | None], after: int) -> pb.TxnRequest:
         request = pb.TxnRequest()
-        request.compare.add(target=pb.Compare.MOD, key=_HEAD, mod_revision=after)
+        request.compare.add(target=pb.Compare.MOD, key=_PREFIX, mod_revision=after)
         request.compare.add(target=pb.Compare.CREATE, key=_LEADER, create_revision=self._elected_at)
         for name, value in changed.items():
             if value is None:
-                request.success.add(delete=pb.KeyRange(key=_HEAD + name.encode()))
+                request.success.add(delete=pb.KeyRange(key=_PREFIX + name.encode()))
             else:
-                request.success.add(put=pb.PutRequest(key=_HEAD + name.encode(), value=value))
-        request.failure.add(range=pb.KeyRange(key=_HEAD))
+                request.success.add(put=pb.PutRequest(key=_PREFIX + name.encode(), value=value))
+        request.failure.add(range=pb.KeyRange(key=_PREFIX))
         return request
 
     async def _compact_if_due(self, written_bytes: int, revision: int) -> None:
@@ -115,23 +117,23 @@ class EtcdStore:
                 await self.client.ask("KV/Compact", pb.CompactionRequest(revision=revision), pb.Empty)
                 self._history_bytes = 0
 
-    async def _insist(self, ask: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Retry a request while etcd elects its own leader."""
-        give_up_s = self._clock.monotonic() + _TIMEOUT_S
+        deadline_s = self._clock.monotonic() + _TIMEOUT_S
         while True:
             try:
                 return await ask()
             except VolumeBusy:
-                if not self.leads() or self._clock.monotonic() > give_up_s:
+                if not self.leads() or self._clock.monotonic() > deadline_s:
                     raise
             await self._clock.sleep(_AGAIN_S)
 
     async def until_changed(self, known: int) -> None:
         while True:
-            found = await self.client.ask("KV/Range", pb.KeyRange(key=_HEAD), pb.RangeResponse)
+            found = await self.client.ask("KV/Range", pb.KeyRange(key=_PREFIX), pb.RangeResponse)
             if any(each.mod_revision > known for each in found.kvs):
                 return
-            await self.client.watch(_HEAD, found.header.revision, _WATCH_S)
+            await self.client.watch(_PREFIX, found.header.revision, _WATCH_S)
 
     async def lead(self, name: str, ttl_s: int) -> asyncio.Future[None]:
         while True:
@@ -140,14 +142,14 @@ class EtcdStore:
                 self.leader = next((each.value.decode() for each in found.kvs), "")
                 if self.leader:
                     await self.client.watch(_LEADER, found.header.revision, _WATCH_S)
-                elif lease := await self._stand_for_election(name, ttl_s):
+                elif lease := await self._campaign(name, ttl_s):
                     self.leader, self._lease, self._leading = name, lease, asyncio.create_task(lease.hold())
                     return self._leading
             except VolumeBusy:
                 self.leader = ""
                 await self._clock.sleep(2 * _AGAIN_S)
 
-    async def _stand_for_election(self, name: str, ttl_s: int) -> LeaderLease | None:
+    async def _campaign(self, name: str, ttl_s: int) -> LeaderLease | None:
         sent_s = self._clock.monotonic()
         lease = await self.client.ask("Lease/LeaseGrant", pb.LeaseGrantRequest(ttl=ttl_s), pb.LeaseResponse)
         request = pb.TxnRequest()

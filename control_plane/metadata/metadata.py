@@ -39,7 +39,7 @@ class Metadata:
         self.known = State()
         """The last state that was read or stored, for code that cannot wait."""
         self._revision = 0
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def state(self) -> State:
         self.check_leading()
@@ -61,7 +61,7 @@ class Metadata:
         return await self._apply(rule, always_write=True)
 
     async def _apply(self, rule: Rule, *, always_write: bool) -> State:
-        async with self._turn:
+        async with self._lock:
             self.check_leading()
             if self._state is None:
                 stored, self._revision = await self._store.read()
@@ -95,11 +95,11 @@ class Metadata:
 
         That store is used once `commit` has returned.
         """
-        async with self._turn:
-            (stored, _), (remains, revision) = await self._store.read(), await store.read()
+        async with self._lock:
+            (stored, _), (leftover, revision) = await self._store.read(), await store.read()
             state = rule(before := await self._decode(stored))
             changed = self._encryption.seal(encode_changes(before, state))
-            revision = await store.write({**dict.fromkeys(remains), **stored, **changed}, revision)
+            revision = await store.write({**dict.fromkeys(leftover), **stored, **changed}, revision)
             commit()
             old, self._store, self._state, self._revision = self._store, store, state, revision
             self.known = state

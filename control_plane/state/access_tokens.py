@@ -50,10 +50,10 @@ def with_token(tokens: AccessTokens, new: AccessToken) -> AccessTokens:
     """Add a token. Expired and revoked ones are kept until the limit, so that errors can name them."""
     if len(tokens) < TOKENS_MAX:
         return (*tokens, new)
-    over = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
-    if over is None:
+    inactive = next((each for each in tokens if each.state(new.made_s) != "valid"), None)
+    if inactive is None:
         raise InvalidRequest(f"the limit of {TOKENS_MAX} valid tokens is reached: revoke one first")
-    return (*(each for each in tokens if each is not over), new)
+    return (*(each for each in tokens if each is not inactive), new)
 
 
 def tokens_called(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
@@ -83,6 +83,6 @@ def _holder(token: AccessToken | None, now_s: float) -> Principal:
     if token is None:
         return Principal("", problem=f"the token does not belong to this deployment: {_ASK}")
     if (state := token.state(now_s)) != "valid":
-        fate = "was revoked" if state == "revoked" else "has expired"
-        return Principal(token.name, key_id=token.id, problem=f"the token of {token.name} {fate}: {_ASK}")
+        status = "was revoked" if state == "revoked" else "has expired"
+        return Principal(token.name, key_id=token.id, problem=f"the token of {token.name} {status}: {_ASK}")
     return Principal(token.name, token.right, key_id=token.id)

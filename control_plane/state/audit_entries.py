@@ -51,11 +51,11 @@ def printable(text: str) -> str:
 def with_lines(log: Mapping[int, AuditEntry], lines: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
     """Add or replace entries by number, and evict those above the quota."""
     kept = dict(sorted({**log, **lines}.items()))
-    for room in {each.room for each in lines.values()}:
+    for remaining in {each.room for each in lines.values()}:
         callers: dict[str, deque[int]] = defaultdict(deque)
-        for number, line in kept.items():
-            if line.room is room:
-                callers[line.who or line.address].append(number)
-        for _ in range(sum(map(len, callers.values())) - LINES_MAX[room]):
+        for number, entry in kept.items():
+            if entry.room is remaining:
+                callers[entry.who or entry.address].append(number)
+        for _ in range(sum(map(len, callers.values())) - LINES_MAX[remaining]):
             del kept[max(callers.values(), key=len).popleft()]
     return kept

@@ -27,12 +27,12 @@ class BackupSchedule:
     base_pause_s: float = 30.0
     prune_s: float = 3600.0
 
-    def wants_base(self, log_bytes: int, pieces: int, last_round_bytes: int, since_s: float) -> bool:
+    def wants_base(self, log_bytes: int, chunks: int, last_round_bytes: int, since_s: float) -> bool:
         """Is a base backup due? It is after much log or many chunks, and earlier after a write burst."""
         is_calm = last_round_bytes < self.base_bytes / 128
         if is_calm and log_bytes >= self.base_bytes / 4:
             return True
-        return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or pieces >= self.base_pieces)
+        return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or chunks >= self.base_pieces)
 
 
 def backup_of(state: State, cluster: str) -> Backup | None:

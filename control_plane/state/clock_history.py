@@ -62,12 +62,11 @@ class ClockHistory:
         """What must be added to a retention period, so that nothing younger than that period is deleted."""
         return sum(each.to_s - each.from_s for each in self.forward if self.run_s - each.run_s < keep_s)
 
-    def delays_end(self, profile: ClusterSpec) -> bool:
+    def delays_end(self, spec: ClusterSpec) -> bool:
         """Has the cluster's TTL expired only because of a jump that is not trusted yet?"""
         return any(
-            profile.created_s < each.to_s
-            and self.run_s - each.run_s
-            < min(profile.expires_s - max(each.from_s, profile.created_s), PROBATION_S)
+            spec.created_s < each.to_s
+            and self.run_s - each.run_s < min(spec.expires_s - max(each.from_s, spec.created_s), PROBATION_S)
             for each in self.forward
         )
 

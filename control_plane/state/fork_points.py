@@ -125,20 +125,20 @@ def durable_point(end: LogEnd, found: Mapping[GroupId, Sequence[CommitLookup]]) 
     four. Raises QuorumLost.
     """
     ends: dict[GroupId, Lsn] = {}
-    for group, answers in found.items():
-        if len({each.slot for each in answers}) < READ_QUORUM:
+    for group, responses in found.items():
+        if len({each.slot for each in responses}) < READ_QUORUM:
             raise QuorumLost(
-                f"only {len(answers)} segments of pg{group} are responding; {READ_QUORUM} are needed"
+                f"only {len(responses)} segments of pg{group} are responding; {READ_QUORUM} are needed"
             )
-        last = ends[group] = max([end.group_ends.get(group, LSN_ZERO), *(each.end for each in answers)])
-        if last and len(complete(answers, last, end.timeline.epoch)) < WRITE_QUORUM:
+        last = ends[group] = max([end.group_ends.get(group, LSN_ZERO), *(each.end for each in responses)])
+        if last and len(complete(responses, last, end.timeline.epoch)) < WRITE_QUORUM:
             return None
     return ReadPoint(end.lsn, end.timeline.epoch, ends)
 
 
-def complete(answers: Iterable[CommitLookup], end: Lsn, epoch: Epoch) -> list[CommitLookup]:
+def complete(responses: Iterable[CommitLookup], end: Lsn, epoch: Epoch) -> list[CommitLookup]:
     """Return the responses of segments that are complete up to `end` and have promised no newer epoch."""
-    return [each for each in answers if each.scl >= end and each.timeline_epoch == each.promised == epoch]
+    return [each for each in responses if each.scl >= end and each.timeline_epoch == each.promised == epoch]
 
 
 def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]]) -> Commit:
@@ -146,8 +146,8 @@ def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]
     return max(
         (
             each.commit
-            for group, answers in found.items()
-            for each in complete(answers, point.group_ends[group], point.timeline_epoch)
+            for group, responses in found.items()
+            for each in complete(responses, point.group_ends[group], point.timeline_epoch)
         ),
         default=NO_COMMIT,
     )
@@ -156,8 +156,8 @@ def last_commit(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]
 def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]]) -> Neighbors:
     """Return the commits on both sides of the requested stamp. Raises QuorumLost or InvalidRequest."""
     later: list[int] = []
-    for group, answers in found.items():
-        whole = complete(answers, point.group_ends[group], point.timeline_epoch)
+    for group, responses in found.items():
+        whole = complete(responses, point.group_ends[group], point.timeline_epoch)
         if not whole and point.group_ends[group]:
             raise QuorumLost(f"no segment of pg{group} with a complete log is responding")
         if whole and all(each.next_stamp is None for each in whole):
@@ -170,7 +170,7 @@ def neighbors(point: ReadPoint, found: Mapping[GroupId, Sequence[CommitLookup]])
 
 def is_retained(found: Mapping[GroupId, Sequence[CommitLookup]]) -> bool:
     """Can the point in time be read at four of six segments of every group?"""
-    return all(sum(each.retained for each in answers) >= WRITE_QUORUM for answers in found.values())
+    return all(sum(each.retained for each in responses) >= WRITE_QUORUM for responses in found.values())
 
 
 def origin_of(source: PlacedVolume, point: ReadPoint, end: LogEnd) -> Origin:

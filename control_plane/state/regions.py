@@ -158,20 +158,22 @@ def served(region_state: RegionState, mark: str, divergence: str, user: str) -> 
     return revised(region_state, reigns=(*topology.reigns[:-1], primary_term), user=user)
 
 
-def merge_topology(region_state: RegionState, told: GlobalTopology) -> RegionState:
+def merge_topology(region_state: RegionState, received: GlobalTopology) -> RegionState:
     """Adopt another region's topology if it is newer. Of two promotions in one term, the later one wins."""
     own = region_state.charter
-    if own is None or own.id != told.id:
+    if own is None or own.id != received.id:
         raise InvalidRequest("the two regions do not belong to the same global database")
-    if _rank(told) <= _rank(own):
+    if _rank(received) <= _rank(own):
         return region_state
-    shared = {each.id for each in own.reigns} & {each.id for each in told.reigns}
+    shared = {each.id for each in own.reigns} & {each.id for each in received.reigns}
     cuts = [
         each.cut_s or each.since_s
-        for each in (*own.reigns, *told.reigns)
-        if each.id not in shared and each.term >= told.reigns[0].term
+        for each in (*own.reigns, *received.reigns)
+        if each.id not in shared and each.term >= received.reigns[0].term
     ]
-    return replace(region_state, charter=told, pause=0, back_to_s=min(cuts, default=region_state.back_to_s))
+    return replace(
+        region_state, charter=received, pause=0, back_to_s=min(cuts, default=region_state.back_to_s)
+    )
 
 
 def _rank(topology: GlobalTopology) -> tuple[int, float, str, int]:

@@ -30,22 +30,22 @@ class VdlSample:
     lsn: Lsn
 
 
-def is_due(moments: Sequence[VdlSample], window_s: int, now_s: float, vdl: Lsn) -> bool:
+def is_due(samples: Sequence[VdlSample], window_s: int, now_s: float, vdl: Lsn) -> bool:
     """Is a new sample due? An idle volume gets no new samples."""
-    if not moments:
+    if not samples:
         return True
-    newest = moments[-1]
+    newest = samples[-1]
     # The newest sample lies in the future if the clock was set back.
     return vdl > newest.lsn and abs(now_s - newest.time_s) >= max(_NOTE_EVERY_S, window_s / _MOMENTS)
 
 
 def window_from(
-    volume: PlacedVolume, moments: Iterable[VdlSample], now_s: float, forks: Iterable[PlacedVolume]
+    volume: PlacedVolume, samples: Iterable[VdlSample], now_s: float, forks: Iterable[PlacedVolume]
 ) -> Lsn:
     """Return the LSN from which history must be kept, for the window and for forks that are being created."""
     begins = NO_HISTORY
     if volume.window_s:
-        older = (moment.lsn for moment in moments if moment.time_s <= now_s - volume.window_s)
+        older = (sample.lsn for sample in samples if sample.time_s <= now_s - volume.window_s)
         begins = max(older, default=LSN_ZERO)
     return min([begins, *(fork.origin.lsn for fork in forks if is_pending(fork, volume))])  # type: ignore[union-attr]
 
@@ -82,6 +82,6 @@ def is_cut_short(volume: PlacedVolume, begins: Lsn, readable_from: Lsn) -> bool:
     return max(begins, made) < readable_from < NO_HISTORY
 
 
-def time_of(lsn: Lsn, moments: Iterable[VdlSample]) -> float | None:
+def time_of(lsn: Lsn, samples: Iterable[VdlSample]) -> float | None:
     """Return the time of the first sample at which the volume had reached this LSN, or None."""
-    return min((moment.time_s for moment in moments if moment.lsn >= lsn), default=None)
+    return min((sample.time_s for sample in samples if sample.lsn >= lsn), default=None)

@@ -232,12 +232,12 @@ def set_window(state: State, name: str, window_s: int) -> State:
     return state
 
 
-def note_moment(state: State, name: str, moment: VdlSample, needed_since_s: float) -> State:
+def note_moment(state: State, name: str, sample: VdlSample, needed_since_s: float) -> State:
     """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
     record = state.record(name)
-    moments = sorted((*record.moments, moment), key=lambda each: each.lsn)
-    first = max((each.lsn for each in moments if each.time_s <= needed_since_s), default=0)
-    return _with(state, replace(record, moments=tuple(each for each in moments if each.lsn >= first)))
+    samples = sorted((*record.moments, sample), key=lambda each: each.lsn)
+    first = max((each.lsn for each in samples if each.time_s <= needed_since_s), default=0)
+    return _with(state, replace(record, moments=tuple(each for each in samples if each.lsn >= first)))
 
 
 def _next_id(state: State) -> VolumeId:

@@ -60,29 +60,29 @@ class StatusSources:
     writer_group: WriterGroup | None = None
 
 
-def describe(view: StatusSources) -> pb.ClusterStatus:
-    main = next((volume for volume in view.volumes if volume.name == view.volume), None)
+def describe(sources: StatusSources) -> pb.ClusterStatus:
+    main = next((volume for volume in sources.volumes if volume.name == sources.volume), None)
     return pb.ClusterStatus(
-        cluster=view.cluster,
-        writer=main.writer or None if main and not view.writer_group else None,
-        writer_group=_writer_group(view, view.writer_group) if view.writer_group else None,
+        cluster=sources.cluster,
+        writer=main.writer or None if main and not sources.writer_group else None,
+        writer_group=_writer_group(sources, sources.writer_group) if sources.writer_group else None,
         epoch=main.epoch if main else 0,
-        vdl=_vdl(view, main),
-        volume=_volume(view, main) if main else None,
-        processes=_processes(view),
-        instances=[_instance(view, instance) for instance in view.instances],
-        nodes=_nodes(view, main),
-        segments=_segments(view, main) if main else [],
-        changes=_changes(view, main) if main else [],
-        trouble=view.trouble,
+        vdl=_vdl(sources, main),
+        volume=_volume(sources, main) if main else None,
+        processes=_processes(sources),
+        instances=[_instance(sources, instance) for instance in sources.instances],
+        nodes=_nodes(sources, main),
+        segments=_segments(sources, main) if main else [],
+        changes=_changes(sources, main) if main else [],
+        trouble=sources.trouble,
         control_plane="running",
-        without_read_quorum=_without_read_quorum(view, main) if main else [],
+        without_read_quorum=_without_read_quorum(sources, main) if main else [],
     )
 
 
-def _writer_group(view: StatusSources, group: WriterGroup) -> pb.WriterGroupStatus:
+def _writer_group(sources: StatusSources, group: WriterGroup) -> pb.WriterGroupStatus:
     ids = [each.id for each in group.members]
-    writing = [id for id in ids if _is_reachable(view, id) and view.instance_reports[id].report.serves]
+    writing = [id for id in ids if _is_reachable(sources, id) and sources.instance_reports[id].report.serves]
     return pb.WriterGroupStatus(generation=group.generation, members=ids, writing=writing)
 
 
@@ -91,10 +91,12 @@ def _fields(report: object | None, *names: str) -> dict[str, Any]:
     return {name: getattr(report, name) if report is not None else None for name in names}
 
 
-def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
-    writer = view.instance_reports.get(volume.writer)
-    names = [each.volume for each in view.writer_group.members] if view.writer_group else [volume.name]
-    copies = [it for each in view.volumes if each.name in names for it in _reports_of(view, each.id).values()]
+def _volume(sources: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
+    writer = sources.instance_reports.get(volume.writer)
+    names = [each.volume for each in sources.writer_group.members] if sources.writer_group else [volume.name]
+    copies = [
+        it for each in sources.volumes if each.name in names for it in _reports_of(sources, each.id).values()
+    ]
     disk_bytes = sum(report.layer_bytes + report.hot_bytes for report in copies)
     history_bytes = sum(report.history_bytes for report in copies)
     return pb.VolumeSize(
@@ -102,7 +104,7 @@ def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
         segment_size=volume.segment_size,
         groups=len(volume.groups),
         window_s=volume.window_s,
-        short_since_s=view.short_since_s.get(volume.id),
+        short_since_s=sources.short_since_s.get(volume.id),
         **_fields(writer and writer.report, "used_bytes", "used_up_to"),
         disk_bytes=disk_bytes,
         live_bytes=disk_bytes - history_bytes,
@@ -110,85 +112,87 @@ def _volume(view: StatusSources, volume: PlacedVolume) -> pb.VolumeSize:
     )
 
 
-def _vdl(view: StatusSources, volume: PlacedVolume | None) -> int:
+def _vdl(sources: StatusSources, volume: PlacedVolume | None) -> int:
     """Return the writer's VDL while it is reachable, and otherwise the highest VDL that any segment knows."""
     if volume is None:
         return 0
-    writer = view.instance_reports.get(volume.writer)
-    if writer is not None and _is_reachable(view, volume.writer):
+    writer = sources.instance_reports.get(volume.writer)
+    if writer is not None and _is_reachable(sources, volume.writer):
         return writer.report.vdl
-    told = [report.known_vdl for report in _reports_of(view, volume.id).values()]
-    return max([*told, writer.report.vdl if writer is not None else Lsn(0)])
+    known_vdls = [report.known_vdl for report in _reports_of(sources, volume.id).values()]
+    return max([*known_vdls, writer.report.vdl if writer is not None else Lsn(0)])
 
 
-def _reports_of(view: StatusSources, volume: VolumeId) -> dict[tuple[NodeId, GroupId], SegmentReport]:
+def _reports_of(sources: StatusSources, volume: VolumeId) -> dict[tuple[NodeId, GroupId], SegmentReport]:
     return {
         (node, report.id.group): report
-        for node, seen in view.node_reports.items()
+        for node, seen in sources.node_reports.items()
         for report in seen.report.segments
         if report.volume == volume
     }
 
 
-def _processes(view: StatusSources) -> list[pb.Process]:
+def _processes(sources: StatusSources) -> list[pb.Process]:
     rows = []
-    for facts in view.processes:
+    for observed in sources.processes:
         ago = (
-            0.0 if facts.role in ("control", "etcd", "endpoints", "api") else _answered_ago_s(view, facts.id)
+            0.0
+            if observed.role in ("control", "etcd", "endpoints", "api")
+            else _answered_ago_s(sources, observed.id)
         )
-        rows.append(_process(view, facts, process_state(facts, ago)))
-    local = {facts.id for facts in view.processes}
-    known = [("storage", each) for each in view.nodes] + [("instance", each) for each in view.instances]
+        rows.append(_process(sources, observed, process_state(observed, ago)))
+    local = {observed.id for observed in sources.processes}
+    known = [("storage", each) for each in sources.nodes] + [("instance", each) for each in sources.instances]
     for role, each in known:
         if each.id not in local:
-            facts = ProcessStatus(each.id, role, each.az, each.address, DesiredState.RUNNING)
-            rows.append(_process(view, facts, "running" if _is_reachable(view, each.id) else "down"))
+            observed = ProcessStatus(each.id, role, each.az, each.address, DesiredState.RUNNING)
+            rows.append(_process(sources, observed, "running" if _is_reachable(sources, each.id) else "down"))
     return rows
 
 
-def _process(view: StatusSources, facts: ProcessStatus, state: str) -> pb.Process:
+def _process(sources: StatusSources, observed: ProcessStatus, state: str) -> pb.Process:
     return pb.Process(
-        id=facts.id,
-        role=facts.role,
-        az=facts.az,
-        pid=facts.pid,
+        id=observed.id,
+        role=observed.role,
+        az=observed.az,
+        pid=observed.pid,
         state=state,
-        address=facts.address,
-        wanted=str(facts.wanted),
-        crashes=facts.crashes,
-        last_exit=facts.last_exit,
-        detail=process_detail(facts, _own_state(view, facts.id)),
+        address=observed.address,
+        wanted=str(observed.wanted),
+        crashes=observed.crashes,
+        last_exit=observed.last_exit,
+        detail=process_detail(observed, _own_state(sources, observed.id)),
     )
 
 
-def _answered_ago_s(view: StatusSources, id: str) -> float | None:
-    seen = view.node_reports.get(NodeId(id)) or view.instance_reports.get(id)
+def _answered_ago_s(sources: StatusSources, id: str) -> float | None:
+    seen = sources.node_reports.get(NodeId(id)) or sources.instance_reports.get(id)
     return seen.ago_s if seen is not None else None
 
 
-def _is_reachable(view: StatusSources, id: str) -> bool:
+def _is_reachable(sources: StatusSources, id: str) -> bool:
     """Is the process responding? For a local process, the OS shows at once that it has died or is frozen."""
-    ago = _answered_ago_s(view, id)
-    facts = next((facts for facts in view.processes if facts.id == id), None)
-    return answers(ago) if facts is None else process_state(facts, ago) == "running"
+    ago = _answered_ago_s(sources, id)
+    observed = next((observed for observed in sources.processes if observed.id == id), None)
+    return answers(ago) if observed is None else process_state(observed, ago) == "running"
 
 
-def _own_state(view: StatusSources, id: str) -> str:
+def _own_state(sources: StatusSources, id: str) -> str:
     """Return the state that an instance reports, as in "opening: waiting for the writer"; empty for "ok"."""
-    seen = view.instance_reports.get(id)
-    if seen is None or not _is_reachable(view, id) or seen.report.state == "ok":
+    seen = sources.instance_reports.get(id)
+    if seen is None or not _is_reachable(sources, id) or seen.report.state == "ok":
         return ""
     return seen.report.state
 
 
-def _instance(view: StatusSources, instance: Instance) -> pb.Instance:
+def _instance(sources: StatusSources, instance: Instance) -> pb.Instance:
     row = pb.Instance(
         id=instance.id, az=instance.az, address=instance.address, tier=instance.tier, state="no answer"
     )
     row.scaled, row.leaving = instance.scaled, bool(instance.dismissed_s)
-    if (seen := view.instance_reports.get(instance.id)) is not None:
+    if (seen := sources.instance_reports.get(instance.id)) is not None:
         row.failure = seen.report.failure
-        if _is_reachable(view, instance.id):
+        if _is_reachable(sources, instance.id):
             row.state = seen.report.state
             row.report.CopyFrom(seen.report)
             if not row.report.login.user:
@@ -196,15 +200,15 @@ def _instance(view: StatusSources, instance: Instance) -> pb.Instance:
     return row
 
 
-def _nodes(view: StatusSources, main: PlacedVolume | None) -> list[pb.Node]:
-    healths = _health_of_nodes(view)
+def _nodes(sources: StatusSources, volume: PlacedVolume | None) -> list[pb.Node]:
+    healths = _health_of_nodes(sources)
     usable = {node for node, each in healths.items() if each.health in (Health.OK, Health.SLOW)}
-    load = segments_by_node(view.volumes)
+    load = segments_by_node(sources.volumes)
 
     def row(node: Node) -> pb.Node:
-        health, seen = healths[node.id], view.node_reports.get(node.id)
-        must_go = node.draining or health.health in (Health.GONE, Health.FAILED_DISK)
-        stuck = _stuck(view, main, node.id, load, usable) if main and must_go else []
+        health, seen = healths[node.id], sources.node_reports.get(node.id)
+        needs_eviction = node.draining or health.health in (Health.GONE, Health.FAILED_DISK)
+        stuck = _stuck(sources, volume, node.id, load, usable) if volume and needs_eviction else []
         return pb.Node(
             id=node.id,
             az=node.az,
@@ -217,11 +221,11 @@ def _nodes(view: StatusSources, main: PlacedVolume | None) -> list[pb.Node]:
             **_fields(seen and seen.report, "free_bytes", "sync_us", "lacks_fast_path"),
         )
 
-    return [row(node) for node in view.nodes]
+    return [row(node) for node in sources.nodes]
 
 
 def _stuck(
-    view: StatusSources,
+    sources: StatusSources,
     volume: PlacedVolume,
     node: NodeId,
     load: Mapping[NodeId, int],
@@ -237,27 +241,27 @@ def _stuck(
     return [
         pb.Node.Slot(group=group.id, slot=slot)
         for group, slot in held
-        if replacement_for(group, slot, view.nodes, load, usable) is None
+        if replacement_for(group, slot, sources.nodes, load, usable) is None
     ]
 
 
-def _health_of_nodes(view: StatusSources) -> dict[NodeId, NodeHealth]:
+def _health_of_nodes(sources: StatusSources) -> dict[NodeId, NodeHealth]:
     """The health of each node, from its reports. Local processes that have just died are unreachable at once."""
-    reports = {node: seen.report for node, seen in view.node_reports.items()}
-    silent_s = {node: seen.ago_s for node, seen in view.node_reports.items()} | dict(view.silent_s)
-    writers = [seen.report for id, seen in view.instance_reports.items() if _is_reachable(view, id)]
-    facts = node_facts(view.nodes, view.volumes, reports, silent_s, writers)
-    healths = node_health(facts, view.gone_after_s)
+    reports = {node: seen.report for node, seen in sources.node_reports.items()}
+    silent_s = {node: seen.ago_s for node, seen in sources.node_reports.items()} | dict(sources.silent_s)
+    writers = [seen.report for id, seen in sources.instance_reports.items() if _is_reachable(sources, id)]
+    observed = node_facts(sources.nodes, sources.volumes, reports, silent_s, writers)
+    healths = node_health(observed, sources.gone_after_s)
     for node, each in healths.items():
-        dead = each.health not in (Health.GONE, Health.UNREACHABLE) and not _is_reachable(view, node)
-        if dead and facts[node].answered:
+        dead = each.health not in (Health.GONE, Health.UNREACHABLE) and not _is_reachable(sources, node)
+        if dead and observed[node].answered:
             healths[node] = NodeHealth(Health.UNREACHABLE)
     return healths
 
 
-def _changes(view: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
+def _changes(sources: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
     """Segments that are being replaced, and how much of the new one is filled."""
-    reports = _reports_of(view, volume.id)
+    reports = _reports_of(sources, volume.id)
     rows = []
     for group in volume.groups:
         for member in group.replacements:
@@ -272,7 +276,7 @@ def _changes(view: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
                     from_=voter.node if voter else None,
                     to=member.node,
                     reason=str(member.reason),
-                    state=_segment_state(view, member, report),
+                    state=_segment_state(sources, member, report),
                     **_fields(fill, "source", "bytes_done", "bytes_total", "bytes_per_s"),
                     seconds_left=round(left / fill.bytes_per_s) if fill and fill.bytes_per_s else None,
                 )
@@ -280,10 +284,10 @@ def _changes(view: StatusSources, volume: PlacedVolume) -> list[pb.Change]:
     return rows
 
 
-def _without_read_quorum(view: StatusSources, volume: PlacedVolume) -> list[pb.LostGroup]:
+def _without_read_quorum(sources: StatusSources, volume: PlacedVolume) -> list[pb.LostGroup]:
     """Groups with fewer copies than a read quorum: no new writer can open a volume with such a group."""
-    reports = _reports_of(view, volume.id)
-    counts = ((group, _copies(view, group, reports)) for group in volume.groups)
+    reports = _reports_of(sources, volume.id)
+    counts = ((group, _copies(sources, group, reports)) for group in volume.groups)
     return [
         pb.LostGroup(group=group.id, copies=copies, needed=READ_QUORUM, loss_accepted=group.loss_accepted)
         for group, copies in counts
@@ -292,15 +296,17 @@ def _without_read_quorum(view: StatusSources, volume: PlacedVolume) -> list[pb.L
 
 
 def _copies(
-    view: StatusSources, group: Group, reports: Mapping[tuple[NodeId, GroupId], SegmentReport]
+    sources: StatusSources, group: Group, reports: Mapping[tuple[NodeId, GroupId], SegmentReport]
 ) -> int:
-    states = (_segment_state(view, member, reports.get((member.node, group.id))) for member in group.voters)
+    states = (
+        _segment_state(sources, member, reports.get((member.node, group.id))) for member in group.voters
+    )
     return sum(state in ("ok", "behind") for state in states)
 
 
-def _segments(view: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
-    reports = _reports_of(view, volume.id)
-    az_of = {node.id: node.az for node in view.nodes}
+def _segments(sources: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
+    reports = _reports_of(sources, volume.id)
+    az_of = {node.id: node.az for node in sources.nodes}
     furthest: dict[GroupId, int] = {}
     for (_, id), each in reports.items():
         furthest[id] = max(furthest.get(id, 0), each.scl)
@@ -314,7 +320,7 @@ def _segments(view: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
                 node=member.node,
                 az=az_of.get(member.node, ""),
                 reason=member.reason,
-                state=_segment_state(view, member, report),
+                state=_segment_state(sources, member, report),
             )
             if report is not None:
                 row.scl, row.lag = report.scl, furthest[group.id] - report.scl
@@ -324,8 +330,8 @@ def _segments(view: StatusSources, volume: PlacedVolume) -> list[pb.Segment]:
     return rows
 
 
-def _segment_state(view: StatusSources, member: SlotHolder, report: SegmentReport | None) -> str:
-    if not _is_reachable(view, member.node):
+def _segment_state(sources: StatusSources, member: SlotHolder, report: SegmentReport | None) -> str:
+    if not _is_reachable(sources, member.node):
         return "unreachable" if member.created else "not created"
     if report is None:
         return "missing" if member.created else "not created"

@@ -50,10 +50,10 @@ class Gauges:
                 family.add_metric([of], float(value))
             yield family
 
-    async def update(self, observer: NodePoller, machines: Machines) -> None:
+    async def update(self, poller: NodePoller, machines: Machines) -> None:
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
-        answering, heard, etcd_members = observer.answering(), machines.heard(), state.council.seats
+        answering, reporting, etcd_members = poller.answering(), machines.heard(), state.council.seats
         running = {each.id for each in machines.facts() if each.pid} if etcd_members else set()
         disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []
         self._values = {
@@ -65,7 +65,7 @@ class Gauges:
                 for each in volumes
             },
             "node_answering": {each.id: each.id in answering for each in nodes},
-            "machine_answering": {each.name: each.name in heard for each in state.present_machines()},
+            "machine_answering": {each.name: each.name in reporting for each in state.present_machines()},
             "process_crashes": machines.crashes(),
             "etcd_running": {each.machine: f"etcd@{each.machine}" in running for each in etcd_members},
         }

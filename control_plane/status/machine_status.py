@@ -17,10 +17,10 @@ from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
 def add_machines(
     status: pb.ClusterStatus,
     state: State,
-    heard: Collection[str],
+    reporting: Collection[str],
     reports: Mapping[NodeId, AgedReport[NodeReport]],
 ) -> None:
-    """Add the machines to the status. `heard` names those that are reporting."""
+    """Add the machines to the status. `reporting` names those that are reporting."""
     held, to_move = segments_by_node(state.volumes()), _segments_to_move(state)
     copies = _copies_without(state, reports)
     instances = Counter(each.machine for each in instances_to_move(state))
@@ -32,14 +32,14 @@ def add_machines(
             name=machine.name,
             az=machine.az,
             host=machine.host,
-            state=_state_of(machine, heard),
+            state=_state_of(machine, reporting),
             runs_control=machine.runs_control,
             stands_in_for=sorted({each.az for each in nodes} - {machine.az}),
             segments=sum(held[each.id] for each in nodes),
             segments_to_move=to_move[machine.name],
             instances_to_move=instances[machine.name],
             copies_without=copies[machine.name],
-            loss_costs=_cost(copies[machine.name], _control_survives(state, machine, heard)),
+            loss_costs=_cost(copies[machine.name], _control_survives(state, machine, reporting)),
         )
     where: dict[str, str] = {each.id: each.machine for each in state.nodes}
     where |= {each.id: each.machine for each in state.instances}
@@ -47,25 +47,25 @@ def add_machines(
         if name := where.get(process.id) or process.id.partition("@")[2]:
             process.machine = name
     if status.endpoint:
-        silent = {each.name for each in state.machines} - set(heard)
+        silent = {each.name for each in state.machines} - set(reporting)
         status.endpoint = advertised_machine(state, silent).at_port(port_of(status.endpoint))
 
 
 def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:
     """Add the metadata store to the status. `leader` is the address of this control plane."""
-    machines, told = state.present_machines(), status.metadata
-    told.store = "etcd" if state.council.in_etcd else "sqlite"
-    told.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
-    told.members.extend(each.name for each in machines if each.runs_control)
-    told.joining.extend(each.machine for each in state.council.seats if not each.votes)
+    machines, reported = state.present_machines(), status.metadata
+    reported.store = "etcd" if state.council.in_etcd else "sqlite"
+    reported.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
+    reported.members.extend(each.name for each in machines if each.runs_control)
+    reported.joining.extend(each.machine for each in state.council.seats if not each.votes)
 
 
-def _state_of(machine: Machine, heard: Collection[str]) -> str:
+def _state_of(machine: Machine, reporting: Collection[str]) -> str:
     if machine.removed:
         return "lost"
     if not machine.arrived:
         return "joining"
-    if machine.name not in heard:
+    if machine.name not in reporting:
         return "silent"
     return "leaving" if machine.leaving else "running"
 
@@ -107,10 +107,12 @@ def _copies_without(state: State, reports: Mapping[NodeId, AgedReport[NodeReport
     }
 
 
-def _control_survives(state: State, lost: Machine, heard: Collection[str]) -> bool:
+def _control_survives(state: State, lost: Machine, reporting: Collection[str]) -> bool:
     """Would a majority of the control planes' machines remain?"""
     members = [each for each in state.present_machines() if each.runs_control]
-    return lost not in members or 2 * sum(it != lost and it.name in heard for it in members) > len(members)
+    return lost not in members or 2 * sum(it != lost and it.name in reporting for it in members) > len(
+        members
+    )
 
 
 def _cost(copies: int, control_survives: bool) -> str:
