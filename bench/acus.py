@@ -25,7 +25,7 @@ MAX_ACU: Final = 4
 PHASES: Final = ((5, 0), (15, 2000), (15, 8000), (50, 0), (12, 8000), (43, 500))
 """Each phase's duration in seconds, and its selects per second."""
 
-_LOOK_S: Final = 0.25
+_POLL_S: Final = 0.25
 
 
 class Sample(NamedTuple):
@@ -55,7 +55,7 @@ def measure(port: int, picture: Path, table: TextTable, folder: Path) -> None:
         load = thread.submit(_make_load, side, began_s)
         with ControlClient(control_address(side.folder.path)) as client:
             while not load.done():
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
                 found = client.instance_status(side.folder.load().instances[0].address, 5.0)
                 if found is None or (found.capacity.why_not and not found.capacity.limited):
                     raise BenchFailed(found.capacity.why_not if found else "the writer does not answer")

@@ -24,7 +24,7 @@ from sixfold.display.output import size_text
 from sixfold.local.layout import parse_size
 from volume.limits import MIB
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 WAIT_S_MAX: Final = 600.0
 BUFFERS: Final = "512MB"
 
@@ -43,68 +43,68 @@ def until(side: SixfoldSide, condition: Callable[[BackupStatus], bool]) -> Backu
     while not condition(found := status_of(side.folder).backup):
         if time.monotonic() > deadline:
             raise BenchFailed(f"the backup does not catch up: {found.held_by}")
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     return found
 
 
-def has_its_base(backup: BackupStatus) -> bool:
+def has_base_backup(backup: BackupStatus) -> bool:
     return backup.log_bytes < 8 * MIB and not backup.copy_bytes_total
 
 
-def turn(side: SixfoldSide, place: str, seconds: int) -> Turn:
-    side.command("backup", place, "--wait")
-    until(side, has_its_base)
-    until_idle(side.pids(), look_s=LOOK_S)
+def turn(side: SixfoldSide, location: str, seconds: int) -> Turn:
+    side.command("backup", location, "--wait")
+    until(side, has_base_backup)
+    until_idle(side.pids(), sample_s=POLL_S)
     nodes = [each.pid for each in status_of(side.folder).processes if each.role == "storage"]
     cpu_s, began_s, behind_s = cpu_seconds(nodes), time.time(), 0.0
     with ThreadPoolExecutor() as pool:
         running = pool.submit(pgbench.measure, side, pgbench.TPCB_16, seconds)
-        while not wait([running], LOOK_S).done and time.time() < began_s + seconds:
+        while not wait([running], POLL_S).done and time.time() < began_s + seconds:
             last_s = max(began_s, status_of(side.folder).backup.last_commit_s)
             behind_s = max(behind_s, time.time() - last_s)
     done = running.result()
     return Turn(done.tps, (cpu_seconds(nodes) - cpu_s) / done.transactions, behind_s)
 
 
-def measure_load(side: SixfoldSide, place: str, settings: argparse.Namespace, table: TextTable) -> None:
+def measure_load(side: SixfoldSide, location: str, settings: argparse.Namespace, table: TextTable) -> None:
     pgbench.fill(side)
     pairs = []
     for number in range(settings.rounds):
         say(f"TPC-B, round {number + 1}")
-        order = (place, "off") if number % 2 else ("off", place)
+        order = (location, "off") if number % 2 else ("off", location)
         found = {each: turn(side, each, settings.seconds) for each in order}
-        pairs.append((found[place], found["off"]))
+        pairs.append((found[location], found["off"]))
     table.add("longest backup lag, TPC-B with 16 clients", f"{max(on.behind_s for on, _ in pairs):.1f} s")
     table.add("throughput, ratio to no backup", spread([on.tps / off.tps for on, off in pairs]))
     ratios = [on.nodes_cpu_s / off.nodes_cpu_s for on, off in pairs]
     table.add("CPU of the storage nodes, ratio to no backup", spread(ratios))
 
 
-def measure_copy(side: SixfoldSide, place: str, size: str, table: TextTable) -> None:
+def measure_copy(side: SixfoldSide, location: str, size: str, table: TextTable) -> None:
     say(f"COPY of {size}")
-    side.command("backup", place, "--wait")
+    side.command("backup", location, "--wait")
     with side.connect() as connection:
         connection.execute(SETUP)
         copy_rows(connection, parse_size(size))
     ended_s, vdl = time.monotonic(), status_of(side.folder).vdl
     until(side, lambda backup: backup.lsn >= vdl)
     table.add(f"end of a COPY of {size} until the backup has it", f"{time.monotonic() - ended_s:.1f} s")
-    found = until(side, has_its_base)
+    found = until(side, has_base_backup)
     table.add("end of that COPY until the base backup is complete", f"{time.monotonic() - ended_s:.1f} s")
     table.add("size of the backup", size_text(found.size_bytes))
 
 
 def measure(settings: argparse.Namespace, table: TextTable, folder: Path) -> None:
-    place = str(folder / "backup")
+    location = str(folder / "backup")
     with sixfold_side(folder / "sixfold", settings.base_port, BUFFERS) as side:
         side.up()
         if settings.rounds:
-            measure_load(side, place, settings, table)
-        measure_copy(side, place, settings.size, table)
+            measure_load(side, location, settings, table)
+        measure_copy(side, location, settings.size, table)
     say("restore")
     with sixfold_side(folder / "restored", settings.base_port, BUFFERS) as side:
         began_s = time.monotonic()
-        side.command("restore", "--from", place, "main", "--base-port", str(settings.base_port))
+        side.command("restore", "--from", location, "main", "--base-port", str(settings.base_port))
         with side.connect() as connection:
             if connection.execute(f"SELECT body FROM {TABLE} WHERE id = 1").fetchone() is None:
                 raise BenchFailed("the restored table is empty")

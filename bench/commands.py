@@ -64,7 +64,7 @@ def run(
     finally:
         _end(process)
     if process.returncode != 0:
-        raise BenchFailed(f"{name}: {telling_line(errors) or f'exit status {process.returncode}'}")
+        raise BenchFailed(f"{name}: {failure_line(errors) or f'exit status {process.returncode}'}")
     return out
 
 
@@ -79,7 +79,7 @@ def _end(process: "subprocess.Popen[str]") -> None:
                 continue
 
 
-def telling_line(text: str) -> str:
+def failure_line(text: str) -> str:
     """Return the line that best explains a failure: the first that mentions an error, or else the last. Ignore
     `make`'s own."""
     lines = [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("make")]

@@ -37,8 +37,8 @@ RATE: Final = 1000
 
 LOAD_S: Final = 3.0
 THROUGHPUT_S: Final = 8.0
-LOOKS: Final = 200
-AGAIN_S: Final = 0.05
+PROBES: Final = 200
+RETRY_S: Final = 0.05
 DEADLINE_S: Final = 180.0
 READERS: Final = (0, 1, 3)
 PICTURE_STEP_S: Final = 0.25
@@ -71,7 +71,7 @@ class Load:
                 with psycopg.connect(self._dsn, autocommit=True, connect_timeout=2) as connection:
                     self._insert(connection)
             except psycopg.Error:
-                time.sleep(AGAIN_S)
+                time.sleep(RETRY_S)
 
     def _insert(self, connection: psycopg.Connection[Any]) -> None:
         next_s = time.monotonic()
@@ -114,16 +114,16 @@ class Cluster:
 
 
 def until(condition: Callable[[], bool]) -> None:
-    give_up_s = time.monotonic() + DEADLINE_S
+    deadline_s = time.monotonic() + DEADLINE_S
     while True:
         try:
             if condition():
                 return
         except VolumeError:
             pass  # the control plane is busy: retry
-        if time.monotonic() > give_up_s:
+        if time.monotonic() > deadline_s:
             raise BenchFailed("the cluster did not reach the expected state in time")
-        time.sleep(AGAIN_S)
+        time.sleep(RETRY_S)
 
 
 def fail_over(cluster: Cluster, running: Load, fault: Callable[[str], object]) -> tuple[float, float]:
@@ -163,7 +163,7 @@ def seen_after_s(side: SixfoldSide, reader: str) -> list[float]:
             host=host, port=port, user=Login().user, dbname=Login().database, autocommit=True
         ) as reading,
     ):
-        for number in range(LOOKS):
+        for number in range(PROBES):
             writer.execute("UPDATE bench_seen SET number = %s", (number,))
             began_s = time.monotonic()
             while reading.execute("SELECT number FROM bench_seen").fetchone() != (number,):

@@ -112,7 +112,7 @@ def cpu(bench: Bench) -> None:
     """Measure the CPU time of each proxy's process per statement."""
     script, seconds = bench.side.folder.path / "statement.sql", max(1, bench.settings.seconds - 1)
     with _proxies(bench) as proxies:
-        until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
+        until_idle(bench.side.pids(), longest_s=10, sample_s=0.5)
         for name, sql in STATEMENTS.items():
             script.write_text(sql)
             found: dict[str, list[float]] = {each: [] for each in proxies}
@@ -132,7 +132,7 @@ def throughput(bench: Bench) -> None:
         dsns["direct"] = f"{bench.side.dsn} host={host} port={port}"
         for name, options in {"TPC-B": (), "`-S`": ("-S",)}.items():
             tps: dict[str, list[float]] = {who: [] for who in dsns}
-            until_idle(bench.side.pids(), longest_s=10, look_s=0.5)
+            until_idle(bench.side.pids(), longest_s=10, sample_s=0.5)
             bench.pgbench(dsns["direct"], 16, 1, *options)  # fills the caches
             for who in _turns(list(dsns), bench.settings.rounds):
                 tps[who].append(bench.pgbench(dsns[who], 16, bench.settings.seconds, *options))
@@ -159,7 +159,7 @@ def gaps(bench: Bench) -> None:
             if name == "writer killed":
                 time.sleep(STEADY_S)  # else the control plane backs off between failed writers
             _until(lambda: all(each.serves for each in bench.described().instance))
-            until_idle(bench.side.pids(), longest_s=2, look_s=0.3)
+            until_idle(bench.side.pids(), longest_s=2, sample_s=0.3)
             gap_s, failed = _one_failover(bench, kill=name == "writer killed")
             found, errors = [*found, gap_s], errors + failed
         bench.add(f"downtime: {name} ({errors} errors in {len(found)} runs)", found, "s")

@@ -15,14 +15,14 @@ from bench.processes import machine_cpu_seconds
 from bench.sixfold_side import REPOSITORY
 
 BUSY_CORES: Final = 0.2
-BUSY_LOOK_S: Final = 1.5
+BUSY_SAMPLE_S: Final = 1.5
 
 
 def used_cores() -> float:
     """Measure the cores that other processes use now. The load average would still show work that has finished."""
     before = machine_cpu_seconds()
-    time.sleep(BUSY_LOOK_S)
-    return (machine_cpu_seconds() - before) / BUSY_LOOK_S
+    time.sleep(BUSY_SAMPLE_S)
+    return (machine_cpu_seconds() - before) / BUSY_SAMPLE_S
 
 
 def check_idle(cores: float) -> None:

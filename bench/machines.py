@@ -33,7 +33,7 @@ PARTS: Final = ("join", "loss", "cost")
 
 
 def settle(cluster: ThreeMachines) -> None:
-    until_idle([pid for host in cluster.hosts for pid in host.pids()], longest_s=10, look_s=0.5)
+    until_idle([pid for host in cluster.hosts for pid in host.pids()], longest_s=10, sample_s=0.5)
 
 
 def fill(cluster: ThreeMachines, size: int) -> None:

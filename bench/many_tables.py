@@ -106,7 +106,7 @@ def cpu_ms(sides: Sequence[Side], workload: Workload, rounds: int) -> list[dict[
         workload.run(sides[at])
     until_replayed(sides[0])
     time.sleep(BACKGROUND_S)
-    until_idle([pid for each in classes for pid in each], look_s=0.3)
+    until_idle([pid for each in classes for pid in each], sample_s=0.3)
     return [
         {
             kind: 1000 * (seconds - start[kind]) / rounds
@@ -152,7 +152,7 @@ def measure(settings: argparse.Namespace, cpu: TextTable, memory: TextTable, fol
         for side in sides:
             prepare(side)
         until_replayed(ours)
-        until_idle(ours.pids(), look_s=1.0)
+        until_idle(ours.pids(), sample_s=1.0)
         memory.add("before the workloads", *memory_cells(ours))
         for workload in WORKLOADS:
             say(workload.name)

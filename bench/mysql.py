@@ -123,7 +123,7 @@ def _prepare(side: MySqlSide) -> None:
         say(f"filling sysbench's table: {side.name}")
         sysbench.fill(side)
     mysql_waits.set_up(side)
-    mysql_waits.until_level(side)
+    mysql_waits.until_caught_up(side)
     host, port = host_and_port(side.reader())
     for server in ((side.port, HOST), (port, host)):
         for warm_up in ("sum(length(c)) FROM sbtest1", "sum(k) FROM sbtest1 FORCE INDEX (k_1)"):

@@ -16,7 +16,7 @@ from bench.failover import Cluster
 from bench.lag import Replication
 from bench.sample import ObservedDatabase
 from bench.side import HOST
-from bench.sixfold_side import ANSWER_S_MAX, LOOK_EVERY_S, REPOSITORY, SixfoldSide
+from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S, REPOSITORY, SixfoldSide
 from cluster.engine import Login
 from db_instance.engines import programs
 from runtime.addresses import host_and_port
@@ -102,12 +102,12 @@ def ask(connection: "Connection[Any]", statement: str) -> list[tuple[Any, ...]]:
 
 def first_answer(statement: str, port: int, host: str = HOST) -> list[tuple[Any, ...]]:
     """Try the statement on new connections until the server answers it."""
-    give_up_at = time.monotonic() + ANSWER_S_MAX
+    deadline_s = time.monotonic() + ANSWER_S_MAX
     while True:
         try:
             with connect(port, host) as connection:
                 return ask(connection, statement)
         except pymysql.OperationalError as error:
-            if time.monotonic() >= give_up_at:
+            if time.monotonic() >= deadline_s:
                 raise BenchFailed(f"MySQL at {host}:{port} does not answer: {error}") from error
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_EVERY_S)

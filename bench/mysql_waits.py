@@ -14,7 +14,7 @@ from bench.sixfold_side import ANSWER_S_MAX
 from launcher import pids
 from runtime.addresses import host_and_port
 
-LOOK_EVERY_S: Final = 0.01
+POLL_EVERY_S: Final = 0.01
 
 _COUNT: Final = "UPDATE bench_seen SET number = number + 1"
 _READ: Final = "SELECT number FROM bench_seen"
@@ -31,7 +31,7 @@ def is_set_up(side: MySqlSide) -> bool:
     return bool(first_answer("SHOW TABLES LIKE 'bench_seen'", side.port))
 
 
-def until_level(side: MySqlSide) -> None:
+def until_caught_up(side: MySqlSide) -> None:
     """Wait until the reader has caught up with the writer."""
     (host, port), gtids = host_and_port(side.reader()), "SELECT @@gtid_executed"
     until(lambda: first_answer(gtids, port, host) == first_answer(gtids, side.port))
@@ -39,7 +39,7 @@ def until_level(side: MySqlSide) -> None:
 
 def lags_ms(seconds: int, side: MySqlSide) -> list[float]:
     """Measure the times from the acknowledgement of a commit until the reader shows it, without other load."""
-    until_level(side)
+    until_caught_up(side)
     host, port = host_and_port(side.reader())
     found, end_s = list[float](), time.monotonic() + seconds
     with connect(side.port) as writer, connect(port, host) as reader:
@@ -51,14 +51,14 @@ def lags_ms(seconds: int, side: MySqlSide) -> list[float]:
                 if time.monotonic() > began_s + ANSWER_S_MAX:
                     raise BenchFailed(f"the reader of {side.name} does not follow")
             found.append(1000 * (time.monotonic() - began_s))
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_EVERY_S)
     return found
 
 
 def _until_quiet(side: SixfoldMySql) -> None:
     until(Cluster(side).all_serve)
-    until_level(side)
-    until_idle(side.pids(), look_s=0.5)
+    until_caught_up(side)
+    until_idle(side.pids(), sample_s=0.5)
 
 
 def failover_s(side: SixfoldMySql) -> float:

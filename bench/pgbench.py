@@ -105,7 +105,7 @@ def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] 
     """Run the workload, and record the database's CPU time."""
     before = cpu_seconds(side.pids())
     done = _run(side, workload, seconds, inside)
-    until_idle(side.pids(), longest_s=3, look_s=0.2)  # lagging copies still work for this run
+    until_idle(side.pids(), longest_s=3, sample_s=0.2)  # lagging copies still work for this run
     return PgbenchResult(
         done.transactions, done.tps, 1000 * (cpu_seconds(side.pids()) - before) / done.transactions
     )

@@ -16,7 +16,7 @@ from typing import Final
 
 import psycopg
 
-from bench.commands import run, start, telling_line
+from bench.commands import failure_line, run, start
 from bench.errors import BenchFailed
 from bench.lag import Replication
 from bench.processes import ProcessClass
@@ -27,7 +27,7 @@ STANDBYS: Final = tuple(f"s{number}" for number in range(1, 7))
 WRITE_QUORUM: Final = 4
 USER: Final = "postgres"
 READY_S_MAX: Final = 60.0
-LOOK_EVERY_S: Final = 0.1
+POLL_EVERY_S: Final = 0.1
 
 INITDB: Final = (
     *("--username", USER, "--encoding=UTF8", "--locale=C", "--lc-ctype=C.UTF-8"),
@@ -138,17 +138,17 @@ class PostgresSide:
         counting = (
             "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
         )
-        give_up_at = time.monotonic() + READY_S_MAX
-        while time.monotonic() < give_up_at and all(server.poll() is None for server in self._servers):
+        deadline_s = time.monotonic() + READY_S_MAX
+        while time.monotonic() < deadline_s and all(server.poll() is None for server in self._servers):
             try:
                 with psycopg.connect(self.dsn) as connection:
                     if connection.execute(counting).fetchone() == (count,):
                         return
             except psycopg.OperationalError:
                 pass  # the primary is still starting
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_EVERY_S)
         logs = "".join(log.read_text() for log in sorted(self._folder.glob("*.log")))
-        raise BenchFailed(f"PostgreSQL or one of its standbys does not run: {telling_line(logs)}")
+        raise BenchFailed(f"PostgreSQL or one of its standbys does not run: {failure_line(logs)}")
 
 
 @contextmanager

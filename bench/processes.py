@@ -17,7 +17,7 @@ PROC: Final = Path("/proc")
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 SETTLE_S_MAX: Final = 20.0
-SETTLE_LOOK_S: Final = 2.0
+SETTLE_SAMPLE_S: Final = 2.0
 IDLE_CORES: Final = 0.1
 """Databases that use less have finished their background work."""
 
@@ -85,13 +85,15 @@ def memory_bytes_by_class(roots: Mapping[int, ProcessClass]) -> dict[ProcessClas
     return dict(found)
 
 
-def until_idle(roots: Sequence[int], longest_s: float = SETTLE_S_MAX, look_s: float = SETTLE_LOOK_S) -> None:
+def until_idle(
+    roots: Sequence[int], longest_s: float = SETTLE_S_MAX, sample_s: float = SETTLE_SAMPLE_S
+) -> None:
     """Wait until these process trees have finished their background work, or `longest_s` has passed."""
     deadline, cores = time.monotonic() + longest_s, 1.0
     while cores > IDLE_CORES and time.monotonic() < deadline:
         before = cpu_seconds(roots)
-        time.sleep(look_s)
-        cores = (cpu_seconds(roots) - before) / look_s
+        time.sleep(sample_s)
+        cores = (cpu_seconds(roots) - before) / sample_s
 
 
 def machine_cpu_seconds() -> float:

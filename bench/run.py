@@ -232,7 +232,7 @@ def _sustained(settings: argparse.Namespace, comparison: Comparison, starts: Seq
     for at in order(len(starts), settings.rounds):
         with starts[at]() as side:
             _prepare(settings, side)
-            until_idle(side.pids(), SETTLE_AFTER_FILL_S_MAX, look_s=1)
+            until_idle(side.pids(), SETTLE_AFTER_FILL_S_MAX, sample_s=1)
             say(f"{name}: measuring {side.name}")
             checkpoints = _query(side, _CHECKPOINTS)
             found = observe(side, [side], partial(pgbench.work, side, pgbench.TPCB_16, settings.seconds))

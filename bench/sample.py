@@ -76,7 +76,7 @@ def observe(
         lags_ms = stack.enter_context(probing(replication)) if replication else []
         run = load()
         resting_cores = (cpu_seconds(resting) - resting_s) / (time.monotonic() - began_s)
-    until_idle(list(classes), CATCH_UP_S_MAX, look_s=0.2)  # lagging copies still work for this run
+    until_idle(list(classes), CATCH_UP_S_MAX, sample_s=0.2)  # lagging copies still work for this run
     cpu_us = {
         kind: 1e6 * (seconds - cpu_s.get(kind, 0.0)) / run.transactions
         for kind, seconds in cpu_seconds_by_class(classes).items()

@@ -33,7 +33,7 @@ BASE_PORT: Final = 26440
 
 METRICS_S_MAX: Final = 10.0
 ANSWER_S_MAX: Final = 120.0
-LOOK_EVERY_S: Final = 0.02
+POLL_EVERY_S: Final = 0.02
 
 
 class SixfoldSide:
@@ -69,16 +69,16 @@ class SixfoldSide:
 
     def connect(self, database: str | None = None) -> "psycopg.Connection[Any]":
         """Return a connection, as soon as the database accepts one and runs a statement on it."""
-        give_up_at = time.monotonic() + ANSWER_S_MAX
+        deadline_s = time.monotonic() + ANSWER_S_MAX
         while True:
             try:
                 connection = psycopg.connect(self.dsn, dbname=database, autocommit=True)
                 connection.execute("SELECT 1")
                 return connection
             except psycopg.Error as error:
-                if time.monotonic() >= give_up_at:
+                if time.monotonic() >= deadline_s:
                     raise BenchFailed(f"Sixfold does not answer: {error}") from error
-                time.sleep(LOOK_EVERY_S)
+                time.sleep(POLL_EVERY_S)
 
     def pids(self) -> list[int]:
         ids = [process.id for process in self.folder.load().processes]

@@ -30,6 +30,6 @@ def take_turns(sides: Sequence[S], rounds: int, sample: Callable[[S], T]) -> lis
     samples: list[list[T]] = [[] for _ in sides]
     for at in order(len(sides), rounds):
         # Compaction of one database must not take CPU time from another.
-        until_idle([pid for each in sides for pid in each.pids()], SETTLE_S_MAX, look_s=0.2)
+        until_idle([pid for each in sides for pid in each.pids()], SETTLE_S_MAX, sample_s=0.2)
         samples[at].append(sample(sides[at]))
     return samples

@@ -26,7 +26,7 @@ from volume.errors import VolumeError
 from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory, CacheFiles
 
-_LOOK_S: Final = 0.01
+_POLL_S: Final = 0.01
 
 _UNUSED_S: Final = 32.0
 """A connection without calls for this long is closed, because its pings would wake both processes."""
@@ -42,7 +42,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
                 "instance.waits", reason="the engine of the killed previous instance is still shutting down"
             )
         while engine_lock.is_held(config.dir) and not stopping.is_set():
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         cache_files: CacheFiles = CacheDirectory(config.dir / "cache")
         if key := cluster_key(config.encryption):
             cache_files = EncryptedCacheFiles(cache_files, key)

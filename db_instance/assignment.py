@@ -39,7 +39,7 @@ class Assignment:
     database: Database = NO_DATABASE
     group: GroupAssignment | None = None
     """Set in a multi-writer cluster. `writer` is then the instance itself."""
-    options: ClusterParameters = NO_OPTIONS
+    parameters: ClusterParameters = NO_OPTIONS
     restarts: int = 0
     """A counter. The engine restarts when it increases."""
     siblings: tuple[Sibling, ...] = ()
@@ -51,7 +51,7 @@ class Assignment:
         # conflict.
         maker = self.group.peers[0].id if self.group and self.group.peers else self.writer
         return DesiredParameters(
-            self.options,
+            self.parameters,
             instance,
             self.writer,
             self.siblings,

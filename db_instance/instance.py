@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 
 from db_instance.assignment import Assignment, Role
-from db_instance.capacity.governor import CapacityController
+from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, EngineKind
 from db_instance.engines.identity import Identity
@@ -56,18 +56,18 @@ class DbInstance:
     ) -> None:
         self.config = config
         self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
-        self.governor = CapacityController(str(config.dir))
+        self.capacity_controller = CapacityController(str(config.dir))
         self.usage_counters = UsageCounters(clock, cpu_s)
         self.assignment = Assignment()
         """The latest assignment."""
-        self.life: InstanceRole | None = None
+        self.current_role: InstanceRole | None = None
         self.version = 1
         """Increases whenever the role, the phase or the applied parameters change."""
         self._failure_file = config.dir / "failure"
         self.failure = self._failure_file.read_text() if self._failure_file.exists() else ""
         """The start failure that made this instance's previous process exit. Empty once the engine serves."""
         self._changed = Signal()
-        self._ordered = Signal()
+        self._assigned = Signal()
         programs = kind.find_programs(config.bindir)
         kind.check_settings(programs, config.settings)
         self.parameter_applier = ParameterApplier(
@@ -88,22 +88,22 @@ class DbInstance:
             self._on_change,
             self.parameter_applier,
             Identity(config.tls, config.id, host_and_port(config.sql)[0]) if config.tls else None,
-            self.governor,
+            self.capacity_controller,
         )
 
     @property
     def role(self) -> Role:
-        return self.life.role if self.life is not None else Role.NONE
+        return self.current_role.role if self.current_role is not None else Role.NONE
 
     @property
     def state(self) -> str:
         """ "ok", or what the instance is doing or waiting for."""
-        return self.life.state if self.life is not None else "waiting for the control plane"
+        return self.current_role.state if self.current_role is not None else "waiting for the control plane"
 
     @property
     def serves(self) -> bool:
         """True if this instance serves clients from the volume that its latest assignment names."""
-        role, wanted = self.life, self.assignment.database
+        role, wanted = self.current_role, self.assignment.database
         if isinstance(role, Writer) and role.database.standing.course != wanted.standing.course:
             return False
         if isinstance(role, MemberWriter) and role.assignment.generation != self.assignment.term:
@@ -117,8 +117,8 @@ class DbInstance:
         if assignment.term >= self.assignment.term and assignment != self.assignment:
             self.assignment = assignment
             self.parameter_applier.take(assignment.desired_parameters(self.config.id), assignment.restarts)
-            self.governor.take(assignment.capacity)
-            self._ordered.set()
+            self.capacity_controller.take(assignment.capacity)
+            self._assigned.set()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:
         """Return once `version` differs from `known_version`, at the latest after `longest_s`."""
@@ -127,15 +127,15 @@ class DbInstance:
     async def run(self, stopping: asyncio.Event) -> None:
         """Serve until `stopping` is set. Raises EngineError, CannotMount or OSError if this process cannot continue."""
         context, identity = self._context, self._context.identity
-        chores = (
+        background = (
             [identity.renew_loop(context.transport, self.config.control, context.clock)] if identity else []
         )
         try:
-            await until_first_ends(self._live(), stopping.wait(), *chores)
+            await until_first_ends(self._run_roles(), stopping.wait(), *background)
         except (EngineError, CannotMount) as error:
             self._failure_file.write_text(str(error))
             raise
-        await self.governor.close()
+        await self.capacity_controller.close()
         await self.local_cache.close()
 
     async def try_start(self, files: Mapping[str, bytes]) -> None:
@@ -144,18 +144,18 @@ class DbInstance:
         if try_start := self._context.kind.try_start:
             await try_start(self._context.programs, self.config.settings, files, self.config.dir)
 
-    async def _live(self) -> None:
+    async def _run_roles(self) -> None:
         """Run one role after another, as assigned."""
-        await self._ordered.wait()
+        await self._assigned.wait()
         if self._context.identity is not None:
             await self._context.identity.is_ready.wait()
         while True:
             assignment = self.assignment
-            self.life = role = self._role_in(assignment)(self._context, assignment)
+            self.current_role = role = self._role_in(assignment)(self._context, assignment)
             self._on_change()
             events.info("instance.role", role=role.role, term=assignment.term, writer=assignment.writer)
             try:
-                await until_first_ends(role.run(), self._until_refused(role))
+                await until_first_ends(role.run(), self._until_role_changes(role))
             except VolumeError as error:
                 events.warning(
                     "instance.life_over", role=role.role, reason=f"{type(error).__name__}: {error}"
@@ -166,14 +166,16 @@ class DbInstance:
             return MemberWriter
         return Writer if assignment.writer == self.config.id else Reader
 
-    async def _until_refused(self, role: InstanceRole) -> None:
+    async def _until_role_changes(self, role: InstanceRole) -> None:
         """Pass new assignments to the role. Return when one of them requires a new role."""
-        await self._ordered.until(
+        await self._assigned.until(
             lambda: not role.accept(self.assignment) or type(role) is not self._role_in(self.assignment)
         )
 
     def _on_change(self) -> None:
-        if self.failure and (self.serves or (isinstance(self.life, Reader) and self.life.stands_by)):
+        if self.failure and (
+            self.serves or (isinstance(self.current_role, Reader) and self.current_role.stands_by)
+        ):
             self.failure = ""
             self._failure_file.unlink(missing_ok=True)
         self.version += 1

@@ -16,33 +16,33 @@ from volume_client.view import ReadSnapshot
 class LocalOverlay:
     """A copy-on-write PageStore over a read snapshot. VolumeFiles uses it in place of a Volume."""
 
-    def __init__(self, view: ReadSnapshot, folder: Path, *, sealed: bool = False) -> None:
-        self.size_pages = view.size_pages
+    def __init__(self, snapshot: ReadSnapshot, folder: Path, *, encrypted: bool = False) -> None:
+        self.size_pages = snapshot.size_pages
         self.lacks_room = False
         self.is_lost = False
         self.vdl = Lsn(0)
         """Counts the commits."""
-        self._view = view
-        self._places: dict[PageNumber, int] = {}
+        self._snapshot = snapshot
+        self._slots: dict[PageNumber, int] = {}
         """The number of the local page that holds each changed page."""
-        self._local = LocalPages(folder, sealed=sealed)
+        self._local = LocalPages(folder, encrypted=encrypted)
 
     @property
     def size_bytes(self) -> int:
-        return len(self._places) * PAGE_SIZE_BYTES
+        return len(self._slots) * PAGE_SIZE_BYTES
 
     def get(self, page: PageNumber) -> bytes | None:
-        place = self._places.get(page)
-        if place is not None:
-            return self._local.get(place)
-        if page > self._view.size_pages:
+        slot = self._slots.get(page)
+        if slot is not None:
+            return self._local.get(slot)
+        if page > self._snapshot.size_pages:
             return ZERO_PAGE
-        return self._view.get(page)
+        return self._snapshot.get(page)
 
     async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
-        seen = [page for page in pages if page not in self._places and page <= self._view.size_pages]
-        viewed = dict(zip(seen, await self._view.read(seen), strict=True)) if seen else {}
-        return [self._newest(page, viewed) for page in pages]
+        seen = [page for page in pages if page not in self._slots and page <= self._snapshot.size_pages]
+        from_snapshot = dict(zip(seen, await self._snapshot.read(seen), strict=True)) if seen else {}
+        return [self._newest(page, from_snapshot) for page in pages]
 
     @property
     def runs(self) -> "LocalOverlay":
@@ -50,31 +50,31 @@ class LocalOverlay:
 
     def get_run(self, run: range) -> Content | None:
         if self._is_unchanged(run):
-            return self._view.runs.get_run(run)
+            return self._snapshot.runs.get_run(run)
         found = [data for page in run if (data := self.get(PageNumber(page)))]
         return b"".join(found) if len(found) == len(run) else None
 
     def read_local(self, run: range, done: Callable[[Content | None], None]) -> bool:
-        return self._is_unchanged(run) and self._view.runs.read_local(
+        return self._is_unchanged(run) and self._snapshot.runs.read_local(
             run, lambda data: done(data if self._is_unchanged(run) else None)
         )
 
     def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
-        seen = (range(run.start, min(run.stop, self._view.size_pages + 1)) for run in runs)
-        needed = [run for run in seen if any(page not in self._places for page in run)]
-        self._view.runs.prefetch(needed, keep=keep, then=then)
+        seen = (range(run.start, min(run.stop, self._snapshot.size_pages + 1)) for run in runs)
+        needed = [run for run in seen if any(page not in self._slots for page in run)]
+        self._snapshot.runs.prefetch(needed, keep=keep, then=then)
 
     def _is_unchanged(self, run: range) -> bool:
-        return run[-1] <= self._view.size_pages and self._places.keys().isdisjoint(run)
+        return run[-1] <= self._snapshot.size_pages and self._slots.keys().isdisjoint(run)
 
-    def _newest(self, page: PageNumber, viewed: Mapping[PageNumber, bytes]) -> bytes:
+    def _newest(self, page: PageNumber, from_snapshot: Mapping[PageNumber, bytes]) -> bytes:
         """Prefer the local copy, because the page may have been written while other pages were read from the snapshot."""
-        place = self._places.get(page)
-        return viewed.get(page, ZERO_PAGE) if place is None else self._local.get(place)
+        slot = self._slots.get(page)
+        return from_snapshot.get(page, ZERO_PAGE) if slot is None else self._local.get(slot)
 
     def commit(self, pages: Mapping[PageNumber, bytes]) -> Lsn:
         for page, content in pages.items():
-            self._local.put(self._places.setdefault(page, len(self._places)), content)
+            self._local.put(self._slots.setdefault(page, len(self._slots)), content)
         self.vdl = Lsn(self.vdl + 1)
         return self.vdl
 

@@ -23,12 +23,16 @@ class _InstanceCollector:
     def collect(self) -> Iterator[Metric]:
         yield from memory_metrics()
         yield from _cache_metrics(self._instance.local_cache)
-        if (governor := self._instance.governor).acus:
-            yield GaugeMetricFamily("sixfold_acus", "Current capacity, with `--max-acu`", value=governor.acus)
+        if (capacity_controller := self._instance.capacity_controller).acus:
             yield GaugeMetricFamily(
-                "sixfold_acus_limit", "1 while a cgroup enforces the capacity", value=bool(governor.limited)
+                "sixfold_acus", "Current capacity, with `--max-acu`", value=capacity_controller.acus
             )
-        if (role := self._instance.life) is None:
+            yield GaugeMetricFamily(
+                "sixfold_acus_limit",
+                "1 while a cgroup enforces the capacity",
+                value=bool(capacity_controller.limited),
+            )
+        if (role := self._instance.current_role) is None:
             return
         activity = role.activity
         yield GaugeMetricFamily("sixfold_connections", "Client connections", value=activity.connections)

@@ -43,10 +43,10 @@ class ParameterApplier:
         self._clock = clock
         self._on_change = on_change
         self.desired = DesiredParameters()
-        self._ordered_restarts = self._starting_restarts = 0
-        self._news = asyncio.Event()
+        self._assigned_restarts = self._starting_restarts = 0
+        self._changed = asyncio.Event()
         self._restart = asyncio.Event()
-        self._sorted: tuple[Settings, Settings, list[str]] = (), (), []
+        self._checked: tuple[Settings, Settings, list[str]] = (), (), []
         """The settings that were checked last, the valid ones among them, and why the others are refused."""
         self._starting: Settings = ()
         self._last_good: Settings = ()
@@ -55,26 +55,29 @@ class ParameterApplier:
         self._kills = 0
 
     def take(self, desired: DesiredParameters, restarts: int) -> None:
-        if desired.options.settings != self.desired.options.settings or restarts > self._ordered_restarts:
+        if (
+            desired.parameters.settings != self.desired.parameters.settings
+            or restarts > self._assigned_restarts
+        ):
             self._failed.clear()
-        if restarts > self._ordered_restarts:
+        if restarts > self._assigned_restarts:
             self._restart.set()
-        if desired.options.version != self.desired.options.version:
+        if desired.parameters.version != self.desired.parameters.version:
             self._report(self.applied._replace(problem=""))  # the new parameters may solve it
         if desired != self.desired:
-            self._news.set()
-        self.desired, self._ordered_restarts = desired, restarts
+            self._changed.set()
+        self.desired, self._assigned_restarts = desired, restarts
 
     async def prepare(self, engine: Engine) -> None:
         """Choose the settings for a start, and pass them to the engine. Call this before each start."""
         self._restart.clear()
-        self._starting_restarts, desired = self._ordered_restarts, self.desired
-        good, _ = await self._sort_out(desired.options.settings)
+        self._starting_restarts, desired = self._assigned_restarts, self.desired
+        good, _ = await self._split_valid(desired.parameters.settings)
         self._starting = next((each for each in (good, self._last_good) if each not in self._failed), ())
         self._report(AppliedParameters())
         await engine.prepare(_with_settings(desired, self._starting))
 
-    def gives_way(self, error: EngineError) -> bool:
+    def falls_back(self, error: EngineError) -> bool:
         """Record a failed start. Return True if the next start will use other settings."""
         if not self._starting or isinstance(error, NotYet):
             return False
@@ -97,23 +100,23 @@ class ParameterApplier:
         """Apply each change of the parameters to an engine that is ready, until cancelled."""
         delay_s = _RETRY_S[0]
         while True:
-            self._news.clear()
+            self._changed.clear()
             if await self._apply(engine, self.desired):
                 delay_s = _RETRY_S[0]
-                await self._news.wait()
+                await self._changed.wait()
             else:
                 await self._clock.sleep(delay_s)
                 delay_s = min(1.5 * delay_s, _RETRY_S[1])
 
     async def _apply(self, engine: Engine, desired: DesiredParameters) -> bool:
-        good, refusals = await self._sort_out(desired.options.settings)
+        good, refusals = await self._split_valid(desired.parameters.settings)
         try:
             async with asyncio.timeout(_APPLY_S):
                 applied = await engine.apply(_with_settings(desired, good))
         except NotYet:
             return False
         except (EngineError, TimeoutError) as error:
-            if desired.options.version != self.applied.version:
+            if desired.parameters.version != self.applied.version:
                 self._report(self.applied._replace(problem=str(error) or "the engine does not answer"))
             return False
         problems = (*refusals, self._failed.get(good, ""), applied.problem)
@@ -123,12 +126,12 @@ class ParameterApplier:
         self._report(applied)
         return True
 
-    async def _sort_out(self, settings: Settings) -> tuple[Settings, list[str]]:
+    async def _split_valid(self, settings: Settings) -> tuple[Settings, list[str]]:
         if not settings:
             return (), []
-        if settings != self._sorted[0]:
-            self._sorted = settings, *await asyncio.to_thread(sort_out, self._check, settings)
-        return self._sorted[1:]
+        if settings != self._checked[0]:
+            self._checked = settings, *await asyncio.to_thread(split_valid, self._check, settings)
+        return self._checked[1:]
 
     def _report(self, applied: AppliedParameters) -> None:
         if applied != self.applied:
@@ -136,7 +139,7 @@ class ParameterApplier:
             self._on_change()
 
 
-def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Settings, list[str]]:
+def split_valid(check: Check, settings: Settings, good: Settings = ()) -> tuple[Settings, list[str]]:
     """Return `good` plus the settings that the engine accepts in addition, and the reasons why it refuses the others."""
     try:
         check(dict(good + settings))
@@ -144,11 +147,11 @@ def sort_out(check: Check, settings: Settings, good: Settings = ()) -> tuple[Set
         if len(settings) == 1:
             return good, [f"{settings[0][0]} is ignored: {str(error).partition(': ')[2]}"]
         half = len(settings) // 2
-        good, first = sort_out(check, settings[:half], good)
-        good, second = sort_out(check, settings[half:], good)
+        good, first = split_valid(check, settings[:half], good)
+        good, second = split_valid(check, settings[half:], good)
         return good, first + second
     return good + settings, []
 
 
 def _with_settings(desired: DesiredParameters, settings: Settings) -> DesiredParameters:
-    return desired._replace(options=replace(desired.options, settings=settings))
+    return desired._replace(parameters=replace(desired.parameters, settings=settings))

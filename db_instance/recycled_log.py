@@ -13,7 +13,7 @@ from db_instance.files.pages import PAGE
 from db_instance.volume_files import VolumeFiles
 from runtime.clock import Clock
 
-_LOOK_S: Final = 20.0
+_POLL_S: Final = 20.0
 _IDLE_RECORDS: Final = 1000
 """The writer counts as idle if it has logged fewer records than this since the last check."""
 
@@ -25,16 +25,16 @@ class RecycledLog:
         self._files = files
         self._clock = clock
         self._began_ns = int(clock.now() * 1e9)
-        self._looked_s = clock.monotonic()
-        self._looked_lsn = self._swept_lsn = files.volume.vdl
+        self._checked_s = clock.monotonic()
+        self._checked_lsn = self._swept_lsn = files.volume.vdl
 
     async def discard_if_idle(self) -> None:
         """Call this every few seconds."""
         files, now_s, lsn = self._files, self._clock.monotonic(), self._files.volume.vdl
-        if not files.tree.file_names.recycled_in or now_s < self._looked_s + _LOOK_S:
+        if not files.tree.file_names.recycled_in or now_s < self._checked_s + _POLL_S:
             return
-        is_idle = lsn - self._looked_lsn < _IDLE_RECORDS
-        self._looked_s, self._looked_lsn = now_s, lsn
+        is_idle = lsn - self._checked_lsn < _IDLE_RECORDS
+        self._checked_s, self._checked_lsn = now_s, lsn
         if is_idle and lsn != self._swept_lsn:
             self._swept_lsn = lsn
             for name in await files.call(self._names):

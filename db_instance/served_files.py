@@ -39,7 +39,7 @@ async def served_files(
     file_names: FileNames,
     new_mount: NewMount,
     *,
-    sealed: bool = False,
+    encrypted: bool = False,
     write_back: bool = False,
 ) -> AsyncIterator[ServedFiles]:
     """Mount the store's files below this directory. Every program that uses them must have exited before the block
@@ -55,7 +55,7 @@ async def served_files(
     async def mounted(
         store: PageStore, names: FileNames, at: str, user: Owner, *, write_back: bool = False
     ) -> AsyncIterator[ServedFiles]:
-        with closing(LocalPages(folder, sealed=sealed)) as local:
+        with closing(LocalPages(folder, encrypted=encrypted)) as local:
             files = VolumeFiles(store, clock, local, names)
             await files.open(*user)
             root = await files.call(files.tree.attributes, ROOT)
@@ -69,7 +69,7 @@ async def served_files(
                 await asyncio.gather(flushing, return_exceptions=True)
 
     async with mounted(store, file_names, "volume", engine_user(), write_back=write_back) as served:
-        if not sealed:
+        if not encrypted:
             yield served
             return
         async with mounted(MemoryStore(), SCRATCH_NAMES, "scratch", served.owner) as scratch:

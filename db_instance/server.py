@@ -49,7 +49,7 @@ class InstanceService:
         return INSTANCE.handlers_of(self)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
-        role = self._instance.life
+        role = self._instance.current_role
         asks = request.fresh and role is not None and role.serves
         if asks and role and role.engine and not await role.refresh_activity(role.engine):
             raise VolumeBusy(f"the engine of {self._instance.config.id} is not responding")
@@ -65,19 +65,19 @@ class InstanceService:
         if request != self._last_assignment:
             self._apply_assignment(request)
             self._last_assignment = request
-        if request.writer_serves and isinstance(self._instance.life, Reader):
-            self._instance.life.note_writer_serves()
+        if request.writer_serves and isinstance(self._instance.current_role, Reader):
+            self._instance.current_role.note_writer_serves()
         await self._instance.until_changed(known_version, wait_s)
         return self._report()
 
     def _apply_assignment(self, request: pb.AttendRequest) -> None:
-        told = request.database
+        assigned = request.database
         database = Database(
-            VolumeId(told.volume),
-            told.owner,
-            told.timelines_used,
-            tuple(told.before),
-            region_state_from(told.standing),
+            VolumeId(assigned.volume),
+            assigned.owner,
+            assigned.timelines_used,
+            tuple(assigned.before),
+            region_state_from(assigned.standing),
         )
         self._instance.take(
             Assignment(
@@ -98,7 +98,7 @@ class InstanceService:
         )
 
     async def get_read_point(self, request: pb.GetReadPointRequest) -> pb.ReadPoint:
-        role = self._instance.life
+        role = self._instance.current_role
         if not isinstance(role, Writer) or role.volume is None or not role.serves:
             raise VolumeBusy(f"{self._instance.config.id} is not the writer now")
         point = role.volume.read_point()
@@ -117,7 +117,7 @@ class InstanceService:
         )
 
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
-        role, meant = self._instance.life, (request.volume, request.serial)
+        role, meant = self._instance.current_role, (request.volume, request.serial)
         if not isinstance(role, Writer) or (role.database.volume, role.region.standing.serial) != meant:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         progress = role.region.halted or Progress(problem=role.state)
@@ -129,16 +129,16 @@ class InstanceService:
         return regions_pb2.Progress(**progress._asdict())
 
     async def catch_up(self, request: pb.CatchUpRequest) -> None:
-        role = self._instance.life
+        role = self._instance.current_role
         if not isinstance(role, MemberWriter) or role.database.volume != request.volume:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         await role.catch_up()
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
         """Write a checkpoint before another instance takes over or restarts. It then has little WAL to replay."""
-        role = self._instance.life
+        role = self._instance.current_role
         if isinstance(role, Writer) and role.serves and role.engine is not None:
-            with self._instance.governor.unlimited():
+            with self._instance.capacity_controller.unlimited():
                 await role.engine.checkpoint()
             return pb.CheckpointReply(start_files=await role.engine.start_files())
         return pb.CheckpointReply()
@@ -153,11 +153,11 @@ class InstanceService:
     async def step_down(self, request: pb.StepDownRequest) -> None:
         instance = self._instance
         is_meant = (request.instance, request.term) == (instance.config.id, instance.assignment.term)
-        if is_meant and isinstance(instance.life, Writer):
-            await instance.life.step_down()
+        if is_meant and isinstance(instance.current_role, Writer):
+            await instance.current_role.step_down()
 
     async def get_login(self, request: pb.GetLoginRequest) -> pb.GetLoginReply:
-        role = self._instance.life
+        role = self._instance.current_role
         if role is None or not role.serves or not isinstance(role.engine, AdmitsGateways):
             raise VolumeBusy(f"{self._instance.config.id} is not accepting connections now")
         try:
@@ -166,7 +166,7 @@ class InstanceService:
             raise VolumeBusy(str(error)) from error
 
     async def check_tables(self, request: pb.CheckTablesRequest) -> pb.CheckTablesReply:
-        role = self._instance.life
+        role = self._instance.current_role
         if role is None or not role.serves or not isinstance(role.engine, ChecksTables):
             raise VolumeBusy(
                 f"{self._instance.config.id} is not running an engine that supports multi-writer"
@@ -200,7 +200,7 @@ class InstanceService:
 
     @contextmanager
     def _gateway_support(self) -> Iterator[GatewaySupport]:
-        role = self._instance.life
+        role = self._instance.current_role
         if role is None or not isinstance(role.engine, HasGatewaySupport):
             raise VolumeBusy(
                 f"{self._instance.config.id} is not running an engine that can answer this request"
@@ -229,10 +229,13 @@ class InstanceService:
             restarts=instance.parameter_applier.restarts,
             lacks_fast_path=not HAS_FAST_PATH,
         )
-        if (governor := instance.governor).acus:
-            reply.capacity.acus = governor.acus
-            reply.capacity.limited, reply.capacity.why_not = governor.limited, governor.why_not
-        if (role := instance.life) is not None:
+        if (capacity_controller := instance.capacity_controller).acus:
+            reply.capacity.acus = capacity_controller.acus
+            reply.capacity.limited, reply.capacity.why_not = (
+                capacity_controller.limited,
+                capacity_controller.why_not,
+            )
+        if (role := instance.current_role) is not None:
             reply.serves = instance.serves
             reply.connections = role.activity.connections
             reply.busy_with = role.activity.busy_with

@@ -11,10 +11,10 @@ from db_instance.volume_files import VolumeFiles
 from runtime.clock import Clock, until_tick
 from volume_client.volume import Volume
 
-_LOOK_S: Final = 2.0
-_REST_S: Final = 0.05
+_POLL_S: Final = 2.0
+_PAUSE_S: Final = 0.05
 _PORTION_PAGES: Final = 256
-"""With a pause of _REST_S after each portion, this is 20 MiB a second. It costs 5% of a core and 400 KiB/s of log."""
+"""With a pause of _PAUSE_S after each portion, this is 20 MiB a second. It costs 5% of a core and 400 KiB/s of log."""
 
 
 async def empty_free_pages(volume: Volume, files: VolumeFiles, clock: Clock) -> None:
@@ -23,9 +23,9 @@ async def empty_free_pages(volume: Volume, files: VolumeFiles, clock: Clock) -> 
     while True:
         await recycled.discard_if_idle()
         while await files.call(space.load_more):
-            await clock.sleep(_REST_S)
+            await clock.sleep(_PAUSE_S)
         space.find_far_pages()
         if pages := space.take_stale(_PORTION_PAGES):
             volume.empty(pages)
             await volume.room()
-        await clock.sleep(_REST_S if pages else until_tick(_LOOK_S))
+        await clock.sleep(_PAUSE_S if pages else until_tick(_POLL_S))

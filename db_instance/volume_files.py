@@ -63,14 +63,14 @@ def _attempt(operation: Callable[[int, int, int], _T], ino: int, offset: int, si
 
 
 class LocalPages:
-    """Numbered pages in an unnamed file on local disk. With `sealed`, they are encrypted with a key that only this
+    """Numbered pages in an unnamed file on local disk. With `encrypted`, they are encrypted with a key that only this
     object has."""
 
-    def __init__(self, folder: Path, *, sealed: bool = False) -> None:
+    def __init__(self, folder: Path, *, encrypted: bool = False) -> None:
         self._folder = folder
         self._file = -1
-        self._cipher = AeadCipher(Key.random()) if sealed else None
-        self._slot_bytes = PAGE_SIZE_BYTES + (SEAL_BYTES if sealed else 0)
+        self._cipher = AeadCipher(Key.random()) if encrypted else None
+        self._slot_bytes = PAGE_SIZE_BYTES + (SEAL_BYTES if encrypted else 0)
 
     def get(self, number: int) -> bytes:
         stored = os.pread(self._file, self._slot_bytes, number * self._slot_bytes)
@@ -159,10 +159,10 @@ class VolumeFiles:
             self._pages, lambda: int(clock.now() * 1e9), lambda: volume.vdl, file_names
         )
         self.tree.space.size_pages = volume.size_pages
-        self._hurry = asyncio.Event()
+        self._flush_now = asyncio.Event()
         """Set while programs wait for the background flush."""
         self._room = asyncio.Event()
-        self._refusal: Exception | None = None
+        self._commit_error: Exception | None = None
         """Why a commit has failed. Its pages no longer count as changed, so a later sync would find nothing to wait for."""
 
     async def open(self, uid: int, gid: int) -> None:
@@ -289,7 +289,7 @@ class VolumeFiles:
     def begin_sync(self, ino: int, *, data_only: bool) -> Sync:
         """Return what a program's fsync must commit. Pass it to `commit_small` or `finish`."""
         if self.tree.written_files >= _MANY_FILES and self.tree.purpose_of(ino) is Purpose.TABLE:
-            self._hurry.set()
+            self._flush_now.set()
         return self.tree.sync(ino, own=True, data_only=data_only)
 
     def commit_small(self, sync: Sync) -> bool:
@@ -316,9 +316,9 @@ class VolumeFiles:
     async def run(self) -> None:
         """Commit, about once a second, the data that no program syncs. Do it at once if programs wait for that."""
         while True:
-            self._hurry.clear()
-            timer = asyncio.get_running_loop().call_later(until_tick(_FLUSH_S), self._hurry.set)
-            await self._hurry.wait()
+            self._flush_now.clear()
+            timer = asyncio.get_running_loop().call_later(until_tick(_FLUSH_S), self._flush_now.set)
+            await self._flush_now.wait()
             timer.cancel()
             await self._commit_all(own=False)
             self.tree.trim()
@@ -339,8 +339,8 @@ class VolumeFiles:
 
     def _commit_next(self, waiting: deque[Sync]) -> bool:
         """Commit about 1 MiB, from one or more syncs. False if nothing is left."""
-        if self._refusal is not None:
-            raise self._refusal.with_traceback(None)
+        if self._commit_error is not None:
+            raise self._commit_error.with_traceback(None)
         pages: dict[PageNumber, bytes] = {}
         taken = []
         while waiting and len(pages) < _SMALL_COMMIT_PAGES:
@@ -353,7 +353,7 @@ class VolumeFiles:
         try:
             lsn = self.volume.commit(pages)
         except Exception as error:
-            self._refusal = error
+            self._commit_error = error
             raise
         for sync in taken:
             sync.committed(lsn)
@@ -371,6 +371,6 @@ class VolumeFiles:
 
     async def until_not_full(self) -> None:
         while self.is_full:
-            self._hurry.set()
+            self._flush_now.set()
             self._room.clear()
             await self._room.wait()

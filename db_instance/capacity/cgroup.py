@@ -36,11 +36,11 @@ class Pressure(NamedTuple):
 class Cgroup:
     """The cgroup of one engine, with a process that cleans it up after the instance has exited."""
 
-    def __init__(self, home: ParentCgroup, name: str) -> None:
+    def __init__(self, parent: ParentCgroup, name: str) -> None:
         """Create the cgroup, without limits. `name` is the same for each process of one instance. Raises OSError."""
-        self.home: Final = home
-        self.folder: Final = home.folder / f"{name}-{os.getpid()}"
-        for left in home.folder.glob(f"{name}-*"):  # their cleaners were killed, too
+        self.parent: Final = parent
+        self.folder: Final = parent.folder / f"{name}-{os.getpid()}"
+        for left in parent.folder.glob(f"{name}-*"):  # their cleaners were killed, too
             with suppress(OSError):
                 left.rmdir()
         lifted = [word for pair in self._limits(None).items() for word in pair]
@@ -61,7 +61,7 @@ class Cgroup:
     def admit(self, processes: Iterable[int]) -> None:
         """Move processes into the cgroup. Their later children inherit it."""
         kind = self.folder / "cgroup.type"
-        if self.home.version == 2 and kind.read_text().strip() == "domain invalid":
+        if self.parent.version == 2 and kind.read_text().strip() == "domain invalid":
             self._write(kind.name, "threaded")  # the only type allowed below a cgroup with processes
         for process in processes:
             with suppress(ProcessLookupError):
@@ -74,14 +74,17 @@ class Cgroup:
 
     def _limits(self, acus: float | None) -> dict[str, str]:
         quota_us = round(acus * CORES_PER_ACU * PERIOD_US) if acus else None
-        if self.home.version == 1:  # its memory limit would kill the engine instead of slowing it down
+        if self.parent.version == 1:  # its memory limit would kill the engine instead of slowing it down
             return {"cpu.cfs_quota_us": str(quota_us or -1)}
         memory = {"memory.high": str(round(acus * BYTES_PER_ACU)) if acus else "max"}
-        return {"cpu.max": f"{quota_us or 'max'} {PERIOD_US}", **(memory if self.home.has_memory else {})}
+        return {
+            "cpu.max": f"{quota_us or 'max'} {PERIOD_US}",
+            **(memory if self.parent.has_memory else {}),
+        }
 
     def pressure(self, acus: float) -> Pressure:
         throttled = self._counts("cpu.stat").get("nr_throttled", 0)
-        if not self.home.has_memory:
+        if not self.parent.has_memory:
             return Pressure(throttled)
         memory = self._counts("memory.stat")
         return Pressure(

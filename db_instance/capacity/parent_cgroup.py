@@ -3,11 +3,11 @@
 In cgroup v2, only the root may enable `memory` for its children while it has processes itself. So Sixfold's
 processes move into a leaf:
 
-    home                     delegated to Sixfold; no processes
+    parent cgroup            delegated to Sixfold; no processes
       ├─ sixfold-services    all of Sixfold but the engines that serve; no limits
       └─ sixfold-…           one for each engine (cgroup.py)
 
-A process of another program is never moved. While the parent cgroup (`home`) has one, nothing is changed.
+A process of another program is never moved. While the parent cgroup has one, nothing is changed.
 """
 
 import fcntl
@@ -41,19 +41,19 @@ class ParentCgroup(NamedTuple):
     has_memory: bool = False
 
 
-def find_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
+def find_parent(proc: Path = Path("/proc/self")) -> ParentCgroup:
     """Find the parent cgroup without changing anything. Raises NoCgroup or OSError."""
     if (found := find_cgroup("cpu", proc)) is None:
         raise NoCgroup("no cgroup with the controller `cpu` is mounted")
     return ParentCgroup(found.folder.parent if found.folder.name == SERVICES else found.folder, found.version)
 
 
-def prepare_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
+def prepare_parent(proc: Path = Path("/proc/self")) -> ParentCgroup:
     """Find the parent cgroup, and enable its controllers. Raises NoCgroup or OSError.
 
     This is idempotent, and several instances may call it at once.
     """
-    folder, version, _ = find_home(proc)
+    folder, version, _ = find_parent(proc)
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
         raise NoCgroup(f"{folder} is read-only; give the container writable cgroups")
     if not os.access(folder, os.W_OK):
@@ -65,13 +65,13 @@ def prepare_home(proc: Path = Path("/proc/self")) -> ParentCgroup:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if "cpu" not in _words(folder / "cgroup.subtree_control"):
-            _hand_down(folder)
+            _enable_controllers(folder)
     finally:
         os.close(lock)
     return ParentCgroup(folder, 2, "memory" in _words(folder / "cgroup.subtree_control"))
 
 
-def _hand_down(folder: Path) -> None:
+def _enable_controllers(folder: Path) -> None:
     if not (folder / "cgroup.type").exists():  # the machine's root is not ours to change
         raise NoCgroup(f"{folder}/cgroup.subtree_control lacks `cpu`")
     if not _is_delegated(folder):
@@ -97,8 +97,8 @@ def _is_delegated(folder: Path) -> bool:
 def _move_into_leaf(folder: Path) -> None:
     for _ in range(_ROUNDS):
         processes = _words(folder / "cgroup.procs")
-        if unauthenticated := next((each for each in processes if not is_ours(each)), None):
-            raise NoCgroup(f"{name_of(unauthenticated)} shares {folder}; Sixfold needs a cgroup of its own")
+        if foreign := next((each for each in processes if not is_ours(each)), None):
+            raise NoCgroup(f"{name_of(foreign)} shares {folder}; Sixfold needs a cgroup of its own")
         (folder / SERVICES).mkdir(exist_ok=True)
         if not processes:
             return

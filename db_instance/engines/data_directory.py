@@ -25,11 +25,11 @@ class EngineDataDirectory:
         """Return the content of a file; empty if it does not exist."""
         return await self._read(f"{self.path.name}/{name}") or b""
 
-    async def note(self, name: str) -> str:
+    async def read_marker(self, name: str) -> str:
         """Return the text of one of Sixfold's marker files beside the data directory; empty if it does not exist."""
         return (await self._read(name) or b"").decode().strip()
 
-    async def write_note(self, name: str, text: str) -> None:
+    async def write_marker(self, name: str, text: str) -> None:
         await self.run(
             f"printf '%s\\n' {shlex.quote(text)} > ../note && sync ../note && mv ../note ../{name} && sync .."
         )
@@ -41,19 +41,19 @@ class EngineDataDirectory:
             raise EngineError(f"the files in {self.path} cannot be changed")
 
 
-async def move_to_volume(place: EngineEnvironment, made: Path) -> None:
+async def move_to_volume(env: EngineEnvironment, made: Path) -> None:
     """Move a new database from local disk to the volume, as its data directory.
 
     The directory is named `new` until it is complete, so an interrupted attempt does not look like a database.
     """
-    await output_of("chown", ":".join(map(str, place.owner)), place.volume)
+    await output_of("chown", ":".join(map(str, env.owner)), env.volume)
     # `new*`, not `new`: the kernel would cache that `new` does not exist, and miss the directory that is copied
     # there.
-    await output_of("sh", text=f"rm -rf {shlex.quote(str(place.volume))}/new*")
-    await place.copy_in(made, "new")
+    await output_of("sh", text=f"rm -rf {shlex.quote(str(env.volume))}/new*")
+    await env.copy_in(made, "new")
     await asyncio.to_thread(shutil.rmtree, made)
-    await place.make_durable()
-    if await output_of("mv", "--no-target-directory", place.volume / "new", place.volume / "data") is None:
+    await env.make_durable()
+    if await output_of("mv", "--no-target-directory", env.volume / "new", env.volume / "data") is None:
         raise EngineError("the new database cannot get its name: does the volume belong to another engine?")
 
 

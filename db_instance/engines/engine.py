@@ -23,7 +23,7 @@ from runtime.clock import Clock
 from volume.limits import GIB, MIB
 
 Programs = TypeVar("Programs")
-Alone = Callable[[], Awaitable[None]]
+UntilSoleWriter = Callable[[], Awaitable[None]]
 """Returns when no older writer can answer clients any more."""
 
 
@@ -111,7 +111,7 @@ class Upstream(NamedTuple):
 class DesiredParameters(NamedTuple):
     """The cluster's parameters, and what an engine must know about its cluster to apply them."""
 
-    options: ClusterParameters = NO_OPTIONS
+    parameters: ClusterParameters = NO_OPTIONS
     own: str = ""
     """The name of this instance."""
     writer: str = ""
@@ -162,7 +162,7 @@ class EngineEnvironment:
     """Fails all pending requests to the mount. It is called as soon as the kernel has killed the engine."""
     key_file: Path | None = None
     """The file with the access key that signs IAM tokens."""
-    people: AccessClient | None = None
+    access_client: AccessClient | None = None
     """Looks up the access keys of users, which can also sign IAM tokens."""
     identity: Identity | None = None
     """The engine's certificate from the deployment's CA. If None, the engine uses a self-signed one."""
@@ -223,14 +223,14 @@ class LogShipping(Protocol):
     async def mark(self) -> str:
         """Return the volume's mark (`GlobalTopology.mark`); empty if it has none."""
 
-    async def set_mark(self, mark: str, *, parts: bool, loses_commits: bool = False) -> None:
+    async def set_mark(self, mark: str, *, diverges: bool, loses_commits: bool = False) -> None:
         """Store the volume's mark.
 
-        `parts`: the region becomes the primary, so `progress` must report the divergence point, and the same one
+        `diverges`: the region becomes the primary, so `progress` must report the divergence point, and the same one
         after each crash. `loses_commits`: the region may lack the last commits of the former primary.
         """
 
-    async def can_follow(self, partings: Sequence[str]) -> bool:
+    async def can_follow(self, divergence_points: Sequence[str]) -> bool:
         """Return False if the volume has log beyond one of these divergence points, or if only an earlier point in
         time of it can replicate the primary."""
 
@@ -275,14 +275,14 @@ class Engine(Protocol):
     async def initialise(self) -> None:
         """Create the database if the volume is empty. After an interruption, call it again."""
 
-    async def take_over(self, owner: int, histories_used: int, alone: Alone) -> None:
+    async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         """Detach the database from its source, if the volume is a copy on which this cluster has not run a server
         yet. start() and ready() complete that. After an interruption, call this again.
 
         cluster/engine.py describes `owner` and `histories_used`. `alone` is awaited before anything is changed.
         """
 
-    async def start(self, alone: Alone) -> None:
+    async def start(self, alone: UntilSoleWriter) -> None:
         """Start the server as the writer. It may begin recovery at once, but admits clients only after `alone` has
         returned."""
 
@@ -302,7 +302,7 @@ class Engine(Protocol):
     async def follow(self, writer: Upstream, name: str) -> None:
         """Update what the reader knows about the writer. If the writer has changed, replicate from the new one."""
 
-    async def announce(self) -> None:
+    async def announce_promotion(self) -> None:
         """Tell drivers that search for the writer that this reader is about to be killed and restarted as the writer."""
 
     async def ready(self) -> None:
@@ -328,7 +328,7 @@ class Engine(Protocol):
     async def stop(self, *, within_s: float) -> None:
         """Shut the server down cleanly. Kill it if that takes longer than `within_s`."""
 
-    async def dismiss(self, *, within_s: float) -> None:
+    async def disconnect_and_kill(self, *, within_s: float) -> None:
         """Close every session with a message to the client, then kill the server. Nothing that it would write is needed."""
 
     def kill(self) -> None:
@@ -390,7 +390,7 @@ class MemberEngine(Engine, Protocol):
     async def position(self) -> tuple[str, int]:
         """Return the set of transactions that the volume has, and their number."""
 
-    async def found(self, positions: Mapping[str, str]) -> None:
+    async def bootstrap(self, positions: Mapping[str, str]) -> None:
         """Fetch these transactions from the members that have them, and then bootstrap the group."""
 
     async def join(self) -> None:

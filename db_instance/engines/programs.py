@@ -119,7 +119,7 @@ async def _download(package: Package, unfinished: Path, folder: Path) -> None:
     await install(packages, unfinished, alternative_target_prefix=folder, show_progress=sys.stderr.isatty())
 
 
-def _debians() -> Path:
+def _debian_postgres() -> Path:
     """Return the directory of Debian's newest PostgreSQL. Root installs one if there is none."""
     servers = "*/bin/postgres"
     if not any(_OF_DEBIAN.glob(servers)) and os.geteuid() == 0 and shutil.which("apt-get"):
@@ -143,7 +143,7 @@ def _add_to_environment(folder: Path) -> None:
         _fetch(POSTGRES, folder)
     except NotFetched as error:
         _say(f"PostgreSQL did not come from conda-forge: {error}\nusing Debian's")
-        folder = _debians()
+        folder = _debian_postgres()
     if folder != link:
         link.symlink_to(folder)
 

@@ -60,7 +60,7 @@ class Sandbox:
         if status in (-signal.SIGKILL, 128 + signal.SIGKILL):
             raise EngineKilled(f"{self.name} was killed before its start")
         if status != 0:
-            raise EngineError(f"{self.name} cannot start: {self.last_words()}")
+            raise EngineError(f"{self.name} cannot start: {self.exit_reason()}")
 
     async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
         launch = Launch(
@@ -89,16 +89,16 @@ class Sandbox:
         errors = self.errors.findall("\n".join(self.log.last_lines()))
         return " ".join(errors[-1].split()) if errors else ""
 
-    def last_words(self) -> str:
+    def exit_reason(self) -> str:
         """Return the log line that best explains why the most recent program has exited."""
         return self.last_error() or " ".join(self.log.last_lines()[-2:])
 
-    def why_ended(self, status: int) -> EngineExit:
+    def describe_exit(self, status: int) -> EngineExit:
         """Describe an exit. `status` is the result of `EngineProcess.ended`."""
         if status == -signal.SIGKILL:
             return EngineExit(128 - status, "its lease ended, or its instance killed it")
-        return EngineExit(status, f"{self.last_words()} (exit status {status})")
+        return EngineExit(status, f"{self.exit_reason()} (exit status {status})")
 
-    def did_not_start(self, ended: EngineExit) -> EngineError:
+    def start_error(self, ended: EngineExit) -> EngineError:
         kind = EngineKilled if ended.status == 128 + signal.SIGKILL else EngineError
         return kind(f"{self.name} did not start: {ended.reason}")

@@ -94,7 +94,7 @@ def main() -> NoReturn:
         if select.select([watched], [], [], 0)[0]:
             os._exit(1)  # the watchdog exited before the parent-death signal was set
         _init(launch)
-    os._exit(_attend(init, renew))
+    os._exit(_supervise(init, renew))
 
 
 def _is_stopped(process: int) -> bool:
@@ -111,8 +111,8 @@ def _init(launch: Launch) -> NoReturn:
         # Not in init, which could not exit while it is blocked on the mount. The device would then stay open
         # forever.
         _make_root(launch)
-        _become_engine(launch)
-    os._exit(_attend(engine, lambda: None))
+        _exec_engine(launch)
+    os._exit(_supervise(engine, lambda: None))
 
 
 def _keep_open(device: int) -> None:
@@ -129,9 +129,9 @@ def _keep_open(device: int) -> None:
     os.close(device)
 
 
-def _attend(child: int, renew: Callable[[], float | None]) -> int:
+def _supervise(child: int, renew: Callable[[], float | None]) -> int:
     """Forward signals to the child until it exits. Return its exit status."""
-    _run_before_others()
+    _raise_priority()
     while True:
         wait_s = renew()
         arrived = signal.sigwaitinfo(_HANDLED) if wait_s is None else signal.sigtimedwait(_HANDLED, wait_s)
@@ -147,7 +147,7 @@ def _attend(child: int, renew: Callable[[], float | None]) -> int:
                 return status if status >= 0 else 128 - status
 
 
-def _run_before_others() -> None:
+def _raise_priority() -> None:
     """Get real-time priority, so that a busy machine does not delay this process. It needs almost no CPU time."""
     try:
         os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
@@ -168,11 +168,11 @@ def _make_root(launch: Launch) -> None:
             linux.bind(entry.path, target)
     for path, folder in launch.folders.items():
         target = f"{launch.root}{path}"
-        _open_way(launch, target)
+        _make_reachable(launch, target)
         if not os.path.exists(target):
             os.makedirs(target)
         linux.bind(folder, target)
-    _name_user(launch)
+    _add_passwd_entry(launch)
     linux.mount("tmpfs", f"{launch.root}/dev/shm", "mode=1777")
     try:
         linux.mount("proc", f"{launch.root}/proc")
@@ -182,7 +182,7 @@ def _make_root(launch: Launch) -> None:
     os.chdir("/")
 
 
-def _open_way(launch: Launch, target: str) -> None:
+def _make_reachable(launch: Launch, target: str) -> None:
     """If the engine's user may not enter an ancestor directory of the target, mount an empty directory over it."""
     for above in reversed(Path(target).relative_to(launch.root).parents):
         path = Path(launch.root, above)
@@ -194,7 +194,7 @@ def _open_way(launch: Launch, target: str) -> None:
             return
 
 
-def _name_user(launch: Launch) -> None:
+def _add_passwd_entry(launch: Launch) -> None:
     """Add the engine's user to a private copy of /etc/passwd, because PostgreSQL needs its user's name."""
     known = os.fsdecode(Path("/etc/passwd").read_bytes())
     if any(line.split(":")[2:3] == [str(launch.uid)] for line in known.splitlines()):
@@ -205,7 +205,7 @@ def _name_user(launch: Launch) -> None:
     linux.bind(str(own), f"{launch.root}/etc/passwd")
 
 
-def _become_engine(launch: Launch) -> NoReturn:
+def _exec_engine(launch: Launch) -> NoReturn:
     os.setsid()
     if os.geteuid() == 0:
         os.setgroups([])

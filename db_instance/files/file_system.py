@@ -152,7 +152,7 @@ class FileSystem:
             setattr(inode, name, value)
         inode.ctime_ns = self._now_ns()
         self._inodes.change(inode)
-        self._inodes.settle()
+        self._inodes.end_operation()
 
     def sync(self, ino: int, *, own: bool, data_only: bool = False) -> Sync:
         """Return what to commit so that this file or directory is durable, with the names that lead to it.

@@ -21,7 +21,7 @@ _LONG: Final = 64
 _FOR_INODES: Final = 4096
 """Pages below this one, 16 MiB, are for allocations of a single page, such as an inode."""
 
-_AHEAD_MAX: Final = 64
+_RESERVED_MAX: Final = 64
 """How many growing files have reserved pages."""
 
 _TRIES: Final = 64
@@ -38,7 +38,7 @@ class FreeRuns:
     def __init__(self) -> None:
         self._runs: list[Run] = []
         """The runs in ascending order. Adjacent ones are merged."""
-        self._ahead: dict[int, int] = {}
+        self._reserved: dict[int, int] = {}
         """The runs that are reserved for growing files: the number of pages, by the first page."""
         self._long_from = 0
         """No long run begins below this page."""
@@ -63,7 +63,7 @@ class FreeRuns:
         if count == 1 and not near and self._runs:
             return [self._take_lowest()]
         found = []
-        self._give_back(near)
+        self._unreserve(near)
         page = near
         while count:
             run = self._take(count, page)
@@ -71,7 +71,7 @@ class FreeRuns:
             count -= run.length
             page = run.page + run.length
         if near:
-            self._set_aside(page)
+            self._reserve(page)
         return found
 
     def _take_lowest(self) -> Run:
@@ -84,8 +84,8 @@ class FreeRuns:
 
     def _take(self, wanted: int, near: int) -> Run:
         if not self._runs:
-            for page in list(self._ahead):
-                self._give_back(page)
+            for page in list(self._reserved):
+                self._unreserve(page)
         at = self._find(near)
         if at is None:
             near = self._choose(_LONG if near else wanted)
@@ -133,14 +133,14 @@ class FreeRuns:
         self._runs[at : at + 1] = [run for run in rest if run.length]
         return Run(PageNumber(page), taken)
 
-    def _set_aside(self, page: int) -> None:
+    def _reserve(self, page: int) -> None:
         at = self._find(page)
         if at is None:
             return
-        self._ahead[page] = self._cut_out(at, page, _LONG).length
-        if len(self._ahead) > _AHEAD_MAX:
-            self._give_back(next(iter(self._ahead)))
+        self._reserved[page] = self._cut_out(at, page, _LONG).length
+        if len(self._reserved) > _RESERVED_MAX:
+            self._unreserve(next(iter(self._reserved)))
 
-    def _give_back(self, page: int) -> None:
-        if page in self._ahead:
-            self.add(Run(PageNumber(page), self._ahead.pop(page)))
+    def _unreserve(self, page: int) -> None:
+        if page in self._reserved:
+            self.add(Run(PageNumber(page), self._reserved.pop(page)))

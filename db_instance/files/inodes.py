@@ -3,7 +3,7 @@
 The sync of any file commits every inode, directory page and bitmap that has changed since the last commit. So each commit
 is a consistent tree, and an operation on several inodes is never torn.
 
-After every _OPERATIONS_MAX operations, `settle` puts their changes into a commit that waits for the next sync. A sync takes
+After every _OPERATIONS_MAX operations, `end_operation` puts their changes into a commit that waits for the next sync. A sync takes
 the waiting commits first, in their order. Each of them contains the tree as it was after some operation.
 
 The kernel keeps its reference to a file until it is short of memory. So beyond _OBJECTS_MAX inodes, those of small,
@@ -133,7 +133,7 @@ class Inodes:
         for inode in list(self._touched.values()):
             if not (isinstance(inode.content, RegularFile) and inode.content.has_changes):
                 self.change(inode)
-                self.settle()
+                self.end_operation()
 
     def remove(self, inode: Inode) -> None:
         """Remove an inode that was deleted, released or packed."""
@@ -187,7 +187,7 @@ class Inodes:
             self.lsn = max(self.lsn, inode.content.lsn)
         self.remove(inode)
 
-    def settle(self) -> None:
+    def end_operation(self) -> None:
         """Count a finished operation. After _OPERATIONS_MAX of them, queue a commit of their changes."""
         self._operations += 1
         if self._operations >= _OPERATIONS_MAX:

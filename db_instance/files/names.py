@@ -82,7 +82,7 @@ class Names:
             inode.content = Body.of_link(target)
         self._inodes.add(inode)
         self._tree.add_name(parent, name, inode)
-        self._inodes.settle()
+        self._inodes.end_operation()
         return inode.ino
 
     def symlink(self, parent: int, name: bytes, target: bytes, uid: int, gid: int) -> int:
@@ -106,11 +106,11 @@ class Names:
         if not inode.links:
             raise OSError(errno.ENOENT, f"inode {ino} was removed")
         _check_links(inode)
-        _check_disk(inode, self._is_temporary(name))
+        _check_same_device(inode, self._is_temporary(name))
         self._tree.prepare()
         inode.links += 1
         self._tree.add_name(parent, name, inode)
-        self._inodes.settle()
+        self._inodes.end_operation()
 
     def unlink(self, parent: int, name: bytes) -> None:
         inode = self._inodes.inode(_find(self._tree.directory(parent), name).ino)
@@ -142,7 +142,7 @@ class Names:
             self._tree.remove_name(new_parent, new_name, there)
             self._tree.drop_link(there)
         self._tree.add_name(new_parent, new_name, moved)
-        self._inodes.settle()
+        self._inodes.end_operation()
 
     def forget(self, ino: int) -> None:
         """Release an inode that no program uses any more: delete it if it has no name, or else drop it from memory
@@ -153,7 +153,7 @@ class Names:
         if not inode.links:
             self._tree.prepare_deletion(inode)
             self._tree.delete(inode)
-            self._inodes.settle()
+            self._inodes.end_operation()
         elif ino not in (ROOT, ORPHANS):
             self._inodes.release(inode)
 
@@ -164,7 +164,7 @@ class Names:
             self._tree.prepare_deletion(inode)
         for inode in orphans:
             self._tree.delete(inode)
-            self._inodes.settle()
+            self._inodes.end_operation()
 
     def _new_inode(self, ino: int, mode: int, uid: int, gid: int, *, is_temporary: bool = False) -> Inode:
         now, links = self._now_ns(), 2 if stat.S_ISDIR(mode) else 1
@@ -175,7 +175,7 @@ class Names:
         self._tree.prepare()
         self._tree.remove_name(parent, name, inode)
         self._tree.drop_link(inode)
-        self._inodes.settle()
+        self._inodes.end_operation()
 
     def _check_new_name(self, parent: int, name: bytes) -> None:
         _check_name(name)
@@ -185,7 +185,7 @@ class Names:
             raise OSError(errno.ENOENT, f"directory {parent} was removed")
 
     def _check_move(self, inode: Inode, parent: int, name: bytes) -> None:
-        _check_disk(inode, self._is_temporary(name))
+        _check_same_device(inode, self._is_temporary(name))
         target = self._inodes.inode(parent)
         if not target.links:
             raise OSError(errno.ENOENT, f"directory {parent} was removed")
@@ -218,7 +218,7 @@ def _check_links(inode: Inode) -> None:
         raise OSError(errno.EMLINK, f"inode {inode.ino} has {inode.links} links")
 
 
-def _check_disk(inode: Inode, temporary: bool) -> None:
+def _check_same_device(inode: Inode, temporary: bool) -> None:
     """Raise EXDEV if a new name would make a file temporary, or permanent. Programs then copy the file instead."""
     if stat.S_ISREG(inode.mode) and inode.is_temporary != temporary:
         raise OSError(errno.EXDEV, f"the new name is on another disk than inode {inode.ino}")

@@ -39,16 +39,16 @@ class CannotMount(Exception):
 def enter_own_namespace() -> None:
     """Enter a private mount namespace. The process must not have started a thread yet."""
     try:
-        _leave_host()
+        _unshare_mounts()
     except PermissionError:
         try:
             linux.map_own_user()
-            _leave_host()
+            _unshare_mounts()
         except OSError:
             pass  # `mount` will tell the user
 
 
-def _leave_host() -> None:
+def _unshare_mounts() -> None:
     linux.unshare(linux.NEW_MOUNTS)
     linux.follow_mounts_of_host()
 

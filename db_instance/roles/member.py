@@ -20,8 +20,8 @@ from runtime.clock import until_tick
 from runtime.loops import Signal
 from volume.errors import VolumeBusy
 
-_LOOK_S: Final = 1.0
-_LOOK_SOON_S: Final = 0.05
+_POLL_S: Final = 1.0
+_FAST_POLL_S: Final = 0.05
 """How often a member that does not serve yet polls its engine for the group's state."""
 
 _ANSWER_S: Final = 3.0
@@ -52,7 +52,7 @@ class MemberWriter(Writer):
         self.left_because = ""
         self._member: MemberEngine | None = None
         self._has_entered = False
-        self._ordered = Signal()
+        self._assigned = Signal()
         super().__init__(context, assignment)
         self.volume_name = assignment.group.volume
 
@@ -65,7 +65,7 @@ class MemberWriter(Writer):
             return False
         self.outdated &= not is_next
         self.assignment = assignment.group
-        self._ordered.set()
+        self._assigned.set()
         if is_next:
             self.context.on_change()
         return True
@@ -75,10 +75,10 @@ class MemberWriter(Writer):
         context, config = self.context, self.context.config
         if context.kind.new_member is None:
             raise EngineError(f"{context.kind.name} has only one writer")
-        place, etcd_member = self.place(served, [config.sql]), (self.assignment, config.id)
+        env, membership = self.engine_environment(served, [config.sql]), (self.assignment, config.id)
         self._has_entered = False
         self.engine = self._member = context.kind.new_member(
-            place, context.programs, config.settings, context.clock, *etcd_member
+            env, context.programs, config.settings, context.clock, *membership
         )
         return self.engine
 
@@ -91,11 +91,11 @@ class MemberWriter(Writer):
         except EngineError as error:
             raise VolumeBusy(str(error)) from error
 
-    async def on_duty(self, engine: Engine) -> None:
+    async def run_while_ready(self, engine: Engine) -> None:
         assert self._member is engine
         try:
-            await self._enter(self._member)
-            await self._stay(self._member)
+            await self._bootstrap_or_join(self._member)
+            await self._monitor_group(self._member)
         except EngineError as error:
             self.left_because = str(error)
             events.warning("member.left", reason=str(error))
@@ -106,39 +106,39 @@ class MemberWriter(Writer):
             self.view, self.run_id = _OUTSIDE, ""
             self.phase = "leaving the other writers"
 
-    async def _enter(self, engine: MemberEngine) -> None:
+    async def _bootstrap_or_join(self, engine: MemberEngine) -> None:
         self.position = await engine.position()
         self.run_id = f"{self.context.rng.getrandbits(64):016x}"
-        self._show(GroupView(MemberState.WAITING))
+        self._publish(GroupView(MemberState.WAITING))
         while self.run_id not in (
             self.assignment.joins,
             self.assignment.founding and self.assignment.founding.run,
         ):
-            await self._ordered.wait()
+            await self._assigned.wait()
         self._has_entered = True
         if (founding := self.assignment.founding) and founding.run == self.run_id:
-            self._show(GroupView(MemberState.FOUNDING))
-            await engine.found(dict(founding.positions))
+            self._publish(GroupView(MemberState.FOUNDING))
+            await engine.bootstrap(dict(founding.positions))
         else:
-            self._show(GroupView(MemberState.JOINING))
+            self._publish(GroupView(MemberState.JOINING))
             await engine.join()
 
-    async def _stay(self, engine: MemberEngine) -> None:
+    async def _monitor_group(self, engine: MemberEngine) -> None:
         """Monitor the membership. Raises EngineError once the engine has left the group."""
         while True:
             view = self.view._replace(state=MemberState.UNKNOWN)
             try:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_ANSWER_S):
-                        view = await self._look(engine)
+                        view = await self._poll_group(engine)
             except EngineError:
                 self.outdated = self.view.state is MemberState.JOINING and not engine.ended.done()
                 raise
             if self.view.state is not MemberState.FOUNDING or view.state is not MemberState.JOINING:
-                self._show(view)
-            await self.context.clock.sleep(until_tick(_LOOK_S) if self.serves else _LOOK_SOON_S)
+                self._publish(view)
+            await self.context.clock.sleep(until_tick(_POLL_S) if self.serves else _FAST_POLL_S)
 
-    async def _look(self, engine: MemberEngine) -> GroupView:
+    async def _poll_group(self, engine: MemberEngine) -> GroupView:
         view = await engine.view()
         if view.state is MemberState.ONLINE:
             if self.view.state is MemberState.UNKNOWN:
@@ -150,7 +150,7 @@ class MemberWriter(Writer):
         """Check for a majority of all configured members. The engine itself counts only those that are in the group now."""
         return view.state is MemberState.ONLINE and view.reachable >= majority_of(len(self.assignment.peers))
 
-    def _show(self, view: GroupView) -> None:
+    def _publish(self, view: GroupView) -> None:
         before, served, self.view = self.view, self.serves, view
         self.phase = "ok" if self._has_majority(view) else _PHASES[view.state]
         self.outdated &= view.state is not MemberState.ONLINE

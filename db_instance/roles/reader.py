@@ -35,7 +35,7 @@ READER_LEASE_S: Final = 10.0
 """How long a reader serves clients while it reaches neither the writer nor storage. Its data may be that stale."""
 
 _RETRY_S: Final = 0.2
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 _SKIP_POLL_S: Final = 0.4
 _CHECKPOINT_S: Final = 30.0
 
@@ -45,7 +45,7 @@ _WITHDRAWAL_S: Final = 0.1
 _SKIPS_LOAD: Final = "stands by: the writer is loading data"
 
 
-class _DoesNotFollow(Exception):
+class _ReplicationStalled(Exception):
     """The reader's replication has stalled or failed, so its answers would be stale."""
 
 
@@ -61,42 +61,42 @@ class Reader(InstanceRole):
 
     def __init__(self, context: InstanceContext, assignment: Assignment) -> None:
         super().__init__(context, assignment, "opening: waiting for the writer")
-        self._orders = assignment
+        self._assignment = assignment
         self.stands_by = False
         """True if the writer's settings allow no readers, or the reader is skipping a bulk load. It can still be
         promoted."""
         self.fell_behind = ""
         """The most recent replication problem that made the reader restart."""
         self.times_behind = 0
-        self._following = ReplicationWatch()
+        self._replication_watch = ReplicationWatch()
         self._writer_rate = WriterRate()
         self._writer_allows_skipping = False
         self._upstream = Upstream(assignment.writer_sql)
-        self._news = Signal()
-        self._layer: LocalOverlay | None = None
+        self._changed = Signal()
+        self._overlay: LocalOverlay | None = None
 
     def accept(self, assignment: Assignment) -> bool:
         if assignment.writer == self.context.config.id or assignment.database.volume != self.database.volume:
             return False
         if assignment.database.standing.last_cut != self.database.standing.last_cut:
             return False
-        self._orders = assignment
+        self._assignment = assignment
         self._upstream = self._upstream._replace(address=assignment.writer_sql)
-        self._news.set()
+        self._changed.set()
         return True
 
     def note_writer_serves(self) -> None:
-        self._following.note_writer_serves(self._orders.term, self.context.clock.monotonic())
+        self._replication_watch.note_writer_serves(self._assignment.term, self.context.clock.monotonic())
 
     def check_activity(self, asked_s: float) -> None:
-        if problem := self._following.problem(self.activity, asked_s):
+        if problem := self._replication_watch.problem(self.activity, asked_s):
             self.fell_behind, self.phase = problem, f"does not follow: {problem}"
             self.times_behind += 1
-            raise _DoesNotFollow(problem)
+            raise _ReplicationStalled(problem)
 
     @property
     def private_bytes(self) -> int:
-        return self._layer.size_bytes if self._layer is not None else 0
+        return self._overlay.size_bytes if self._overlay is not None else 0
 
     @property
     def is_large(self) -> bool:
@@ -106,21 +106,23 @@ class Reader(InstanceRole):
     async def run(self) -> None:
         while True:
             try:
-                news = await self._ask_writer()
-                self.stands_by = bool(news.refuses_readers)
+                writer = await self._ask_writer()
+                self.stands_by = bool(writer.refuses_readers)
                 if self.stands_by:
-                    self.phase = f"stands by: no reader can follow a writer with {news.refuses_readers}"
-                    await self.context.clock.sleep(_LOOK_S)
+                    self.phase = f"stands by: no reader can follow a writer with {writer.refuses_readers}"
+                    await self.context.clock.sleep(_POLL_S)
                     continue
-                await self._run_on_snapshot(news.point)
+                await self._run_on_snapshot(writer.point)
                 if self.phase == _SKIPS_LOAD:
                     await self._skip_load()
                 self.phase = "opening: a new view of the volume"
-            except _DoesNotFollow as error:
+            except _ReplicationStalled as error:
                 events.warning("reader.does_not_follow", reason=str(error))
             except (VolumeError, EngineError) as error:
-                gives_way = isinstance(error, EngineError) and self.context.parameter_applier.gives_way(error)
-                if not gives_way and not isinstance(error, VolumeError | NotYet | EngineKilled):
+                falls_back = isinstance(error, EngineError) and self.context.parameter_applier.falls_back(
+                    error
+                )
+                if not falls_back and not isinstance(error, VolumeError | NotYet | EngineKilled):
                     raise
                 self.phase = f"opening: {error}"
                 await self.context.clock.sleep(_RETRY_S * self.context.rng.uniform(0.5, 1.0))
@@ -143,7 +145,7 @@ class Reader(InstanceRole):
     async def _shorten_recovery(self) -> None:
         """Ask the writer for a checkpoint, because a start on a new read snapshot replays the log since the last one."""
         try:
-            await request_checkpoint(self.context.transport, self._orders.writer_address, _CHECKPOINT_S)
+            await request_checkpoint(self.context.transport, self._assignment.writer_address, _CHECKPOINT_S)
         except VolumeError as error:
             events.warning("reader.no_checkpoint", reason=str(error))
 
@@ -151,17 +153,19 @@ class Reader(InstanceRole):
         """Run the engine on a read snapshot. Return when the engine has exited, or when the reader needs a new snapshot."""
         config, clock = self.context.config, self.context.clock
         async with ending_in_order() as stack:
-            view = await self._open_read_snapshot(point)
-            stack.enter_context(self.context.usage_counters.counting(view.traffic))
-            stack.push_async_callback(view.close)
-            view.use(self.context.local_cache)
-            start(stack, view.read(self.start_pages.recall(view.size_pages)))
-            self._layer = layer = LocalOverlay(view, config.dir, sealed=config.encryption is not None)
-            stack.callback(layer.close)
+            snapshot = await self._open_read_snapshot(point)
+            stack.enter_context(self.context.usage_counters.counting(snapshot.traffic))
+            stack.push_async_callback(snapshot.close)
+            snapshot.use(self.context.local_cache)
+            start(stack, snapshot.read(self.start_pages.recall(snapshot.size_pages)))
+            self._overlay = overlay = LocalOverlay(
+                snapshot, config.dir, encrypted=config.encryption is not None
+            )
+            stack.callback(overlay.close)
             stack.push_async_callback(self.until_engine_ended)
-            served = await stack.enter_async_context(self.mounted(layer, write_back=True))
+            served = await stack.enter_async_context(self.mounted(overlay, write_back=True))
             self.context.lease.until_s = clock.monotonic() + READER_LEASE_S
-            renewing = start(stack, self._renew(view))
+            renewing = start(stack, self._renew(snapshot))
             engine = self.new_engine(served, (config.sql,))
             stack.callback(engine.kill)  # the local overlay is discarded anyway
             start(stack, _kill_after(served.mount.write_back_failed, engine))
@@ -171,14 +175,14 @@ class Reader(InstanceRole):
             await engine.ready()
             self.context.parameter_applier.note_ready()
             await self.ask_activity(engine)
-            self.start_pages.remember(view.pages_in_memory())
-            events.info("reader.ready", lsn=view.at.lsn, sql=config.sql)
+            self.start_pages.remember(snapshot.pages_in_memory())
+            events.info("reader.ready", lsn=snapshot.at.lsn, sql=config.sql)
             self.phase = "ok"
             stack.push_async_callback(self._announce_promotion, engine)
-            large = start(stack, self._until_its_turn())
-            tuned = start(stack, self.keep_parameters_applied(engine))
+            large = start(stack, self._until_restart_due())
+            applying = start(stack, self.keep_parameters_applied(engine))
             loading = start(stack, self._until_load(engine))
-            endings = (view.ended, served.flushing, renewing, following, large, tuned, loading)
+            endings = (snapshot.ended, served.flushing, renewing, following, large, applying, loading)
             await self.watch(engine, endings)
 
     async def _announce_promotion(self, engine: Engine) -> None:
@@ -186,47 +190,49 @@ class Reader(InstanceRole):
             self.context.parameter_applier.desired.writer == self.context.config.id
             and not engine.ended.done()
         ):
-            await engine.announce()
+            await engine.announce_promotion()
 
-    async def _renew(self, view: ReadSnapshot) -> None:
+    async def _renew(self, snapshot: ReadSnapshot) -> None:
         """Renew the lease while the writer or storage answers."""
 
         async def renew() -> None:
-            await self._hear(view)
+            await self._probe(snapshot)
             self.context.lease.until_s = self.context.clock.monotonic() + READER_LEASE_S
 
-        await run_loop(renew, _LOOK_S, errors=ErrorLog("reader.hears_nobody", VolumeError))
+        await run_loop(renew, _POLL_S, errors=ErrorLog("reader.hears_nobody", VolumeError))
 
-    async def _hear(self, view: ReadSnapshot) -> None:
+    async def _probe(self, snapshot: ReadSnapshot) -> None:
         try:
             await self._ask_writer()
         except VolumeError:
-            await view.hear()
+            await snapshot.hear()
 
     async def _ask_writer(self) -> WriterState:
-        news = await ask_writer(self.context.transport, self._orders.writer_address, self.database.volume)
-        if news.last_cut != self.database.standing.last_cut:
+        writer = await ask_writer(
+            self.context.transport, self._assignment.writer_address, self.database.volume
+        )
+        if writer.last_cut != self.database.standing.last_cut:
             raise VolumeBusy("another region was promoted, and the writer does not follow it yet")
-        self._writer_rate.observe(self.context.clock.monotonic(), news.point.lsn)
-        self._writer_allows_skipping = news.allows_skipping
-        if not news.stalled:
+        self._writer_rate.observe(self.context.clock.monotonic(), writer.point.lsn)
+        self._writer_allows_skipping = writer.allows_skipping
+        if not writer.stalled:
             self.note_writer_serves()
-        self._upstream = Upstream(self._orders.writer_sql, news.login, news.position)
-        self._news.set()
-        return news
+        self._upstream = Upstream(self._assignment.writer_sql, writer.login, writer.position)
+        self._changed.set()
+        return writer
 
     async def _follow(self, engine: Engine) -> None:
         """Pass each update of the writer's state to the engine."""
         while True:
             await engine.follow(self._upstream, self.context.config.id)
-            await self._news.wait()
+            await self._changed.wait()
 
-    async def _until_its_turn(self) -> None:
+    async def _until_restart_due(self) -> None:
         """Return when this reader should restart to discard its local overlay."""
         while self.private_bytes <= 2 * PRIVATE_BYTES_MAX and not (
-            self.is_large and self._orders.renews == self.context.config.id
+            self.is_large and self._assignment.renews == self.context.config.id
         ):
-            await self.context.clock.sleep(until_tick(_LOOK_S))
+            await self.context.clock.sleep(until_tick(_POLL_S))
         events.info("reader.begins_again", private_bytes=self.private_bytes)
 
     async def _until_load(self, engine: Engine) -> None:
@@ -234,7 +240,7 @@ class Reader(InstanceRole):
         clock = self.context.clock
         skipping = LoadSkipping(clock.monotonic(), self.activity)
         while True:
-            await clock.sleep(until_tick(_LOOK_S))
+            await clock.sleep(until_tick(_POLL_S))
             is_busy = self._writer_rate.is_busy
             if is_busy and not self.activity.connections:
                 await self.refresh_activity(engine)
@@ -254,10 +260,10 @@ class Reader(InstanceRole):
         context, config = self.context, self.context.config
         volume = VolumeId(self.database.volume)
         control = VolumeControl(context.transport, config.control, config.id, config.volume)
-        view = await ReadSnapshot.open(
+        snapshot = await ReadSnapshot.open(
             control, context.clock, context.rng, point, config.az, config.cache_bytes
         )
-        if view.id != volume:
-            await view.close()
-            raise VolumeBusy(f"volume {view.id} has taken the place of volume {volume}")
-        return view
+        if snapshot.id != volume:
+            await snapshot.close()
+            raise VolumeBusy(f"volume {snapshot.id} has taken the place of volume {volume}")
+        return snapshot

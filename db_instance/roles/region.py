@@ -16,7 +16,7 @@ from runtime.logs import get_logger
 
 events = get_logger("instance")
 
-_LAG_LOOK_S: Final = 0.25
+_LAG_POLL_S: Final = 0.25
 
 
 class RegionReplication:
@@ -28,11 +28,11 @@ class RegionReplication:
         """If set, the reason why the engine must not start until the instance restarts its role."""
         self._clock = clock
         self._holds_for: tuple[str, ...] = ()
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def accept(self, region_state: RegionState) -> None:
         self.standing = region_state
-        self._news.set()
+        self._changed.set()
 
     async def prepare(self, shipping: LogShipping) -> None:
         """Call this before the engine starts. It may set `halted`."""
@@ -45,16 +45,16 @@ class RegionReplication:
         elif not self.standing.follows:
             primary_term = topology.primary_term
             await shipping.set_mark(
-                topology.mark, parts=not primary_term.begun, loses_commits=primary_term.is_undecided
+                topology.mark, diverges=not primary_term.begun, loses_commits=primary_term.is_undecided
             )
-            self._holds_for = self._guarantors()
+            self._holds_for = self._lag_limited_regions()
             await shipping.hold_commits(self._holds_for)
         elif topology.primary_term.is_undecided:
             self.halted = Progress(problem=f"waiting for {primary}, which was promoted")
         elif (
             ends := topology.divergences_since(await shipping.mark())
         ) is not None and await shipping.can_follow(ends):
-            await shipping.set_mark(topology.mark, parts=False)
+            await shipping.set_mark(topology.mark, diverges=False)
         else:
             self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")
 
@@ -67,20 +67,22 @@ class RegionReplication:
         """Make commits wait while every secondary region lags by more than `max_lag_s`. This needs no control plane."""
         recent: deque[tuple[float, str]] = deque()
         while True:
-            self._news.clear()
+            self._changed.clear()
             with suppress(EngineError):  # the engine is busy or shutting down
-                is_near = not self._guarantors() or await self._is_near(engine.shipping, recent)
-                wanted = () if is_near else self._guarantors()
+                is_within_limit = not self._lag_limited_regions() or await self._is_within_lag_limit(
+                    engine.shipping, recent
+                )
+                wanted = () if is_within_limit else self._lag_limited_regions()
                 if wanted != self._holds_for:
                     await engine.shipping.hold_commits(wanted)
                     self._holds_for = wanted
                     events.info("region.commits_wait" if wanted else "region.commits_go_on")
-            if self._guarantors() or self._holds_for:
-                await self._clock.sleep(until_tick(_LAG_LOOK_S))
+            if self._lag_limited_regions() or self._holds_for:
+                await self._clock.sleep(until_tick(_LAG_POLL_S))
             else:
-                await self._news.wait()
+                await self._changed.wait()
 
-    async def _is_near(self, shipping: LogShipping, recent: deque[tuple[float, str]]) -> bool:
+    async def _is_within_lag_limit(self, shipping: LogShipping, recent: deque[tuple[float, str]]) -> bool:
         assert self.standing.charter is not None
         now_s = self._clock.monotonic()
         recent.append((now_s, (await shipping.progress("")).position))
@@ -88,7 +90,7 @@ class RegionReplication:
             recent.popleft()
         return await shipping.is_delivered(recent[0][1])
 
-    def _guarantors(self) -> tuple[str, ...]:
+    def _lag_limited_regions(self) -> tuple[str, ...]:
         """Return the regions of which one must stay within the lag limit; empty if there is no limit."""
         region_state = self.standing
         is_limited = region_state.charter and region_state.charter.max_lag_s and not region_state.follows

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from clients.access import AccessClient
 from db_instance.assignment import Assignment, Role
-from db_instance.capacity.governor import CapacityController
+from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import (
     Activity,
@@ -60,7 +60,7 @@ class InstanceContext:
     """Called when `phase` has changed."""
     parameter_applier: ParameterApplier
     identity: Identity | None = None
-    governor: CapacityController = field(default_factory=CapacityController)
+    capacity_controller: CapacityController = field(default_factory=CapacityController)
 
 
 class InstanceRole(ABC):
@@ -119,17 +119,17 @@ class InstanceRole(ABC):
             config.cache_bytes,
             context.kind.files,
             context.new_mount,
-            sealed=config.encryption is not None,
+            encrypted=config.encryption is not None,
             write_back=write_back,
         )
 
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
         """Create a new run of the engine, which will listen on these addresses."""
-        context, place = self.context, self.place(served, addresses)
-        self.engine = context.kind.new(place, context.programs, context.config.settings, context.clock)
+        context, env = self.context, self.engine_environment(served, addresses)
+        self.engine = context.kind.new(env, context.programs, context.config.settings, context.clock)
         return self.engine
 
-    def place(self, served: ServedFiles, addresses: Iterable[str]) -> EngineEnvironment:
+    def engine_environment(self, served: ServedFiles, addresses: Iterable[str]) -> EngineEnvironment:
         context, config = self.context, self.context.config
         return EngineEnvironment(
             volume=served.mount.folder,
@@ -148,9 +148,9 @@ class InstanceRole(ABC):
             device=served.mount.device,
             abort_mount=served.mount.abort,
             key_file=config.key_file,
-            people=AccessClient(context.transport, config.control),
+            access_client=AccessClient(context.transport, config.control),
             scratch=served.scratch,
-            memory_bytes=context.governor.least_bytes,
+            memory_bytes=context.capacity_controller.least_bytes,
         )
 
     async def until_engine_ended(self) -> None:
@@ -170,10 +170,10 @@ class InstanceRole(ABC):
         """Monitor the engine until it exits or one of `others` finishes. Raises that one's error, if any."""
         context = self.context
         # Without a lease the engine is being killed, and a failover may be waiting for its exit.
-        governing = context.governor.adjust_capacity(
+        scaling = context.capacity_controller.adjust_capacity(
             lambda: self.serves and context.lease.until_s > context.clock.monotonic(), context.clock
         )
-        await until_first_ends(self._watch(engine, others), governing)
+        await until_first_ends(self._watch(engine, others), scaling)
 
     async def _watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         watched: list[asyncio.Future[Any]] = [engine.ended, *others]
@@ -213,7 +213,7 @@ class InstanceRole(ABC):
     def _count_activity(self, engine: Engine) -> None:
         follows = self.role is Role.WRITER and self.database.standing.follows
         self.context.usage_counters.take(
-            engine, self.activity, follows=follows, acus=self.context.governor.acus
+            engine, self.activity, follows=follows, acus=self.context.capacity_controller.acus
         )
 
     async def refresh_activity(self, engine: Engine) -> bool:

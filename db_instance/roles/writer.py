@@ -32,10 +32,10 @@ _OPEN_RETRY_S: Final = (0.1, 2.0)
 _STOP_S: Final = 6.0
 """How long the engine may take to shut down cleanly. Then it is killed, and the next start runs crash recovery."""
 
-_FAREWELL_S: Final = 0.5
+_DISCONNECT_S: Final = 0.5
 """How long the engine may take to close all sessions when the cluster switches to another volume."""
 
-_LOOK_S: Final = 0.01
+_POLL_S: Final = 0.01
 """How often a starting writer checks whether it has a lease."""
 
 _KILLED_S: Final = 0.5
@@ -147,7 +147,7 @@ class Writer(InstanceRole):
         while volume.answers_until_s < self.context.clock.monotonic() + LEASE_S / 2:
             if volume.fenced.done():
                 raise volume.fenced.result()
-            await self.context.clock.sleep(_LOOK_S)
+            await self.context.clock.sleep(_POLL_S)
         self.context.lease.until_s = volume.answers_until_s
 
     async def _serve(self, volume: Volume, renewing: asyncio.Future[Any]) -> None:
@@ -166,8 +166,8 @@ class Writer(InstanceRole):
             follows = self.database.standing.follows  # then the cluster endpoint routes to the primary
             endpoint = "" if follows or self._has_gateway else config.endpoint
             engine = self.new_engine(served, filter(None, (config.sql, endpoint)))
-            stack.push_async_callback(self._end, engine, volume, served)
-            if not await self._gets_ready(engine, volume):
+            stack.push_async_callback(self._stop_engine, engine, volume, served)
+            if not await self._try_start(engine, volume):
                 return
             served.mount.refuses_growth = not follows  # an error would stop the replay
             await self.ask_activity(engine)
@@ -175,13 +175,13 @@ class Writer(InstanceRole):
             events.info("instance.ready", epoch=volume.epoch, sql=config.sql)
             emptying = start(stack, empty_free_pages(volume, served.files, self.context.clock))
             steps_down = start(stack, self._steps_down.wait())
-            duty = start(stack, self.on_duty(engine))
-            tuned = start(stack, self.keep_parameters_applied(engine))
+            background = start(stack, self.run_while_ready(engine))
+            applying = start(stack, self.keep_parameters_applied(engine))
             await self.watch(
-                engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, duty, tuned)
+                engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, background, applying)
             )
 
-    async def _gets_ready(self, engine: Engine, volume: Volume) -> bool:
+    async def _try_start(self, engine: Engine, volume: Volume) -> bool:
         """Start the engine. Return False if the start has failed, but the next one may succeed."""
         parameter_applier = self.context.parameter_applier
         await parameter_applier.prepare(engine)
@@ -190,7 +190,7 @@ class Writer(InstanceRole):
             await self._start(engine, volume)
             await engine.ready()
         except EngineError as error:
-            if parameter_applier.gives_way(error):
+            if parameter_applier.falls_back(error):
                 return False
             if not isinstance(error, EngineKilled):
                 raise
@@ -222,7 +222,7 @@ class Writer(InstanceRole):
         self.upgrade = upgrade
         self.phase = f"upgrading: from {name} {upgrade.from_version} to {upgrade.to_version}"
 
-    async def on_duty(self, engine: Engine) -> None:
+    async def run_while_ready(self, engine: Engine) -> None:
         """Do the writer's background work once the engine is ready. If this returns, the engine restarts."""
         self.phase = "ok"
         await self.region.limit_lag(engine)
@@ -258,10 +258,10 @@ class Writer(InstanceRole):
     async def _until_left(self, volume: Volume) -> None:
         """Return when no older writer can answer clients, neither from this volume nor from one that the cluster used
         before."""
-        await until_first_ends(self._end_earlier_writers(), self._told_alone.wait())
+        await until_first_ends(self._fence_earlier_writers(), self._told_alone.wait())
         await self._until_alone(volume)
 
-    async def _end_earlier_writers(self) -> None:
+    async def _fence_earlier_writers(self) -> None:
         for name in self.database.before:
             before = await self._open(name)  # this fences the volume's older writer
             try:
@@ -269,13 +269,13 @@ class Writer(InstanceRole):
             finally:
                 await before.close()
 
-    async def _end(self, engine: Engine, volume: Volume, served: ServedFiles) -> None:
+    async def _stop_engine(self, engine: Engine, volume: Volume, served: ServedFiles) -> None:
         """Stop the engine. If storage is available, shut it down cleanly and make all its writes durable."""
         if volume.fenced.done() or volume.waits_for or self._handed_over:
             engine.kill()
             return
         if self._left:
-            await engine.dismiss(within_s=_FAREWELL_S)
+            await engine.disconnect_and_kill(within_s=_DISCONNECT_S)
             return
         await engine.stop(within_s=_STOP_S)
         if not engine.ended.done() or engine.ended.result().status != 0:

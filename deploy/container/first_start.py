@@ -60,9 +60,9 @@ def _create(connection: psycopg.Connection, account: Account) -> None:
 
 def _wait_for_commands() -> None:
     """Wait until the `sixfold` command works again. It learns a database's new name from the writer, a moment later."""
-    give_up_s = time.monotonic() + _NOTICE_S_MAX
+    deadline_s = time.monotonic() + _NOTICE_S_MAX
     while subprocess.run(["sixfold", "sql", "SELECT"], capture_output=True).returncode != 0:
-        if time.monotonic() > give_up_s:
+        if time.monotonic() > deadline_s:
             raise CannotStart("`sixfold sql` does not find the new database")
         time.sleep(0.1)
 

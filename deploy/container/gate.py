@@ -25,7 +25,7 @@ _IP_BIND_ADDRESS_NO_PORT: Final = 24
 _TIMEOUT_S: Final = 10.0
 """How long a new client waits for a writer: a failover takes a few seconds."""
 
-_AGAIN_S: Final = 0.1
+_RETRY_S: Final = 0.1
 
 
 class _Client(PipeEnd):
@@ -43,13 +43,13 @@ class _Client(PipeEnd):
 
     async def _join_writer(self) -> None:
         loop = asyncio.get_running_loop()
-        give_up_s = loop.time() + _TIMEOUT_S
-        while loop.time() < give_up_s and not self.closed.is_set():
+        deadline_s = loop.time() + _TIMEOUT_S
+        while loop.time() < deadline_s and not self.closed.is_set():
             try:
                 self.join(await self._connect())
                 return
             except OSError:
-                await asyncio.sleep(_AGAIN_S)
+                await asyncio.sleep(_RETRY_S)
         self.transport.close()
 
     async def _connect(self) -> PipeEnd:

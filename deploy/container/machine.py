@@ -23,9 +23,9 @@ _PASSWORD_FILE: Final = Path("/run/secrets/password")
 _WAIT_S_MAX: Final = 600.0
 """After a wait of this length the container exits, and its runtime restarts it."""
 
-_GIVE_WAY_S: Final = 20.0
+_PREVIOUS_WAIT_S: Final = 20.0
 _CONNECT_S: Final = 1.0
-_AGAIN_S: Final = 1.0
+_RETRY_S: Final = 1.0
 
 
 def main() -> NoReturn:
@@ -78,24 +78,24 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
     _until(token.exists, f"a join token in {token}")
     _until(lambda: any(map(_answers, others)), f"a control plane on {' or '.join(others)}")
     if address in machines[2:]:
-        _give_way_to(machines[machines.index(address) - 1])
+        _wait_for_previous(machines[machines.index(address) - 1])
     other = next(filter(_answers, others), others[0])
     os.execvp("sixfold", ["sixfold", "join", other, *place, "--token-file", str(token)])
 
 
-def _give_way_to(machine: str) -> None:
+def _wait_for_previous(machine: str) -> None:
     """Let the previous machine join first. Numbers are assigned in the order of arrival, so m2 and db2 are in az2
     unless it is late."""
-    give_up_s = time.monotonic() + _GIVE_WAY_S
-    while not _answers(machine, BASE_PORT) and time.monotonic() < give_up_s:
-        time.sleep(_AGAIN_S)
+    deadline_s = time.monotonic() + _PREVIOUS_WAIT_S
+    while not _answers(machine, BASE_PORT) and time.monotonic() < deadline_s:
+        time.sleep(_RETRY_S)
 
 
 def _invite_others(machines: Sequence[str]) -> NoReturn:
     """Issue a join token for each other machine that has none. This runs beside `sixfold up`."""
     missing, complaint = [each for each in machines[1:] if not (invitations.FOLDER / each).exists()], ""
     while missing:
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_S)
         try:
             if _answers(machines[0]):
                 invitations.invite(missing)
@@ -103,18 +103,18 @@ def _invite_others(machines: Sequence[str]) -> NoReturn:
         except (OSError, subprocess.CalledProcessError) as error:
             if complaint != (complaint := invitations.explain(error)):
                 print(complaint, file=sys.stderr, flush=True)
-            time.sleep(5 * _AGAIN_S)
+            time.sleep(5 * _RETRY_S)
     sys.exit()
 
 
 def _until(condition: Callable[[], bool], what: str) -> None:
-    give_up_s = time.monotonic() + _WAIT_S_MAX
+    deadline_s = time.monotonic() + _WAIT_S_MAX
     if not condition():
         print(f"Waiting for {what}.", flush=True)
     while not condition():
-        if time.monotonic() > give_up_s:
+        if time.monotonic() > deadline_s:
             sys.exit(f"sixfold: timed out after {_WAIT_S_MAX:.0f} s waiting for {what}")
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_S)
 
 
 def _answers(machine: str, port: int = BASE_PORT + CONTROL_PORTS[0]) -> bool:

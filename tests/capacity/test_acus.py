@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from db_instance.capacity.own_processes import is_ours
-from db_instance.capacity.parent_cgroup import find_home
+from db_instance.capacity.parent_cgroup import find_parent
 from launcher.data_directory import DataDirectory
 from sixfold.testing.drivers import rows
 from sixfold.testing.temporary import temporary_cluster
@@ -44,7 +44,7 @@ def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind
         if not capacity_of(cluster)["limited"]:
             assert "not limited: " in cluster.run("status")
             pytest.skip(capacity_of(cluster)["why_not"])
-        group = cgroup_of(cluster, home := find_home().folder)
+        group = cgroup_of(cluster, home := find_parent().folder)
         assert is_ours((group / "cgroup.procs").read_text().split()[0])
         with cluster.connect() as session:
             assert rows(session, BUFFERS[engine])[0][0] == 128 << 20

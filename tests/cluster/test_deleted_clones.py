@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.endpoint import GATEWAY_METRICS_PORT
-from db_instance.capacity.parent_cgroup import NoCgroup, find_home
+from db_instance.capacity.parent_cgroup import NoCgroup, find_parent
 from launcher.pids import find
 from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
@@ -73,7 +73,7 @@ def _rows(cluster, copy):
 
 def _cgroups(instance_pids):
     try:
-        folders = list(find_home().folder.glob("sixfold-*-*"))
+        folders = list(find_parent().folder.glob("sixfold-*-*"))
     except NoCgroup:
         return []
     return [each.name for each in folders if each.name.rpartition("-")[2] in instance_pids]

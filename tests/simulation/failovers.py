@@ -155,7 +155,7 @@ class FailoverWorld(UnwatchedWorld):
             mount = self.site.mounts.get(machine.folder / "volume")
             if mount is not None and mount is not judged and cache.state is CacheState.OK:
                 judged = mount
-                store = mount.store._view if isinstance(mount.store, LocalOverlay) else mount.store
+                store = mount.store._snapshot if isinstance(mount.store, LocalOverlay) else mount.store
                 if store.runs.local is cache:
                     with suppress(VolumeError):
                         await compare_with_storage(cache, store)

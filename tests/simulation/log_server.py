@@ -118,16 +118,16 @@ class LogServer:
 
     @property
     def volume(self) -> VolumeId:
-        return self._store._view.id if isinstance(self._store, LocalOverlay) else self._store.id
+        return self._store._snapshot.id if isinstance(self._store, LocalOverlay) else self._store.id
 
     # For its instance
 
     async def prepare(self, desired: DesiredParameters) -> None: ...
 
-    async def announce(self) -> None: ...
+    async def announce_promotion(self) -> None: ...
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
-        return AppliedParameters(desired.options.version)
+        return AppliedParameters(desired.parameters.version)
 
     async def initialise(self) -> None:
         await self._load()
@@ -167,7 +167,7 @@ class LogServer:
         self.kill()
         await self.ended
 
-    async def dismiss(self, *, within_s: float) -> None:
+    async def disconnect_and_kill(self, *, within_s: float) -> None:
         self.kill()
 
     def kill(self) -> None:

@@ -21,7 +21,7 @@ from volume.errors import InvalidRequest
 
 ROOT: Final = "root"
 REPLICA: Final = "sixfold_replica"
-PASSWORD_NOTE: Final = "replica-password"
+PASSWORD_FILE: Final = "replica-password"
 """The file in the data directory that holds the password of REPLICA."""
 
 ADMIN_MARK: Final = (
@@ -52,7 +52,7 @@ def first_statements(password: str, replica_password: str) -> list[str]:
     login = Login()
     accounts = {f"{login.user}@'127.0.0.0/8'": ""}
     if password:
-        accounts[f"{login.user}@'%'"] = _proof(password)
+        accounts[f"{login.user}@'%'"] = _identified_by(password)
     statements = [
         "SET collation_server = @@global.collation_server",  # the session starts with the build's default
         f"CREATE DATABASE {login.database}",
@@ -60,38 +60,38 @@ def first_statements(password: str, replica_password: str) -> list[str]:
         f"GRANT REPLICATION SLAVE, SYSTEM_USER, CONNECTION_ADMIN, GROUP_REPLICATION_STREAM ON *.* TO {REPLICA}",
         f"ALTER USER {ROOT}@localhost PASSWORD EXPIRE NEVER",
     ]
-    for account, proof in accounts.items():
-        statements += [f"CREATE USER {account} {proof}", *_rights(account)]
+    for account, identified in accounts.items():
+        statements += [f"CREATE USER {account} {identified}", *_grants(account)]
     return statements
 
 
 def password_statements(password: str) -> list[str]:
     """Return idempotent statements that admit the administrator from other machines, with this password."""
-    account, proof = f"{Login().user}@'%'", _proof(password)
+    account, identified = f"{Login().user}@'%'", _identified_by(password)
     return [
-        f"CREATE USER IF NOT EXISTS {account} {proof}",
-        f"ALTER USER {account} {proof}",
-        *_rights(account),
+        f"CREATE USER IF NOT EXISTS {account} {identified}",
+        f"ALTER USER {account} {identified}",
+        *_grants(account),
     ]
 
 
 def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
     """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names."""
-    account, proof = (
+    account, identified = (
         f"`{admin.user}`@'%'",
         f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}",
     )
-    statements = [f"CREATE USER IF NOT EXISTS {account} {proof}", *_rights(account)] if is_new else []
+    statements = [f"CREATE USER IF NOT EXISTS {account} {identified}", *_grants(account)] if is_new else []
     if is_new and admin.database:
         statements.append(f"CREATE DATABASE IF NOT EXISTS `{admin.database}`")
     return [
         *statements,
-        f"ALTER USER {account} {proof} ACCOUNT UNLOCK",
+        f"ALTER USER {account} {identified} ACCOUNT UNLOCK",
         f"ALTER USER {REPLICA} COMMENT {escape_str(admin.mark)}",
     ]
 
 
-def _proof(password: str) -> str:
+def _identified_by(password: str) -> str:
     """Return an IDENTIFIED clause with only the password's verifier.
 
     So neither sql_mode nor a character set changes the password, and no log shows it.
@@ -103,7 +103,7 @@ def _proof(password: str) -> str:
     return f"IDENTIFIED WITH caching_sha2_password AS {escape_str(verifier)} REQUIRE SSL"
 
 
-def _rights(account: str) -> list[str]:
+def _grants(account: str) -> list[str]:
     return [
         f"GRANT {_ADMINISTERING} ON *.* TO {account} WITH GRANT OPTION",
         f"REVOKE {_WRITING} ON mysql.* FROM {account}",

@@ -29,11 +29,13 @@ class MysqlParameters:
         self._chosen = frozenset(chosen)
 
     def prepare(self, desired: DesiredParameters) -> None:
-        self.in_effect = {name: value for name, value in desired.options.settings if name not in self._chosen}
+        self.in_effect = {
+            name: value for name, value in desired.parameters.settings if name not in self._chosen
+        }
 
     async def apply(self, desired: DesiredParameters, defaults: Mapping[str, str]) -> AppliedParameters:
         """Apply the changes. `defaults` has the values for settings that the parameters no longer name."""
-        options, wanted = desired.options, dict(desired.options.settings)
+        parameters, wanted = desired.parameters, dict(desired.parameters.settings)
         problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
         waiting = []
         with closing(root_session(self._folder)) as session:
@@ -47,9 +49,9 @@ class MysqlParameters:
                         problems.append(f"{name} is ignored: {error}")
                     else:
                         raise
-            if options.admin and desired.awaits_accounts:
-                await _ensure_admin(session, options.admin, makes=desired.makes_accounts)
-        return AppliedParameters(options.version, tuple(waiting), "; ".join(problems))
+            if parameters.admin and desired.awaits_accounts:
+                await _ensure_admin(session, parameters.admin, makes=desired.makes_accounts)
+        return AppliedParameters(parameters.version, tuple(waiting), "; ".join(problems))
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
         if value == self.in_effect.get(name):
@@ -57,9 +59,9 @@ class MysqlParameters:
         variable, default = ("time_zone", "SYSTEM") if name == "default_time_zone" else (name, default)
         text = default if value is None else value
         if text is None:
-            await session.ask(f"SET GLOBAL `{variable}` = DEFAULT")
+            await session.query(f"SET GLOBAL `{variable}` = DEFAULT")
         else:
-            await session.ask(f"SET GLOBAL `{variable}` = %s", _typed(text))
+            await session.query(f"SET GLOBAL `{variable}` = %s", _typed(text))
         if value is None:
             del self.in_effect[name]
         else:
@@ -79,10 +81,10 @@ async def _ensure_admin(session: SqlSession, admin: Admin, *, makes: bool) -> No
         return
     if not makes:
         raise NotYet("the writer's accounts have not arrived yet")
-    exists = await session.ask("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
+    exists = await session.query("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
     try:
         for statement in admin_statements(admin, is_new=not (exists and admin.was_made(mark))):
-            await session.ask(statement)
+            await session.query(statement)
     except SqlError as error:
         if error.number == _READ_ONLY:
             raise NotYet("this writer has not joined the others yet") from error

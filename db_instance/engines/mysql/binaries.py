@@ -38,9 +38,7 @@ class MysqlVersion(NamedTuple):
 
 OLDEST: Final = MysqlVersion(8, 4, 0)
 _TIMEOUT_S: Final = 30.0
-_COMPLAINT: Final = re.compile(
-    r"\[ERROR\] \[MY-\d+\] \[\w+\] (.*)|\[Warning\] \[MY-\d+\] \[\w+\] (option .*)"
-)
+_PROBLEM: Final = re.compile(r"\[ERROR\] \[MY-\d+\] \[\w+\] (.*)|\[Warning\] \[MY-\d+\] \[\w+\] (option .*)")
 """This also matches warnings, because MySQL only warns about a value that it has adjusted."""
 
 
@@ -106,7 +104,7 @@ def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None
     answer = subprocess.run(
         [binaries.folder / "mysqld", *words], capture_output=True, text=True, timeout=_TIMEOUT_S
     )
-    if found := _COMPLAINT.search(answer.stderr):
+    if found := _PROBLEM.search(answer.stderr):
         raise EngineError(f"--set: {found[1] or found[2]}")
     if answer.returncode != 0:
         raise EngineError(f"--set: {answer.stderr.strip()}")

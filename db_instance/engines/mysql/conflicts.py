@@ -68,15 +68,15 @@ class ApplierWatch:
         """Return the applier's delay in seconds. Call this regularly. Raises SqlError."""
         delay_s = await self._delay_s()
         if delay_s >= CONFLICT_S_MAX:
-            for row in await self._session.ask(_BLOCKERS):
+            for row in await self._session.query(_BLOCKERS):
                 with suppress(SqlError):  # the client has disconnected by itself
-                    await self._session.ask("KILL %s", row["id"])
+                    await self._session.query("KILL %s", row["id"])
                     self.disconnected += 1
                     events.warning("replication.conflict", user=row["user"], client=row["host"])
         return delay_s
 
     async def _delay_s(self) -> float:
-        rows, now_s = await self._session.ask(_POSITIONS, self._channel), self._clock.monotonic()
+        rows, now_s = await self._session.query(_POSITIONS, self._channel), self._clock.monotonic()
         if not rows:
             return 0.0
         if gtids.is_within(self._awaited, gtids.text_of(rows[0]["executed"])):

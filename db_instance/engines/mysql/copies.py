@@ -42,12 +42,12 @@ def without_federated(settings: Mapping[str, str]) -> dict[str, str]:
 
 async def abandon_replicas(data: MysqlData) -> None:
     """Choose the purged GTID when the cluster begins a new history. `refusing_old_replicas` applies it."""
-    await data.write_note(_PURGED, f"{uuid.uuid4()}:1")
+    await data.write_marker(_PURGED, f"{uuid.uuid4()}:1")
 
 
 async def refusing_old_replicas(data: MysqlData) -> list[str]:
     """Return the statements that add the purged GTID. A writer runs them at each start, before it admits clients."""
-    if not (gtid := await data.note(_PURGED)):
+    if not (gtid := await data.read_marker(_PURGED)):
         return []
     return [
         f"SET GLOBAL gtid_purged = if(gtid_subset('{gtid}', @@global.gtid_executed), '+', '+{gtid}')",

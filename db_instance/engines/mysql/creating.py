@@ -8,7 +8,7 @@ from typing import Final
 
 from db_instance.engines.data_directory import move_to_volume, output_of
 from db_instance.engines.engine import EngineEnvironment, EngineError
-from db_instance.engines.mysql.accounts import PASSWORD_NOTE, first_statements
+from db_instance.engines.mysql.accounts import PASSWORD_FILE, first_statements
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.settings import options, with_defaults
@@ -28,19 +28,19 @@ _SETTINGS: Final = {
     "innodb_extend_and_initialize": "OFF",
 }
 
-_FOR_EVER: Final = ("character_set_server", "collation_server", "lower_case_table_names")
+_FIXED_AT_CREATION: Final = ("character_set_server", "collation_server", "lower_case_table_names")
 """The user's settings that must be known when a database is created."""
 
 
-async def create_database(place: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
+async def create_database(env: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
     """Run `mysqld --initialize-insecure`, and move the result to the volume. After an interruption, call this again."""
     replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
-    statements = "".join(f"{each};\n" for each in first_statements(place.password, replica_password))
+    statements = "".join(f"{each};\n" for each in first_statements(env.password, replica_password))
     script = sandbox.folder.write("new.sql", (statements + await _time_zones(sandbox.binaries)).encode())
-    shaping = {name: value for name, value in with_defaults(chosen).items() if name in _FOR_EVER}
+    at_creation = {name: value for name, value in with_defaults(chosen).items() if name in _FIXED_AT_CREATION}
     server = [
         "mysqld",
-        *options({**sandbox.binaries.settings, **shaping, **_SETTINGS}),
+        *options({**sandbox.binaries.settings, **at_creation, **_SETTINGS}),
         "--initialize-insecure",
     ]
     try:
@@ -48,8 +48,8 @@ async def create_database(place: EngineEnvironment, sandbox: MysqlSandbox, chose
         await sandbox.run(f"rm -rf {_MADE} && {shlex.join(server)} && rm -f '{_MADE}/#innodb_redo/'*")
     finally:
         script.unlink()
-    sandbox.folder.write(f"new/{PASSWORD_NOTE}", replica_password.encode())
-    await move_to_volume(place, sandbox.folder.path / "new")
+    sandbox.folder.write(f"new/{PASSWORD_FILE}", replica_password.encode())
+    await move_to_volume(env, sandbox.folder.path / "new")
 
 
 async def _time_zones(binaries: MysqlBinaries) -> str:

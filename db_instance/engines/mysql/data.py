@@ -5,7 +5,7 @@ import uuid
 from typing import Final
 
 from db_instance.engines.data_directory import EngineDataDirectory
-from db_instance.engines.mysql.accounts import PASSWORD_NOTE
+from db_instance.engines.mysql.accounts import PASSWORD_FILE
 
 _MAGIC_BYTES: Final = 4
 _EVENT: Final = struct.Struct("<IB4xI6x")
@@ -19,11 +19,11 @@ class MysqlData(EngineDataDirectory):
 
     async def replica_password(self) -> str:
         """Return the password of the replication account; empty if there is no database yet."""
-        return (await self.read(PASSWORD_NOTE)).decode()
+        return (await self.read(PASSWORD_FILE)).decode()
 
     async def take_new_uuid(self) -> None:
         """Give the server a new UUID, so that its next GTIDs are unique among all servers and histories."""
-        await self.write_note("data/auto.cnf", f"[auto]\nserver-uuid={uuid.uuid4()}")
+        await self.write_marker("data/auto.cnf", f"[auto]\nserver-uuid={uuid.uuid4()}")
 
     async def exhaust_binary_log_numbers(self) -> None:
         """Make the next server's first binary log get the last possible number. Use this only in a reader's local

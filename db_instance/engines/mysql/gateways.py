@@ -66,20 +66,20 @@ class MysqlGatewaySupport:
         self._verifier = ""
 
     def take(self, desired: DesiredParameters) -> None:
-        self._tokens.reached_at, self._takes_tokens = desired.reached_at, desired.options.tokens
+        self._tokens.reached_at, self._takes_tokens = desired.reached_at, desired.parameters.tokens
 
     def close(self) -> None:
         self._session.close()
 
     async def login_rules(self, *, has_own_certificate: bool) -> LoginRules:
-        (row,) = await self._session.ask(
+        (row,) = await self._session.query(
             "SELECT @@max_connections AS connections, @@tls_version AS versions, @@ssl_cipher AS ciphers"
         )
         versions, ciphers = row["versions"], row["ciphers"] or ""
         return LoginRules(has_own_certificate, bool(versions), row["connections"], "", versions, ciphers)
 
     async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionDetails:
-        rows = await self._session.ask(_TRANSACTION if only_transaction else _OBSTACLES, id)
+        rows = await self._session.query(_TRANSACTION if only_transaction else _OBSTACLES, id)
         if not rows:
             return SessionDetails("a state that performance_schema does not record")
         (row,) = rows
@@ -105,7 +105,7 @@ class MysqlGatewaySupport:
         """Return the password of the accounts that use IAM tokens; empty if the token is refused."""
         marked = "SELECT 1 FROM mysql.user WHERE user = %s AND authentication_string = %s"
         reason = await self._tokens.refusal(user, token) if self._takes_tokens else "tokens are off"
-        if not reason and not await self._session.ask(marked, user, await self.token_verifier()):
+        if not reason and not await self._session.query(marked, user, await self.token_verifier()):
             reason = "the account is not IDENTIFIED WITH AWSAuthenticationPlugin"
         if reason:
             events.info("token.refused", user=user[:80], reason=reason)

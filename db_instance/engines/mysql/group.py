@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from cluster.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, majority_of
-from db_instance.engines.engine import Alone, EngineEnvironment, EngineError, GroupView
+from db_instance.engines.engine import EngineEnvironment, EngineError, GroupView, UntilSoleWriter
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
 from db_instance.engines.mysql.binaries import MysqlBinaries
@@ -83,14 +83,14 @@ class MysqlMember(Mysql):
 
     def __init__(
         self,
-        place: EngineEnvironment,
+        env: EngineEnvironment,
         binaries: MysqlBinaries,
         settings: Mapping[str, str],
         clock: Clock,
         assignment: GroupAssignment,
         id: str,
     ) -> None:
-        super().__init__(place, binaries, settings, clock)
+        super().__init__(env, binaries, settings, clock)
         self._peers = assignment.peers
         self._id = id
         self._fixed = member_settings(assignment, id)
@@ -101,7 +101,7 @@ class MysqlMember(Mysql):
         self._applier = ApplierWatch(self._server.session, clock, _APPLIER)
         self.ended.add_done_callback(lambda _: self._session.close())
 
-    async def start(self, alone: Alone) -> None:
+    async def start(self, alone: UntilSoleWriter) -> None:
         await self._server.start(self._settings, {"plugin_load": "group_replication.so", **self._fixed})
         await alone()
         await self._server.open([FORGET_SOURCE])
@@ -110,19 +110,19 @@ class MysqlMember(Mysql):
         executed = gtids.text_of(await self._session.value("@@gtid_executed"))
         return executed, gtids.count(executed)
 
-    async def found(self, positions: Mapping[str, str]) -> None:
+    async def bootstrap(self, positions: Mapping[str, str]) -> None:
         for peer in self._peers:
             if not gtids.is_within(positions.get(peer.id, gtids.NONE), (await self.position())[0]):
                 await self._fetch(peer.id, peer.sql, positions[peer.id])
-        await self._session.ask("SET GLOBAL group_replication_bootstrap_group = ON")
+        await self._session.query("SET GLOBAL group_replication_bootstrap_group = ON")
         # The plugin makes a group of one writable. The lock blocks writes until the server is read-only again.
         with closing(root_session(self._sandbox.folder)) as locking:
-            await locking.ask("FLUSH TABLES WITH READ LOCK")
+            await locking.query("FLUSH TABLES WITH READ LOCK")
             await self.join()
             while await self._session.value("@@read_only"):
                 await self.view()
                 await self._clock.sleep(_POLL_S)
-            await self._session.ask(
+            await self._session.query(
                 "SET GLOBAL super_read_only = ON, GLOBAL group_replication_bootstrap_group = OFF"
             )
 
@@ -131,32 +131,32 @@ class MysqlMember(Mysql):
         conflict with ours."""
         replication = Replication(self._session, self._clock, address, await self._data.replica_password())
         for statement in replication.first_statements:
-            await self._session.ask(statement)
+            await self._session.query(statement)
         while await self._session.value("wait_for_executed_gtid_set(%s, 1)", position):
             if (state := await replication.state()).has_stopped:
                 raise EngineError(f"it cannot fetch the last commits of {id}: {state.error}")
-        await self._session.ask(f"STOP REPLICA; {FORGET_SOURCE}")
+        await self._session.query(f"STOP REPLICA; {FORGET_SOURCE}")
         events.info("member.fetched", source=id)
 
     async def join(self) -> None:
         for channel in _CHANNELS:
             with suppress(SqlError):  # the volume has never been in a group
-                await self._session.ask(f"{FORGET_SOURCE} FOR CHANNEL %s", channel)
+                await self._session.query(f"{FORGET_SOURCE} FOR CHANNEL %s", channel)
         seeds = ",".join(each.address for each in self._peers if each.id != self._id)
-        await self._session.ask("SET GLOBAL group_replication_group_seeds = %s", seeds)
+        await self._session.query("SET GLOBAL group_replication_group_seeds = %s", seeds)
         self._entered_at = await self._session.value("now(6)")
         try:
             password = await self._data.replica_password()
-            await self._session.ask("START GROUP_REPLICATION USER = %s, PASSWORD = %s", REPLICA, password)
+            await self._session.query("START GROUP_REPLICATION USER = %s, PASSWORD = %s", REPLICA, password)
         except SqlError as error:
             raise EngineError(f"it cannot join the other writers: {await self._first_error()}") from error
 
     async def view(self) -> GroupView:
-        rows = await self._session.ask(_VIEW)
+        rows = await self._session.query(_VIEW)
         own = next((row for row in rows if row["own"]), None)
         if own is None or own["state"] not in ("ONLINE", "RECOVERING"):
             raise EngineError(f"it was expelled from the group: {await self._first_error()}")
-        await self._pace(any(row["state"] == "RECOVERING" for row in rows))
+        await self._set_flow_control(any(row["state"] == "RECOVERING" for row in rows))
         reachable = sum(row["state"] in ("ONLINE", "RECOVERING") for row in rows)
         state = MemberState.ONLINE if own["state"] == "ONLINE" else MemberState.JOINING
         return GroupView(
@@ -167,9 +167,9 @@ class MysqlMember(Mysql):
             own["conflicts"] or 0,
         )
 
-    async def _pace(self, one_joins: bool) -> None:
+    async def _set_flow_control(self, one_joins: bool) -> None:
         if (wanted := _BEHIND_MAX_WHILE_JOINING if one_joins else _BEHIND_MAX) != self._behind_max:
-            await self._session.ask(
+            await self._session.query(
                 "SET GLOBAL group_replication_flow_control_applier_threshold = %s", wanted
             )
             self._behind_max = wanted
@@ -181,13 +181,13 @@ class MysqlMember(Mysql):
 
     async def allow_writes(self, allowed: bool) -> None:
         """Read `read_only` before setting it, because the plugin also changes it."""
-        (now,) = await self._session.ask(
+        (now,) = await self._session.query(
             "SELECT @@read_only AS refuses, @@binlog_expire_logs_auto_purge AS purges"
         )
         if allowed and (now["refuses"] or not now["purges"]):
-            await self._session.ask("SET GLOBAL read_only = OFF, GLOBAL binlog_expire_logs_auto_purge = ON")
+            await self._session.query("SET GLOBAL read_only = OFF, GLOBAL binlog_expire_logs_auto_purge = ON")
         elif not allowed and not now["refuses"]:
-            await self._session.ask("SET GLOBAL super_read_only = ON")
+            await self._session.query("SET GLOBAL super_read_only = ON")
 
     async def stop(self, *, within_s: float) -> None:
         self._session.close()  # the server would wait two seconds for it
@@ -197,6 +197,6 @@ class MysqlMember(Mysql):
         """Run a query with the consistency BEFORE, which waits until the group's earlier transactions are committed
         here."""
         with closing(root_session(self._sandbox.folder)) as session:
-            await session.ask("SET group_replication_consistency = 'BEFORE'")
-            await session.ask("SELECT 1 FROM mysql.user LIMIT 1")
+            await session.query("SET group_replication_consistency = 'BEFORE'")
+            await session.query("SELECT 1 FROM mysql.user LIMIT 1")
             await self.view()  # outside the group, the query would not have waited

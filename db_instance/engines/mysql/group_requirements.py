@@ -26,5 +26,5 @@ ORDER BY 1, 2, 3 LIMIT {INCOMPATIBLE_TABLES_MAX}
 async def incompatible_tables(folder: LocalDirectory) -> list[str]:
     """Return a sentence for each problem, as in "main.visits has no primary key". Raises SqlError."""
     with closing(root_session(folder)) as session:
-        await session.ask("SET show_gipk_in_create_table_and_information_schema = ON")
-        return [f"{row['db']}.{row['name']} {row['reason']}" for row in await session.ask(_INCOMPATIBLE)]
+        await session.query("SET show_gipk_in_create_table_and_information_schema = ON")
+        return [f"{row['db']}.{row['name']} {row['reason']}" for row in await session.query(_INCOMPATIBLE)]

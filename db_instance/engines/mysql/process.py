@@ -16,7 +16,7 @@ from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import ip_addresses_of, until_free
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import TOO_MANY_CONNECTIONS, SqlError, root_session
-from db_instance.engines.mysql.settings import GATE, PLACES, options, with_defaults
+from db_instance.engines.mysql.settings import INIT_FIFO, PATHS, options, with_defaults
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.process import EngineProcess
 from runtime.cgroups import usable_cpus
@@ -32,10 +32,10 @@ _REFUSED_S: Final = 10.0
 """How long MySQL may refuse its instance's first connection."""
 
 
-def of_machine(place: EngineEnvironment) -> dict[str, str]:
+def of_machine(env: EngineEnvironment) -> dict[str, str]:
     """Return the defaults that depend on the machine's memory and CPUs."""
     return {
-        "innodb_buffer_pool_size": f"{buffer_mib(place.memory_bytes)}M",
+        "innodb_buffer_pool_size": f"{buffer_mib(env.memory_bytes)}M",
         "replica_parallel_workers": str(min(max(usable_cpus() // 2, 1), 4)),
     }
 
@@ -43,16 +43,16 @@ def of_machine(place: EngineEnvironment) -> dict[str, str]:
 class Mysqld:
     """Starts and stops one `mysqld` process, and decides when it admits clients."""
 
-    def __init__(self, place: EngineEnvironment, sandbox: MysqlSandbox, clock: Clock) -> None:
+    def __init__(self, env: EngineEnvironment, sandbox: MysqlSandbox, clock: Clock) -> None:
         self.ended: Final[asyncio.Future[EngineExit]] = asyncio.get_running_loop().create_future()
         self.session: Final = root_session(sandbox.folder)
         self.is_open = False
         """True once the server's init file, the FIFO, was closed, so that it can admit clients."""
         self.of_role: Mapping[str, str] = {}
-        self._place = place
+        self._env = env
         self._sandbox = sandbox
         self._clock = clock
-        self._gate = sandbox.folder.path / GATE
+        self._init_fifo = sandbox.folder.path / INIT_FIFO
         self._process: EngineProcess | None = None
 
     async def start(
@@ -60,19 +60,19 @@ class Mysqld:
     ) -> None:
         """Start the server, which recovers and then waits for `open`. `chosen` are the user's settings, and `fixed`
         the role's."""
-        place, folder = self._place, self._sandbox.folder
+        env, folder = self._env, self._sandbox.folder
         self.of_role = fixed
         if listens:
-            await until_free(ip_addresses_of(place.addresses), place.port)
-        self._gate.unlink(missing_ok=True)
-        os.mkfifo(self._gate, 0o600)
-        os.chown(self._gate, *place.owner)
-        identity = None if "ssl_cert" in chosen else place.identity
+            await until_free(ip_addresses_of(env.addresses), env.port)
+        self._init_fifo.unlink(missing_ok=True)
+        os.mkfifo(self._init_fifo, 0o600)
+        os.chown(self._init_fifo, *env.owner)
+        identity = None if "ssl_cert" in chosen else env.identity
         if identity is not None:
             identity.write(folder.write)
         settings = {
             "plugin_load": "",  # first, because it drops the plugins that an earlier `plugin_load_add` has named
-            **of_machine(place),
+            **of_machine(env),
             **(_CERTIFICATE if identity else {}),
             **{
                 name: folder.copy(name, value) if name in FILES else value
@@ -80,10 +80,10 @@ class Mysqld:
             },
             **self._sandbox.binaries.settings,
             **FIXED,
-            **PLACES,
-            "bind_address": ",".join(ip_addresses_of(place.addresses)),
-            "report_host": place.addresses[0],
-            "port": str(place.port),
+            **PATHS,
+            "bind_address": ",".join(ip_addresses_of(env.addresses)),
+            "report_host": env.addresses[0],
+            "port": str(env.port),
             "skip_networking": "OFF" if listens else "ON",
             # A server skips transactions that carry its own id. After a backtrack it may need its own again.
             "server_id": str(1 + secrets.randbelow(2**32 - 1)),
@@ -94,11 +94,11 @@ class Mysqld:
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
         self._process = await self._sandbox.launch(
-            script, {f"{LOCAL}/tmp": place.scratch} if place.scratch else {}
+            script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}
         )
-        self.meanwhile(self._sandbox.limit_log(self._clock))
+        self.run_in_background(self._sandbox.limit_log(self._clock))
         if identity is not None:
-            self.meanwhile(identity.keep_written(folder.write, self._reload_certificate))
+            self.run_in_background(identity.keep_written(folder.write, self._reload_certificate))
         self._process.ended.add_done_callback(self._on_ended)
         self._process.watchdog_ended.add_done_callback(self._on_watchdog_ended)
 
@@ -106,13 +106,13 @@ class Mysqld:
         while True:
             with suppress(SqlError):  # the server is still starting
                 if self.is_open:
-                    await self.session.ask("ALTER INSTANCE RELOAD TLS")
+                    await self.session.query("ALTER INSTANCE RELOAD TLS")
                     return
             await self._clock.sleep(1.0)
 
-    def meanwhile(self, chore: Coroutine[Any, Any, None]) -> None:
+    def run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a background task until the server has exited."""
-        task = asyncio.create_task(chore)
+        task = asyncio.create_task(work)
         self.ended.add_done_callback(lambda _: task.cancel())
 
     async def open(self, statements: Iterable[str]) -> None:
@@ -122,13 +122,13 @@ class Mysqld:
         """
         while not self.ended.done():
             try:
-                gate = os.open(self._gate, os.O_WRONLY | os.O_NONBLOCK)
+                fifo = os.open(self._init_fifo, os.O_WRONLY | os.O_NONBLOCK)
             except OSError as error:
                 if error.errno != errno.ENXIO:  # the server has not opened the FIFO yet
                     raise
                 await self._clock.sleep(_POLL_S)
                 continue
-            with open(gate, "w") as pipe:  # noqa: ASYNC230 (a few lines fit into a pipe)
+            with open(fifo, "w") as pipe:  # noqa: ASYNC230 (a few lines fit into a pipe)
                 pipe.write("".join(f"{each};\n" for each in statements))
             self.is_open = True
             return
@@ -138,7 +138,7 @@ class Mysqld:
         deadline_s = self._clock.monotonic() + _REFUSED_S
         while not self.ended.done():
             try:
-                await self.session.ask("DO 1")
+                await self.session.query("DO 1")
                 return
             except SqlError as error:
                 if error.number == TOO_MANY_CONNECTIONS:
@@ -146,12 +146,12 @@ class Mysqld:
                 now_s = self._clock.monotonic()
                 # Without a lease the server is killed, but its threads may need the mount's answer before they can
                 # exit.
-                if self._place.lease.until_s < now_s:
-                    raise self._sandbox.did_not_start(self._sandbox.why_ended(-signal.SIGKILL)) from error
+                if self._env.lease.until_s < now_s:
+                    raise self._sandbox.start_error(self._sandbox.describe_exit(-signal.SIGKILL)) from error
                 if now_s > deadline_s:
                     raise EngineError(f"MySQL refuses its own instance: {error}") from error
             await self._clock.sleep(_POLL_S)
-        raise self._sandbox.did_not_start(self.ended.result())
+        raise self._sandbox.start_error(self.ended.result())
 
     async def stop(self, within_s: float) -> None:
         if self._process is not None and self.is_open:
@@ -173,9 +173,9 @@ class Mysqld:
         storage.
         """
         if not watchdog.cancelled() and watchdog.result() == -signal.SIGKILL:
-            self._place.abort_mount()
+            self._env.abort_mount()
 
     def _on_ended(self, process: asyncio.Future[int]) -> None:
         self.session.close()
         if not process.cancelled():  # else the event loop is shutting down
-            self.ended.set_result(self._sandbox.why_ended(process.result()))
+            self.ended.set_result(self._sandbox.describe_exit(process.result()))

@@ -45,7 +45,7 @@ class ReplicaState(NamedTuple):
     """When the source committed the newest transaction that was applied here; 0 if there was none."""
 
 
-def following(address: str, password: str, authority: str = "", threads: str = "") -> list[str]:
+def replication_statements(address: str, password: str, authority: str = "", threads: str = "") -> list[str]:
     """Return statements that make a server replicate from another one. The password is stored in no table.
 
     `authority` is the file with the CA certificate that must have signed the source's certificate.
@@ -71,12 +71,12 @@ class Replication:
         self.password: Final = password
         self._session = session
         self._clock = clock
-        self._news = ""
+        self._last_progress = ""
         self._heard_s: float | None = None
 
     @property
     def first_statements(self) -> list[str]:
-        return [FORGET_SOURCE, *following(self.address, self.password, self._authority)]
+        return [FORGET_SOURCE, *replication_statements(self.address, self.password, self._authority)]
 
     async def follow(self, address: str) -> None:
         """Switch to a new source. The GTIDs are on the volume, so they continue at the next writer. Raises SqlError."""
@@ -84,9 +84,9 @@ class Replication:
             # One multi-statement query, so that `state` never sees the stopped thread.
             statements = [
                 "STOP REPLICA IO_THREAD",
-                *following(address, self.password, self._authority, "IO_THREAD"),
+                *replication_statements(address, self.password, self._authority, "IO_THREAD"),
             ]
-            await self._session.ask("; ".join(statements))
+            await self._session.query("; ".join(statements))
             self.address = address
 
     async def keep_running(self) -> None:
@@ -95,24 +95,29 @@ class Replication:
             await self._clock.sleep(_RETRY_S)
             with suppress(SqlError):
                 if (await self.state()).has_stopped:
-                    await self._session.ask(
-                        "; ".join(["STOP REPLICA", *following(self.address, self.password, self._authority)])
+                    await self._session.query(
+                        "; ".join(
+                            [
+                                "STOP REPLICA",
+                                *replication_statements(self.address, self.password, self._authority),
+                            ]
+                        )
                     )
 
-    async def until_repeated(self) -> None:
+    async def until_applied(self) -> None:
         """Return once everything that has been received so far is committed here. Raises SqlError."""
-        await self._session.ask(
+        await self._session.query(
             "SELECT wait_for_executed_gtid_set(received_transaction_set)"
             " FROM performance_schema.replication_connection_status WHERE channel_name = ''"
         )
 
     async def state(self) -> ReplicaState:
-        rows, now_s = await self._session.ask(_STATE), self._clock.monotonic()
+        rows, now_s = await self._session.query(_STATE), self._clock.monotonic()
         if not rows:
             return ReplicaState(False, True, "it was not set up", 0.0, 0.0, 0.0)
         row = rows[0]
-        if self._heard_s is None or row["news"] != self._news:
-            self._news, self._heard_s = row["news"], now_s
+        if self._heard_s is None or row["news"] != self._last_progress:
+            self._last_progress, self._heard_s = row["news"], now_s
         return ReplicaState(
             row["receiver"] == "ON" and bool(row["has_heard"]),
             "OFF" in (row["receiver"], row["applier"]),

@@ -18,15 +18,15 @@ class MysqlSandbox(Sandbox):
         r"\[ERROR\] \[MY-\d+\] \[\w+\] (?!Aborting|Failed to initialize|Data Dictionary init|Plugin init|Do you already)(.*)"
     )
 
-    def __init__(self, binaries: MysqlBinaries, place: EngineEnvironment) -> None:
+    def __init__(self, binaries: MysqlBinaries, env: EngineEnvironment) -> None:
         self.binaries: Final = binaries
-        self.folder: Final = LocalDirectory(place.local / "mysql", place.owner)
+        self.folder: Final = LocalDirectory(env.local / "mysql", env.owner)
         super().__init__(
             binaries.folder,
             self.folder.path,
-            place.volume,
-            place.local,
-            place.owner,
-            place.lease,
-            place.device,
+            env.volume,
+            env.local,
+            env.owner,
+            env.lease,
+            env.device,
         )

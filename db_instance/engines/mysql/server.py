@@ -9,7 +9,6 @@ from cluster.engine import EngineUpgrade, Login, LoginRules
 from cluster.mysql_settings import normal
 from db_instance.engines.engine import (
     Activity,
-    Alone,
     AppliedParameters,
     DesiredParameters,
     DisabledLink,
@@ -17,6 +16,7 @@ from db_instance.engines.engine import (
     EngineError,
     EngineKilled,
     NotYet,
+    UntilSoleWriter,
     Upstream,
 )
 from db_instance.engines.identity import AUTHORITY
@@ -33,8 +33,8 @@ from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
-from db_instance.engines.mysql.settings import CLOSE_BINARY_LOG, FOLLOWER, OF_COPY, READER, with_defaults
-from db_instance.engines.mysql.shipping import FOLLOWING, BinlogShipping, executed_by
+from db_instance.engines.mysql.settings import CLOSE_BINARY_LOG, OF_COPY, READER, SECONDARY, with_defaults
+from db_instance.engines.mysql.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
 from db_instance.engines.mysql.table_name_case import SETTING, TableNameCase
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
@@ -75,21 +75,21 @@ class Mysql:
     """One run of a MySQL server. `engine.Engine` describes the methods."""
 
     def __init__(
-        self, place: EngineEnvironment, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
+        self, env: EngineEnvironment, binaries: MysqlBinaries, settings: Mapping[str, str], clock: Clock
     ) -> None:
-        self._place = place
+        self._env = env
         self._chosen = {normal(name): value for name, value in settings.items()}
         self._of_copy: Mapping[str, str] = {}
         self._clock = clock
-        self._data = MysqlData(place.volume / "data", place.read)
+        self._data = MysqlData(env.volume / "data", env.read)
         self._name_case = TableNameCase(self._data)
-        self._sandbox = MysqlSandbox(binaries, place)
-        self._server = Mysqld(place, self._sandbox, clock)
+        self._sandbox = MysqlSandbox(binaries, env)
+        self._server = Mysqld(env, self._sandbox, clock)
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
-        self._options = MysqlParameters(self._server, self._sandbox.folder, self._chosen)
+        self._parameters = MysqlParameters(self._server, self._sandbox.folder, self._chosen)
         self.gateway_support: Final = MysqlGatewaySupport(
-            root_session(self._sandbox.folder), self._data, TokenCheck(place.key_file, place.people)
+            root_session(self._sandbox.folder), self._data, TokenCheck(env.key_file, env.access_client)
         )
         self.ended.add_done_callback(lambda _: self.gateway_support.close())
         self._replication: Replication | None = None
@@ -100,7 +100,7 @@ class Mysql:
 
     @property
     def _of_user(self) -> dict[str, str]:
-        return {**self._options.in_effect, **self._chosen}
+        return {**self._parameters.in_effect, **self._chosen}
 
     @property
     def _settings(self) -> dict[str, str]:
@@ -109,16 +109,16 @@ class Mysql:
 
     async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
-        self._options.prepare(desired)
+        self._parameters.prepare(desired)
         self.gateway_support.take(desired)
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
         self.gateway_support.take(desired)
-        applied = await self._options.apply(
-            desired, with_defaults({**of_machine(self._place), **self._of_copy})
+        applied = await self._parameters.apply(
+            desired, with_defaults({**of_machine(self._env), **self._of_copy})
         )
         return self._name_case.reported(
-            applied, {**dict(desired.options.settings), **self._chosen}.get(SETTING)
+            applied, {**dict(desired.parameters.settings), **self._chosen}.get(SETTING)
         )
 
     async def pending_upgrade(
@@ -138,9 +138,9 @@ class Mysql:
 
     async def initialise(self) -> None:
         if not await self._data.replica_password():
-            await create_database(self._place, self._sandbox, self._settings)
+            await create_database(self._env, self._sandbox, self._settings)
 
-    async def take_over(self, owner: int, histories_used: int, alone: Alone) -> None:
+    async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         """Give a clone, or a cluster after a backtrack, a new UUID, because no GTID may identify two transactions."""
         if owner:
             self._of_copy = OF_COPY
@@ -150,44 +150,47 @@ class Mysql:
             await self._data.take_new_uuid()
             if self._has_new_history:
                 await copies.abandon_replicas(self._data)
-            await self._data.write_note(_IDENTITY, f"{owner} {histories_used}")
+            await self._data.write_marker(_IDENTITY, f"{owner} {histories_used}")
 
     async def _is_new_copy(self, owner: int, histories_used: int) -> bool:
-        return f"{owner} {histories_used}" != (await self._data.note(_IDENTITY) or "0 0")
+        return f"{owner} {histories_used}" != (await self._data.read_marker(_IDENTITY) or "0 0")
 
-    async def start(self, alone: Alone) -> None:
+    async def start(self, alone: UntilSoleWriter) -> None:
         await self.shipping.forget_final_position()
-        await self._server.start(self._settings, self.shipping.leading)
+        await self._server.start(self._settings, self.shipping.primary_settings)
         await alone()
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.
-        renews = self._place.keeps_password and self.shipping.leading["rpl_semi_sync_source_enabled"] == "OFF"
+        renews = (
+            self._env.keeps_password
+            and self.shipping.primary_settings["rpl_semi_sync_source_enabled"] == "OFF"
+        )
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
         await self._server.open(
-            [FORGET_SOURCE, *refusal, *(password_statements(self._place.password) if renews else ())]
+            [FORGET_SOURCE, *refusal, *(password_statements(self._env.password) if renews else ())]
         )
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         self._is_reader = True
         await upgrading.data_version(self._data, self._sandbox.binaries)
-        if not (await self._data.note(_IDENTITY) or "0 0").startswith("0 "):
+        if not (await self._data.read_marker(_IDENTITY) or "0 0").startswith("0 "):
             self._of_copy = OF_COPY
         await self._start_replica(writer, READER)
 
     async def start_secondary(self, primary: Upstream, region: str) -> None:
         await self.shipping.forget_final_position()
         await self.shipping.recall_last_commit()
-        replication = await self._start_replica(primary, {**FOLLOWER, **FOLLOWING})
-        self._server.meanwhile(self.shipping.watch_primary(replication))
-        self._server.meanwhile(replication.keep_running())
+        replication = await self._start_replica(primary, {**SECONDARY, **SEMISYNC_REPLICA})
+        self._server.run_in_background(self.shipping.watch_primary(replication))
+        self._server.run_in_background(replication.keep_running())
 
     async def _start_replica(self, source: Upstream, role: Mapping[str, str]) -> Replication:
         password = await self._data.replica_password()
         if not password:
             raise NotYet("the volume has no MySQL database")
         await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
-        identity = self._place.identity if self._is_reader and "ssl_cert" not in self._settings else None
+        identity = self._env.identity if self._is_reader and "ssl_cert" not in self._settings else None
         authority = AUTHORITY if identity and identity.peers_have_one else ""
         self._replication = Replication(
             self._server.session, self._clock, source.address, password, authority
@@ -203,9 +206,9 @@ class Mysql:
 
     async def _executed_at_rest(self) -> str:
         """Return the volume's executed GTIDs. Only a server can recover them, so this starts one without a port."""
-        server = Mysqld(self._place, self._sandbox, self._clock)
+        server = Mysqld(self._env, self._sandbox, self._clock)
         try:
-            await server.start(self._settings, FOLLOWER, listens=False)
+            await server.start(self._settings, SECONDARY, listens=False)
             await server.open([])
             await self._name_case.learn_from_start(server)
             executed = await executed_by(server)
@@ -223,7 +226,7 @@ class Mysql:
         with suppress(SqlError):  # the next call comes within a second
             await self._replication.follow(writer.address)
 
-    async def announce(self) -> None:
+    async def announce_promotion(self) -> None:
         """Do nothing: no driver asks MySQL for the writer."""
 
     async def ready(self) -> None:
@@ -252,7 +255,7 @@ class Mysql:
     async def activity(self) -> Activity:
         # This comes first, because the next query may wait behind a blocked applier.
         delay_s = await self._applier.resolve_conflicts() if self._applier else 0.0
-        (row,) = await self._server.session.ask(_ACTIVITY)
+        (row,) = await self._server.session.query(_ACTIVITY)
         found = Activity(
             row["connections"],
             int(row["redo"]),
@@ -290,18 +293,18 @@ class Mysql:
         allow = "SET GLOBAL innodb_max_dirty_pages_pct = %s, GLOBAL innodb_max_dirty_pages_pct_lwm = %s"
         with suppress(SqlError):  # the server has exited
             if int(await session.value(_REDO)) > _SMALL_REDO_BYTES:
-                (before,) = await session.ask(
+                (before,) = await session.query(
                     "SELECT @@innodb_max_dirty_pages_pct, @@innodb_max_dirty_pages_pct_lwm"
                 )
                 try:
-                    await session.ask(allow, 0, 0)
+                    await session.query(allow, 0, 0)
                     while (
                         int(await session.value(_REDO)) > _SMALL_REDO_BYTES
                         and self._clock.monotonic() < deadline_s
                     ):
                         await self._clock.sleep(_POLL_S)
                 finally:
-                    await session.ask(allow, *before.values())
+                    await session.query(allow, *before.values())
         session.close()
 
     async def start_files(self) -> dict[str, bytes]:
@@ -312,24 +315,24 @@ class Mysql:
         if self._server.is_open:
             with suppress(EngineError, TimeoutError):
                 async with asyncio.timeout(within_s / 2):
-                    await self._end_sessions(_CLIENTS)  # their locks would block the next step
-                    await self.shipping.hand_out_all()
-                    await self._end_sessions(_ALL_OTHERS)  # the server would wait 8 s for a replica
+                    await self._kill_sessions(_CLIENTS)  # their locks would block the next step
+                    await self.shipping.send_remaining_log()
+                    await self._kill_sessions(_ALL_OTHERS)  # the server would wait 8 s for a replica
         await self._server.stop(deadline_s - self._clock.monotonic())
 
-    async def _end_sessions(self, which: str) -> None:
-        for row in await self._server.session.ask(f"SELECT id AS id {which}"):
+    async def _kill_sessions(self, which: str) -> None:
+        for row in await self._server.session.query(f"SELECT id AS id {which}"):
             with suppress(SqlError):  # the session has closed by itself
-                await self._server.session.ask("KILL %s", row["id"])
+                await self._server.session.query("KILL %s", row["id"])
 
-    async def dismiss(self, *, within_s: float) -> None:
+    async def disconnect_and_kill(self, *, within_s: float) -> None:
         """Kill the server; MySQL has no message for a session that it closes. A replica first applies what it has
         received."""
         if self._replication is not None and self._server.is_open:
             with suppress(SqlError, TimeoutError):
                 async with asyncio.timeout(within_s):
-                    await self._end_sessions(_CLIENTS)  # their locks would block the next step
-                    await self._replication.until_repeated()
+                    await self._kill_sessions(_CLIENTS)  # their locks would block the next step
+                    await self._replication.until_applied()
         self.kill()
 
     def kill(self) -> None:

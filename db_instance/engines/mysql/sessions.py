@@ -40,11 +40,11 @@ class SqlSession:
     def __init__(self, connect: Callable[[], Awaitable[Any]]) -> None:
         self._connect = connect
         self._connection: Any = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def ask(self, statement: str, *values: object) -> list[Row]:
+    async def query(self, statement: str, *values: object) -> list[Row]:
         """Run one or more statements, and return the rows of the first result. Raises SqlError."""
-        async with self._turn:
+        async with self._lock:
             try:
                 self._connection = self._connection or await self._connect()
                 async with self._connection.cursor(aiomysql.DictCursor) as cursor:
@@ -59,7 +59,7 @@ class SqlSession:
                 raise
 
     async def value(self, expression: str, *values: object) -> Any:
-        return (await self.ask(f"SELECT {expression} AS value", *values))[0]["value"]
+        return (await self.query(f"SELECT {expression} AS value", *values))[0]["value"]
 
     def close(self) -> None:
         if self._connection is not None:

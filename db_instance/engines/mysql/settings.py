@@ -11,7 +11,7 @@ from typing import Final
 from db_instance.engines.paths import DATA, LOCAL
 
 SOCKET: Final = "mysql.sock"
-GATE: Final = "run/gate"
+INIT_FIFO: Final = "run/gate"
 """A FIFO in LOCAL. The server reads statements from it after its recovery, and admits clients only when it is closed."""
 
 DEFAULTS: Final[Mapping[str, str]] = {
@@ -47,11 +47,11 @@ DEFAULTS: Final[Mapping[str, str]] = {
     "mysqlx": "OFF",
 }
 
-PLACES: Final[Mapping[str, str]] = {
+PATHS: Final[Mapping[str, str]] = {
     "datadir": DATA,
     "socket": f"{LOCAL}/run/{SOCKET}",
     "pid_file": f"{LOCAL}/run/mysqld.pid",
-    "init_file": f"{LOCAL}/{GATE}",
+    "init_file": f"{LOCAL}/{INIT_FIFO}",
     "tmpdir": f"{LOCAL}/tmp",
     "relay_log": f"{LOCAL}/tmp/relay",
     "innodb_temp_tablespaces_dir": f"{LOCAL}/tmp",
@@ -60,11 +60,11 @@ PLACES: Final[Mapping[str, str]] = {
     "slow_query_log_file": f"{LOCAL}/slow.log",
 }
 
-FOLLOWER: Final[Mapping[str, str]] = {"super_read_only": "ON", "event_scheduler": "OFF"}
+SECONDARY: Final[Mapping[str, str]] = {"super_read_only": "ON", "event_scheduler": "OFF"}
 """The fixed settings of the writer in a secondary region."""
 
 READER: Final[Mapping[str, str]] = {
-    **FOLLOWER,
+    **SECONDARY,
     # A reader's local overlay is discarded when it exits, so its changes need not reach a disk.
     "sync_binlog": "0",
     "innodb_flush_log_at_trx_commit": "0",

@@ -33,7 +33,7 @@ _ANSWER_S: Final = 3.0
 _SAMPLES_MAX: Final = 1000
 _POLL_S: Final = 0.02
 
-FOLLOWING: Final = {"plugin_load": "semisync_replica.so", "rpl_semi_sync_replica_enabled": "ON"}
+SEMISYNC_REPLICA: Final = {"plugin_load": "semisync_replica.so", "rpl_semi_sync_replica_enabled": "ON"}
 
 _SENDING: Final = f"""(SELECT count(*) FROM performance_schema.processlist
   WHERE user = '{REPLICA}' AND command LIKE 'Binlog Dump%' AND state NOT LIKE 'Source has sent all%')"""
@@ -50,7 +50,7 @@ class BinlogShipping:
         self._executed_at_rest = executed_at_rest
         self._clock = clock
         self._replication: Replication | None = None
-        self._parts = False
+        self._diverges = False
         self._holds = False
         self._others: Mapping[str, str] = {}
         self._samples: deque[tuple[float, str]] = deque(maxlen=_SAMPLES_MAX)
@@ -58,7 +58,7 @@ class BinlogShipping:
         self._complete_s = 0.0
 
     @property
-    def leading(self) -> dict[str, str]:
+    def primary_settings(self) -> dict[str, str]:
         """The settings of a server that accepts writes. Any such server may get a secondary region."""
         return {
             "plugin_load": "semisync_source.so",
@@ -67,38 +67,42 @@ class BinlogShipping:
         }
 
     async def mark(self) -> str:
-        return await self._data.note(_MARK)
+        return await self._data.read_marker(_MARK)
 
-    async def set_mark(self, mark: str, *, parts: bool, loses_commits: bool = False) -> None:
-        self._parts = parts
+    async def set_mark(self, mark: str, *, diverges: bool, loses_commits: bool = False) -> None:
+        self._diverges = diverges
         if await self.mark() != mark:
-            if parts:
+            if diverges:
                 await self._data.take_new_uuid()
-            await self._data.write_note(_MARK, mark)
+            await self._data.write_marker(_MARK, mark)
 
-    async def can_follow(self, partings: Sequence[str]) -> bool:
-        executed = await self._executed_at_rest() if partings else gtids.NONE
-        return all(gtids.is_within(executed, divergence) for divergence in partings)
+    async def can_follow(self, divergence_points: Sequence[str]) -> bool:
+        executed = await self._executed_at_rest() if divergence_points else gtids.NONE
+        return all(gtids.is_within(executed, divergence) for divergence in divergence_points)
 
     async def final_position(self) -> str:
-        return await self._data.note(_FINAL)
+        return await self._data.read_marker(_FINAL)
 
     async def forget_final_position(self) -> None:
         """Clear the stored final position. Call this before a server starts."""
         if await self.final_position():
-            await self._data.write_note(_FINAL, "")
+            await self._data.write_marker(_FINAL, "")
 
-    async def hand_out_all(self) -> None:
+    async def send_remaining_log(self) -> None:
         """On a primary that shuts down, refuse further writes, and send the rest of the log. Raises SqlError."""
         if self._others and self._replication is None:
-            await self._server.session.ask("SET GLOBAL super_read_only = ON")  # it waits for running commits
-            await self._data.write_note(_FINAL, await executed_by(self._server))
+            await self._server.session.query(
+                "SET GLOBAL super_read_only = ON"
+            )  # it waits for running commits
+            await self._data.write_marker(_FINAL, await executed_by(self._server))
             while await self._server.session.value(_SENDING):
                 await self._clock.sleep(_POLL_S)
 
     async def hold_commits(self, regions: Sequence[str]) -> None:
         if self._server.is_open:
-            await self._server.session.ask("SET GLOBAL rpl_semi_sync_source_enabled = %s", int(bool(regions)))
+            await self._server.session.query(
+                "SET GLOBAL rpl_semi_sync_source_enabled = %s", int(bool(regions))
+            )
         self._holds = bool(regions)
 
     async def keep_log(self, positions: Mapping[str, str]) -> None:
@@ -112,7 +116,7 @@ class BinlogShipping:
         executed = await executed_by(self._server)
         found = Progress(True, executed, reached=bool(awaits) and gtids.is_within(awaits, executed))
         if state is None:
-            uuid = await self._server.session.value("@@server_uuid") if self._parts else ""
+            uuid = await self._server.session.value("@@server_uuid") if self._diverges else ""
             return found._replace(parting=uuid and gtids.without(executed, uuid))
         self._note_complete(executed)
         self._complete_s = max(self._complete_s, state.applied_s)
@@ -138,7 +142,7 @@ class BinlogShipping:
             while True:
                 with suppress(SqlError, TimeoutError):
                     async with asyncio.timeout(_ANSWER_S):
-                        (row,) = await primary.ask(
+                        (row,) = await primary.query(
                             "SELECT unix_timestamp(now(6)) AS now_s, @@gtid_executed AS gtids"
                         )
                         self._samples.append((float(row["now_s"]), gtids.text_of(row["gtids"])))

@@ -14,7 +14,7 @@ from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError
 
 SETTING: Final = "lower_case_table_names"
-_NOTE: Final = "lower-case-table-names"
+_MARKER: Final = "lower-case-table-names"
 _MISMATCH: Final = re.compile(rf"Different {SETTING} settings .* data dictionary \('(\d)'\)")
 
 
@@ -26,7 +26,7 @@ class TableNameCase:
         self._value = ""
 
     async def load(self) -> None:
-        self._value = await self._data.note(_NOTE)
+        self._value = await self._data.read_marker(_MARKER)
 
     @property
     def settings(self) -> dict[str, str]:
@@ -47,7 +47,7 @@ class TableNameCase:
                 await self._store(str(await server.session.value(f"@@{SETTING}")))
 
     async def _store(self, value: str) -> None:
-        await self._data.write_note(_NOTE, value)
+        await self._data.write_marker(_MARKER, value)
         self._value = value
 
     def reported(self, applied: AppliedParameters, wanted: str | None) -> AppliedParameters:

@@ -11,7 +11,7 @@ from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import OLDEST, MysqlBinaries, MysqlVersion
 from db_instance.engines.mysql.data import MysqlData
 
-_NOTE: Final = "upgrade"
+_MARKER: Final = "upgrade"
 """A marker file. While an upgrade is unfinished, it has the target version and the snapshot's name."""
 
 
@@ -38,7 +38,7 @@ async def pending_upgrade(data: MysqlData, binaries: MysqlBinaries, *, is_copy: 
     old data."""
     if not await data.replica_password() or (old := await data_version(data, binaries)) >= binaries.version:
         return None
-    target, _, snapshot = (await data.note(_NOTE)).partition(" ")
+    target, _, snapshot = (await data.read_marker(_MARKER)).partition(" ")
     # Within a release series, such as 8.4, MySQL can also downgrade.
     is_one_way = old.series != binaries.version.series
     needs_snapshot = is_one_way and not is_copy and not target
@@ -47,11 +47,11 @@ async def pending_upgrade(data: MysqlData, binaries: MysqlBinaries, *, is_copy: 
 
 async def note_upgrade(data: MysqlData, upgrade: EngineUpgrade) -> None:
     """Record that the upgrade begins, so that the start after an interruption takes no snapshot of half-upgraded data."""
-    await data.write_note(_NOTE, f"{upgrade.to_version} {upgrade.snapshot}")
+    await data.write_marker(_MARKER, f"{upgrade.to_version} {upgrade.snapshot}")
 
 
 async def forget_upgrade(data: MysqlData) -> None:
     """Record that the upgrade is complete. Call this once a server has started."""
-    if await data.note(_NOTE):
+    if await data.read_marker(_MARKER):
         await data.run("sync mysql_upgrade_history")
-        await data.write_note(_NOTE, "")
+        await data.write_marker(_MARKER, "")

@@ -21,7 +21,7 @@ EXTENSIONS: Final = (
 """Aurora's master user may create these extensions, in addition to PostgreSQL's trusted ones."""
 
 _ADMIN_ROLE: Final = "rds_superuser"
-_RIGHTS: Final = (
+_PREDEFINED_ROLES: Final = (
     *("pg_monitor", "pg_signal_backend", "pg_checkpoint", "pg_read_all_data", "pg_write_all_data"),
     *("pg_create_subscription", "pg_use_reserved_connections", "pg_maintain"),
 )
@@ -33,16 +33,16 @@ _UNLOGGED: Final = (
 )
 
 
-async def has_accounts(session: AsyncConnection, options: ClusterParameters) -> bool:
-    if options.admin and await _mark(session) != options.admin.mark:
+async def has_accounts(session: AsyncConnection, parameters: ClusterParameters) -> bool:
+    if parameters.admin and await _mark(session) != parameters.admin.mark:
         return False
-    return not options.tokens or await _has_role(session, TOKEN_ROLE)
+    return not parameters.tokens or await _has_role(session, TOKEN_ROLE)
 
 
-async def make_accounts(session: AsyncConnection, options: ClusterParameters) -> None:
+async def make_accounts(session: AsyncConnection, parameters: ClusterParameters) -> None:
     """Create or update the roles that the parameters ask for. After an interruption, call this again."""
     await _make_role(session, TOKEN_ROLE)
-    admin = options.admin
+    admin = parameters.admin
     if admin is None or (mark := await _mark(session)) == admin.mark:
         return
     await _make_role(session, _ADMIN_ROLE)
@@ -81,9 +81,9 @@ async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
     await _make_role(session, admin.user)
     statements = [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(role, user)]
     statements += [SQL("ALTER ROLE {} CREATEDB CREATEROLE REPLICATION").format(user)]
-    for right in _RIGHTS:
-        if await _has_role(session, right):
-            statements += [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(Identifier(right), role)]
+    for predefined in _PREDEFINED_ROLES:
+        if await _has_role(session, predefined):
+            statements += [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(Identifier(predefined), role)]
     if session.info.server_version >= 16_00_00:  # before 16, CREATEROLE could grant every role
         statements += [
             SQL(f"GRANT {TOKEN_ROLE} TO {{}} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE").format(user)

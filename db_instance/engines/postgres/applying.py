@@ -21,7 +21,7 @@ from db_instance.engines.postgres.access import TOKEN_ROLE, HbaRules
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions
-from db_instance.engines.postgres.settings import configuration, is_on, of_options
+from db_instance.engines.postgres.settings import configuration, is_on, of_parameters
 from db_instance.engines.postgres.tokens import TokenServer
 from db_instance.engines.postgres.topology import as_next_writer, topology_settings
 from runtime.clock import Clock
@@ -53,7 +53,7 @@ class PostgresParameters:
 
     def __init__(
         self,
-        place: EngineEnvironment,
+        env: EngineEnvironment,
         sandbox: PostgresSandbox,
         sessions: Sessions,
         chosen: Mapping[str, str],
@@ -61,20 +61,20 @@ class PostgresParameters:
     ) -> None:
         self.at_start: dict[str, str] = {}
         """The settings that the parameters asked for at the server's start."""
-        self._tokens = TokenServer(place.key_file, place.people)
+        self._tokens = TokenServer(env.key_file, env.access_client)
         self._sandbox = sandbox
         self._sessions = sessions
         self._chosen = {name.lower() for name in chosen}
         self._clock = clock
         self._monitor = Monitor(sessions, clock)
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._desired = DesiredParameters()
         self._access = HbaRules()
         self._stamp = self._read_stamp = ""
         """The stamps of the files that were written last, and of those that the server is known to have loaded."""
 
     async def prepare(self, desired: DesiredParameters) -> None:
-        self.at_start = of_options(desired.options)
+        self.at_start = of_parameters(desired.parameters)
         self._access = HbaRules((self._sessions.hint.user,))
         await self._take(desired)
         self._read_stamp = self._write()
@@ -82,7 +82,7 @@ class PostgresParameters:
     def trusted_extensions(self) -> dict[str, Path]:
         """Return copies of control files that let the admin create the extensions, by the path at which the server
         sees them."""
-        names = admin.EXTENSIONS if self._desired.options.admin else ()
+        names = admin.EXTENSIONS if self._desired.parameters.admin else ()
         return {
             str(file): self._sandbox.folder.write(file.name, file.read_bytes() + b"\ntrusted = true\n")
             for file in self._sandbox.binaries.control_files(names)
@@ -90,18 +90,18 @@ class PostgresParameters:
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
         await self._take(desired)
-        options = desired.options
+        parameters = desired.parameters
         try:
-            async with self._turn:
-                await self._look_at_roles()
+            async with self._lock:
+                await self._read_roles()
                 await self._reload()
-            if not (options.admin or options.tokens or options.settings or self.at_start):
-                return AppliedParameters(options.version)
+            if not (parameters.admin or parameters.tokens or parameters.settings or self.at_start):
+                return AppliedParameters(parameters.version)
             async with await self._sessions.connect() as session:
-                if desired.awaits_accounts and not await admin.has_accounts(session, options):
+                if desired.awaits_accounts and not await admin.has_accounts(session, parameters):
                     if not desired.makes_accounts:
                         raise NotYet("the writer's accounts have not arrived yet")
-                    await admin.make_accounts(session, options)
+                    await admin.make_accounts(session, parameters)
                 return await self._outcome(session)
         except psycopg.Error as error:
             raise EngineError(error.diag.message_primary or str(error)) from error
@@ -111,17 +111,17 @@ class PostgresParameters:
         self._desired = as_next_writer(self._desired)
         self._write()
 
-    async def follow_roles(self) -> None:
+    async def refresh_roles(self) -> None:
         """Update pg_hba.conf if the roles that it names have changed. SQL can change them at any time."""
-        if self._access.tightens and not self._turn.locked():
-            async with self._turn:
+        if self._access.tightens and not self._lock.locked():
+            async with self._lock:
                 with suppress(psycopg.Error, EngineError):  # the next call retries
-                    await self._look_at_roles()
+                    await self._read_roles()
                     await self._reload()
 
-    async def _look_at_roles(self) -> None:
+    async def _read_roles(self) -> None:
         if self._access.tightens:
-            row = await self._monitor.ask(_ROLES, (self._access.admin,))
+            row = await self._monitor.query(_ROLES, (self._access.admin,))
             self._access = self._access._replace(
                 superusers=tuple(row.superusers), admin_uses_tokens=row.admin_uses_tokens
             )
@@ -129,23 +129,23 @@ class PostgresParameters:
             self._monitor.close()
 
     async def _take(self, desired: DesiredParameters) -> None:
-        options = desired.options
+        parameters = desired.parameters
         self._tokens.reached_at = desired.reached_at
-        bind_port = await self._tokens.port() if options.tokens else 0
+        bind_port = await self._tokens.port() if parameters.tokens else 0
         self._desired = desired
         self._access = self._access._replace(
-            admin=options.admin.user if options.admin else "",
+            admin=parameters.admin.user if parameters.admin else "",
             bind_port=bind_port,
-            needs_tls=is_on(options, "rds.force_ssl"),
+            needs_tls=is_on(parameters, "rds.force_ssl"),
         )
 
     def _write(self) -> str:
         """Write the files if they have changed, and return their stamp."""
-        options, access = self._desired.options, self._access
-        settings = {**of_options(options), **topology_settings(self._desired)}
+        parameters, access = self._desired.parameters, self._access
+        settings = {**of_parameters(parameters), **topology_settings(self._desired)}
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
         if stamp != self._stamp:
-            self._sandbox.folder.write_options(configuration({**settings, _STAMP: stamp}), access)
+            self._sandbox.folder.write_parameters(configuration({**settings, _STAMP: stamp}), access)
             self._stamp = stamp
         return stamp
 
@@ -166,16 +166,16 @@ class PostgresParameters:
             await self._clock.sleep(_POLL_S)
 
     async def _outcome(self, session: psycopg.AsyncConnection) -> AppliedParameters:
-        options = self._desired.options
-        wanted = {*of_options(options), *(["ssl"] if options.tokens else [])}
+        parameters = self._desired.parameters
+        wanted = {*of_parameters(parameters), *(["ssl"] if parameters.tokens else [])}
         rows = await (await session.execute(_SOURCES, [[*wanted, *self.at_start]])).fetchall()
-        beaten = {name: "ALTER SYSTEM" for name, _, altered in rows if altered}
-        beaten |= dict.fromkeys(self._chosen, "--set")
+        overridden = {name: "ALTER SYSTEM" for name, _, altered in rows if altered}
+        overridden |= dict.fromkeys(self._chosen, "--set")
         if await (await session.execute("SELECT 1 WHERE current_setting('ssl')::bool")).fetchone():
-            beaten.pop("ssl", None)
-        problems = [f"{by} overrides {name}" for name, by in beaten.items() if name in wanted]
-        waiting = tuple(name for name, pending, _ in rows if pending and name not in beaten)
-        return AppliedParameters(options.version, waiting, "; ".join(problems))
+            overridden.pop("ssl", None)
+        problems = [f"{by} overrides {name}" for name, by in overridden.items() if name in wanted]
+        waiting = tuple(name for name, pending, _ in rows if pending and name not in overridden)
+        return AppliedParameters(parameters.version, waiting, "; ".join(problems))
 
     def close(self) -> None:
         self._monitor.close()

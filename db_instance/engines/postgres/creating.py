@@ -15,15 +15,15 @@ from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
 
 
-async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) -> None:
+async def create_database(env: EngineEnvironment, sandbox: PostgresSandbox) -> None:
     """Run `initdb`, and move the result to the volume. After an interruption, call this again."""
     # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()
     # The volume need not store the WAL of these steps. After a switch to a new WAL file, PostgreSQL deletes the old
     # one.
     statements = f"{INSTALL}\nCREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
-    if place.password:  # PostgreSQL would take a hash-like password for a hash
-        verifier = verifier_of(EngineName.POSTGRES, place.password, os.urandom(SALT_BYTES))
+    if env.password:  # PostgreSQL would take a hash-like password for a hash
+        verifier = verifier_of(EngineName.POSTGRES, env.password, os.urandom(SALT_BYTES))
         statements += f"ALTER ROLE {login.user} PASSWORD {quote(verifier)}\n"
     script = sandbox.folder.write("new.sql", statements.encode())
     sandbox.folder.write("template.sql", f"{INSTALL}\n".encode())
@@ -31,7 +31,7 @@ async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) ->
     initdb = ["initdb", f"--pgdata={made}", f"--username={login.user}", "--encoding=UTF8", "--auth=trust"]
     # Clients wait while a promotion copies the last WAL file, so WAL files are small.
     initdb += ["--data-checksums", "--no-sync", "--no-instructions", "--wal-segsize=4"]
-    initdb += _sorting(sandbox.binaries, place.locale)
+    initdb += _locale_options(sandbox.binaries, env.locale)
     try:
         await sandbox.run(
             f"rm -rf {made} && {shlex.join(initdb)} && "
@@ -41,10 +41,10 @@ async def create_database(place: EngineEnvironment, sandbox: PostgresSandbox) ->
         )
     finally:
         script.unlink()
-    await move_to_volume(place, sandbox.folder.path / "new")
+    await move_to_volume(env, sandbox.folder.path / "new")
 
 
-def _sorting(binaries: Binaries, locale: str) -> list[str]:
+def _locale_options(binaries: Binaries, locale: str) -> list[str]:
     """Return the locale options of `initdb`.
 
     The collation must not depend on the machine's C library, or a failover to another machine would corrupt

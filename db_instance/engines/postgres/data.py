@@ -75,12 +75,14 @@ class DataDirectory(EngineDataDirectory):
 
     async def prepare_reader(self, connection: str) -> None:
         """Prepare a read snapshot of the writer's directory for a standby that replicates from the writer."""
-        belongings = " ".join(f"{folder}/*" for folder in _OF_WRITER)
-        await self.run(f"{_prepared(standby=True)} && rm -rf {belongings} && {_following(connection)}")
+        writer_files = " ".join(f"{folder}/*" for folder in _OF_WRITER)
+        await self.run(
+            f"{_prepared(standby=True)} && rm -rf {writer_files} && {_primary_conninfo_script(connection)}"
+        )
 
     async def follow(self, connection: str) -> None:
         """Set `primary_conninfo`. A running server loads the new value when it gets SIGHUP."""
-        await self.run(_following(connection))
+        await self.run(_primary_conninfo_script(connection))
 
     async def status(self) -> str:
         """Return the status in postmaster.pid: "ready" if clients are served, "standby" if the server only replays WAL."""
@@ -96,6 +98,6 @@ def _prepared(*, standby: bool) -> str:
     return f"rm -f {' '.join(_LEFTOVERS)}" + (f" && touch {_STANDBY}" if standby else "")
 
 
-def _following(connection: str) -> str:
+def _primary_conninfo_script(connection: str) -> str:
     setting = configuration({"primary_conninfo": connection})
     return f"printf %s {shlex.quote(setting)} >> {_SETTINGS}"

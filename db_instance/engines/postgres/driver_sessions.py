@@ -40,7 +40,7 @@ sessions.
 async def has_searchers(monitor: Monitor) -> bool:
     """Return True if any searcher is connected. The monitor's session stays open, so it works while the server
     refuses new ones."""
-    return (await monitor.ask(_SEARCHERS)).asked_s is not None
+    return (await monitor.query(_SEARCHERS)).asked_s is not None
 
 
 async def until_all_have_asked(monitor: Monitor, clock: Clock) -> None:
@@ -48,10 +48,10 @@ async def until_all_have_asked(monitor: Monitor, clock: Clock) -> None:
 
     A session that is silent for a second is not a searcher.
     """
-    rounds, since_s = 0, (await monitor.ask(_SEARCHERS)).now_s
+    rounds, since_s = 0, (await monitor.query(_SEARCHERS)).now_s
     while rounds < _ROUNDS:
         await clock.sleep(_ROUND_S)
-        found = await monitor.ask(_SEARCHERS)
+        found = await monitor.query(_SEARCHERS)
         if found.asked_s is None:
             return
         if found.asked_s > since_s:

@@ -28,12 +28,12 @@ class GatewayLogins:
         """`chosen` are the names of the settings of --set."""
         self._monitor = monitor
         self._is_users_own = bool({"hba_file", "ssl_cert_file"} & {name.lower() for name in chosen})
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def rules(self, user: str) -> LoginRules:
         try:
-            async with self._turn:
-                row = await self._monitor.ask(_RULES, ("" if self._is_users_own else user,))
+            async with self._lock:
+                row = await self._monitor.query(_RULES, ("" if self._is_users_own else user,))
         except psycopg.Error as error:
             raise EngineError(str(error)) from error
         return LoginRules(

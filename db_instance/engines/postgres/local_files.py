@@ -11,7 +11,7 @@ from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import DATA, LOCAL
 from db_instance.engines.postgres.access import HbaRules, tightened, usual_rules
-from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, OPTIONS_FILE, configuration, options
+from db_instance.engines.postgres.settings import DEFAULTS, HOLD_FILE, PARAMETERS_FILE, configuration, options
 from runtime.cgroups import usable_bytes
 
 
@@ -25,14 +25,14 @@ class PostgresLocalDirectory(LocalDirectory):
         self._rules = "pg_hba.conf", ""
         """The name of the HBA file, and its text before the cluster's parameters tighten it."""
 
-    def write_options(self, settings: str, access: HbaRules) -> None:
+    def write_parameters(self, settings: str, access: HbaRules) -> None:
         """Write the cluster's parameters. Call this before `write_settings`, and whenever they change."""
         self._access = access
         if access.tightens:
             self.make_certificate()
             settings += configuration({"ssl": "on"})
         self._write_rules()
-        self.write(OPTIONS_FILE, settings.encode())
+        self.write(PARAMETERS_FILE, settings.encode())
 
     def _write_rules(self) -> None:
         name, rules = self._rules
@@ -55,7 +55,9 @@ class PostgresLocalDirectory(LocalDirectory):
         """
         remote = not all(ip_address(address).is_loopback for address in addresses)
         defaults = configuration({**DEFAULTS, "shared_buffers": f"{buffer_mib(self.memory_bytes)}MB"})
-        defaults += "".join(configuration({"include_if_exists": name}) for name in (OPTIONS_FILE, HOLD_FILE))
+        defaults += "".join(
+            configuration({"include_if_exists": name}) for name in (PARAMETERS_FILE, HOLD_FILE)
+        )
         # The file on the volume contains what `initdb` has detected, such as the time zone.
         self.write("postgresql.conf", f"include = '{DATA}/postgresql.conf'\n{defaults}".encode())
         self.write("pg_ident.conf", b"")

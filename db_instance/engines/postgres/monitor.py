@@ -76,7 +76,7 @@ class Monitor:
         self._heard_s = clock.monotonic()
 
     async def of_writer(self) -> Activity:
-        row = await self.ask(_OF_WRITER)
+        row = await self.query(_OF_WRITER)
         if row.superuser and row.database:
             self._sessions.hint = Login(row.superuser, row.database)
         return Activity(
@@ -92,7 +92,7 @@ class Monitor:
         )
 
     async def of_reader(self, writer_position: int) -> Activity:
-        row, now_s = await self.ask(_OF_READER), self._clock.monotonic()
+        row, now_s = await self.query(_OF_READER), self._clock.monotonic()
         # PostgreSQL connects to the writer only when it has nothing else to replay. Until then, silence is not a
         # fault.
         if row.position != self._position or row.held_up:
@@ -120,7 +120,7 @@ class Monitor:
             else "a user promoted it manually; use `sixfold failover` to change the writer",
         )
 
-    async def ask(self, query: str, values: tuple[object, ...] = ()) -> Any:
+    async def query(self, query: str, values: tuple[object, ...] = ()) -> Any:
         """Run a query and return its first row. The query must have the column MUST_LEAVE."""
         if self._session is None:
             self._session = await self._sessions.connect()

@@ -36,7 +36,7 @@ class RecoveryCheck:
         self._last: WalPosition | None = None
 
     async def refuse_if_failed(self) -> None:
-        if failure := await self._data.note(_FAILURE):
+        if failure := await self._data.read_marker(_FAILURE):
             raise EngineError(failure)
 
     async def find_last_record(self, control: Mapping[str, str], histories_used: int) -> None:
@@ -85,7 +85,7 @@ class RecoveryCheck:
         ((file, lsn),) = await (await connection.execute(_END)).fetchall()
         end = WalPosition(int(file[:8], 16), lsn_bytes(lsn))
         if not is_replayed(self._last, end, await self._data.history(end.timeline)):
-            await self._data.write_note(
+            await self._data.write_marker(
                 _FAILURE,
                 f"PostgreSQL ended recovery before the last WAL record ({self._last}), so commits would be missing."
                 " Restore, clone or backtrack to another time",

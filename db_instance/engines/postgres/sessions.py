@@ -35,7 +35,7 @@ _BUSY: Final = ("too many clients", "connection slots", "the database system is"
 """Refusals that apply to every login. libpq gives no error code for a refused connection."""
 
 
-class DoorsClosed(psycopg.OperationalError):
+class NoLoginAccepted(psycopg.OperationalError):
     """The server has refused every role and database that the instance knows of."""
 
 
@@ -45,7 +45,7 @@ class Sessions:
     def __init__(self, folder: PostgresLocalDirectory, data: DataDirectory, port: int, major: int) -> None:
         self.hint = Login()
         """The most recent login that SQL or the writer has reported."""
-        self._door = Login(database=MAINTENANCE)
+        self._login = Login(database=MAINTENANCE)
         """The login that succeeded last."""
         self._folder = folder
         self._data = data
@@ -56,38 +56,38 @@ class Sessions:
     async def connect(self) -> psycopg.AsyncConnection:
         """Connect to any database as a superuser. Raises psycopg.OperationalError."""
         refusals: dict[Login, psycopg.OperationalError] = {}
-        async for door in self._doors():
-            if door in refusals:
+        async for login in self._logins():
+            if login in refusals:
                 continue
             try:
-                connection = await self._enter(door)
+                connection = await self._connect_as(login)
             except psycopg.OperationalError as error:
                 if refuses_everybody(error):
                     raise
-                refusals[door] = error
+                refusals[login] = error
             else:
-                self._door = door
+                self._login = login
                 return connection
-        raise DoorsClosed(str(next(iter(refusals.values()))))
+        raise NoLoginAccepted(str(next(iter(refusals.values()))))
 
     async def connect_to(self, database: str) -> psycopg.AsyncConnection:
         """Connect to one database, with the role that `connect` has found."""
-        return await self._enter(Login(self._door.user, database))
+        return await self._connect_as(Login(self._login.user, database))
 
-    async def _doors(self) -> AsyncIterator[Login]:
-        yield self._door
+    async def _logins(self) -> AsyncIterator[Login]:
+        yield self._login
         users = [self.hint.user, *await self._data.names(SUPERUSERS)]
-        databases = least_disturbing([self.hint.database, *await self._data.names(DATABASES)])
+        databases = in_connection_order([self.hint.database, *await self._data.names(DATABASES)])
         for database, user in product(databases, users):
             yield Login(user, database)
 
-    async def _enter(self, door: Login) -> psycopg.AsyncConnection:
+    async def _connect_as(self, login: Login) -> psycopg.AsyncConnection:
         with self._folder.sockets() as folder:
             return await psycopg.AsyncConnection.connect(
                 host=folder,
                 port=self._port,
-                user=door.user,
-                dbname=door.database,
+                user=login.user,
+                dbname=login.database,
                 application_name=APPLICATION,
                 options=self._options,
                 autocommit=True,
@@ -99,6 +99,6 @@ def refuses_everybody(error: psycopg.OperationalError) -> bool:
     return "FATAL" not in str(error) or any(words in str(error) for words in _BUSY)
 
 
-def least_disturbing(databases: Iterable[str]) -> list[str]:
+def in_connection_order(databases: Iterable[str]) -> list[str]:
     """Sort databases into the order in which to try them. A session in a template delays CREATE DATABASE."""
     return sorted(databases, key=lambda name: (name != MAINTENANCE, name == "template0", name == "template1"))

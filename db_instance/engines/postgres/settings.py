@@ -3,7 +3,7 @@
 Their sources, from the lowest precedence to the highest:
 
 1. DEFAULTS, in this instance's postgresql.conf.
-2. The cluster's parameters, in OPTIONS_FILE.
+2. The cluster's parameters, in PARAMETERS_FILE.
 3. ALTER SYSTEM, which is stored on the volume.
 4. --set, on the server's command line. It refuses the settings of FIXED.
 5. WRITER or READER, also on the command line.
@@ -43,13 +43,13 @@ READER: Final[Mapping[str, str]] = {
 }
 """The fixed settings of a reader. `primary_conninfo` is in postgresql.auto.conf, because it changes while the reader runs."""
 
-FOLLOWER: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
+SECONDARY: Final[Mapping[str, str]] = {**READER, "fsync": "on", "wal_retrieve_retry_interval": "500ms"}
 """The fixed settings of the writer in a secondary region."""
 
 HOLD_FILE: Final = "hold.conf"
 """The file in LOCAL with the setting that makes commits wait for another region."""
 
-OPTIONS_FILE: Final = "options.conf"
+PARAMETERS_FILE: Final = "options.conf"
 """The file in LOCAL with the cluster's parameters."""
 
 DEFAULTS: Final[Mapping[str, str]] = {
@@ -82,7 +82,7 @@ def is_on(chosen: ClusterParameters, name: str) -> bool:
     return dict(chosen.settings).get(name, "").lower() in ("1", "on", "true", "yes")
 
 
-def of_options(chosen: ClusterParameters) -> dict[str, str]:
+def of_parameters(chosen: ClusterParameters) -> dict[str, str]:
     """Return the settings of the cluster's parameters, and the PostgreSQL equivalents of Aurora's own ones."""
     logical = {"wal_level": "logical"} if is_on(chosen, "rds.logical_replication") else {}
     return {**logical, **dict(chosen.settings)}

@@ -77,34 +77,34 @@ class WalShipping:
         self._data = data
         self._sandbox = sandbox
         self._monitor = monitor
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._own_timeline = 0
         self._complete_s = 0.0
         self._has_others = False
         sandbox.folder.write(HOLD_FILE, b"")
 
     async def mark(self) -> str:
-        return (await self._data.note(_MARK)).partition(" ")[0]
+        return (await self._data.read_marker(_MARK)).partition(" ")[0]
 
     async def global_database(self) -> str:
         """Return the id of the global database that the mark belongs to."""
         return (await self.mark()).partition("/")[0]
 
-    async def set_mark(self, mark: str, *, parts: bool, loses_commits: bool = False) -> None:
+    async def set_mark(self, mark: str, *, diverges: bool, loses_commits: bool = False) -> None:
         self.loses_commits = loses_commits
         if await self.mark() != mark:
-            timeline = await self._data.last_timeline(await self._control()) + 1 if parts else 0
-            await self._data.write_note(_MARK, f"{mark} {timeline}")
-        if parts:
-            self._own_timeline = int((await self._data.note(_MARK)).split()[1])
+            timeline = await self._data.last_timeline(await self._control()) + 1 if diverges else 0
+            await self._data.write_marker(_MARK, f"{mark} {timeline}")
+        if diverges:
+            self._own_timeline = int((await self._data.read_marker(_MARK)).split()[1])
 
     async def must_diverge(self) -> bool:
         """Return True if the next start must begin a new timeline."""
         return bool(self._own_timeline) and not await self._data.history(self._own_timeline)
 
-    async def can_follow(self, partings: Sequence[str]) -> bool:
+    async def can_follow(self, divergence_points: Sequence[str]) -> bool:
         control = await self._control()
-        for divergence in partings:
+        for divergence in divergence_points:
             timeline, position = map(_number, divergence.partition(":")[::2])
             if (
                 await self._data.last_timeline(control) > timeline
@@ -132,22 +132,22 @@ class WalShipping:
     async def keep_log(self, positions: Mapping[str, str]) -> None:
         self._has_others = bool(positions)
         wanted = {slot_of(name): _number(position or "0") for name, position in positions.items()}
-        row = await self._ask(_SLOTS)
+        row = await self._query(_SLOTS)
         for slot, (kept_from, sender) in row.slots.items():
             if slot not in wanted or kept_from is None:
-                await self._ask(
+                await self._query(
                     "pg_terminate_backend(%s::int, 1000), pg_drop_replication_slot(%s)", sender, slot
                 )
                 continue
             needed = min(wanted[slot], row.position) - _MARGIN_BYTES if row.follows else 0
             needed = max(needed, row.position - _KEPT_BYTES_MAX)
             if needed > kept_from and not sender:
-                await self._ask("pg_replication_slot_advance(%s, %s)", slot, _lsn(needed))
+                await self._query("pg_replication_slot_advance(%s, %s)", slot, _lsn(needed))
         for slot in wanted.keys() - row.slots.keys():
-            await self._ask("pg_create_physical_replication_slot(%s, true)", slot)
+            await self._query("pg_create_physical_replication_slot(%s, true)", slot)
 
     async def progress(self, awaits: str) -> Progress:
-        row = await self._ask(_PROGRESS)
+        row = await self._query(_PROGRESS)
         found = Progress(True, str(row.position), reached=bool(awaits) and row.position >= _number(awaits))
         if not row.follows:
             return found._replace(parting=await self._divergence())
@@ -162,7 +162,7 @@ class WalShipping:
         )
 
     async def is_delivered(self, position: str) -> bool:
-        slots = (await self._ask(_SLOTS)).slots
+        slots = (await self._query(_SLOTS)).slots
         return any((received or 0) >= _number(position) for received, _ in slots.values())
 
     async def hold_commits(self, regions: Sequence[str]) -> None:
@@ -170,7 +170,7 @@ class WalShipping:
         settings = {"synchronous_standby_names": f"ANY 1 ({names})"} if regions else {}
         self._sandbox.folder.write(HOLD_FILE, configuration(settings).encode())
         if self.server_runs:
-            await self._ask("pg_reload_conf()")
+            await self._query("pg_reload_conf()")
 
     def close(self) -> None:
         self._monitor.close()
@@ -184,12 +184,12 @@ class WalShipping:
     async def _control(self) -> dict[str, str]:
         return await self._data.control_data(self._sandbox.binaries)
 
-    async def _ask(self, columns: str, *values: object) -> Any:
+    async def _query(self, columns: str, *values: object) -> Any:
         """Run a query. Without other regions no further one follows, so the session is then closed."""
         leaves = MUST_LEAVE if self._has_others else "true AS must_leave"
         try:
-            async with self._turn:
-                return await self._monitor.ask(f"SELECT {leaves}, {columns}", values)
+            async with self._lock:
+                return await self._monitor.query(f"SELECT {leaves}, {columns}", values)
         except psycopg.Error as error:
             raise EngineError(str(error)) from error
 

@@ -8,11 +8,11 @@ from db_instance.engines.paths import DATA
 from db_instance.engines.postgres.catalog_files import DATABASES
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.sandbox import PostgresSandbox
-from db_instance.engines.postgres.sessions import least_disturbing
+from db_instance.engines.postgres.sessions import in_connection_order
 from db_instance.engines.postgres.settings import WRITER, own_session
 
 
-async def run_alone(
+async def run_single_user(
     sandbox: PostgresSandbox, data: DataDirectory, chosen: Mapping[str, str], line: str
 ) -> None:
     """Recover, run one line of SQL in any database, and shut down cleanly. Raises EngineError."""
@@ -21,7 +21,7 @@ async def run_alone(
     single = ["postgres", "--single", "-D", DATA, *sandbox.folder.write_settings((), 1, chosen, fixed), "--"]
     failure, tried = EngineError("the volume has no database"), set[str]()
     # An attempt with an outdated name still runs recovery. Afterwards the files have the current names.
-    while untried := [name for name in least_disturbing(await data.names(DATABASES)) if name not in tried]:
+    while untried := [name for name in in_connection_order(await data.names(DATABASES)) if name not in tried]:
         tried.add(untried[0])
         session = f"echo {shlex.quote(line)} | {shlex.join([*single, untried[0]])} >/dev/null"
         try:

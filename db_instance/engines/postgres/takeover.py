@@ -63,14 +63,14 @@ class Takeover:
         return (*self._disabled[:_REPORTED_MAX], rest)
 
     async def was_copied(self) -> bool:
-        return bool(await self._data.note(_OWNER))
+        return bool(await self._data.read_marker(_OWNER))
 
     async def note_secondary(self) -> None:
         """Record that the volume belongs to a secondary region. Call this before it replicates."""
-        if await self._data.note(_PENDING) != (followed := await self._followed()):
-            await self._data.write_note(_PENDING, followed)
-        if await self._data.note(_RECORD):
-            await self._data.write_note(_RECORD, "")
+        if await self._data.read_marker(_PENDING) != (followed := await self._followed()):
+            await self._data.write_marker(_PENDING, followed)
+        if await self._data.read_marker(_RECORD):
+            await self._data.write_marker(_RECORD, "")
 
     async def _followed(self) -> str:
         return _FOLLOWED + await self._shipping.global_database()
@@ -78,7 +78,7 @@ class Takeover:
     async def plan(self, owner: int, histories_used: int) -> bool:
         """Determine what this start must do, without changing anything. Return True if the cluster is a copy of
         another one."""
-        noted, self._pending = await self._data.note(_OWNER), await self._data.note(_PENDING)
+        noted, self._pending = await self._data.read_marker(_OWNER), await self._data.read_marker(_PENDING)
         if owner and noted != str(owner):
             self.new_owner = str(owner)
         elif self._pending.startswith(_FOLLOWED) and self._pending != await self._followed():
@@ -86,7 +86,7 @@ class Takeover:
         has_gap = self._pending == _BACKTRACKED or self._shipping.loses_commits
         self.stops_subscriptions = bool(self.new_owner) or has_gap
         self._key = f"{owner} {histories_used}"
-        record = json.loads(await self._data.note(_RECORD) or "{}")
+        record = json.loads(await self._data.read_marker(_RECORD) or "{}")
         self._disabled = [DisabledLink(**each) for each in record.get(self._key, ())]
         return bool(owner) or _LEFT in (noted, self.new_owner)
 
@@ -101,7 +101,7 @@ class Takeover:
         shows it."""
         if not self.new_owner:
             await self._record(await self._slots())
-            await self._data.write_note(_PENDING, _BACKTRACKED)
+            await self._data.write_marker(_PENDING, _BACKTRACKED)
             self._pending, self.stops_subscriptions = _BACKTRACKED, True
 
     async def disable_links(self) -> None:
@@ -117,9 +117,9 @@ class Takeover:
     async def complete(self) -> None:
         """Record that the takeover is complete. Call this after `disable_links`, once no subscription has a worker."""
         if self.new_owner:
-            await self._data.write_note(_OWNER, self.new_owner)
+            await self._data.write_marker(_OWNER, self.new_owner)
         if self._pending:
-            await self._data.write_note(_PENDING, "")
+            await self._data.write_marker(_PENDING, "")
             self._pending = ""
 
     async def _disable_in(self, database: str) -> None:
@@ -151,7 +151,7 @@ class Takeover:
         """Record links before they are disabled: after an interruption, they could not be found any more."""
         if new := [each for each in found if each not in self._disabled]:
             record = {self._key: [each._asdict() for each in (*self._disabled, *new)]}
-            await self._data.write_note(_RECORD, json.dumps(record))
+            await self._data.write_marker(_RECORD, json.dumps(record))
             self._disabled += new
             for each in new:
                 events.info("copy.disabled", **each._asdict())

@@ -54,7 +54,7 @@ _FOR_DRIVERS: Final = " ".join(_OBJECTS.split())
 INSTALL: Final = f"{_FOR_DRIVERS}; {SESSION_FUNCTIONS}"
 """All statements on one line, for single-user mode."""
 
-_UNDISTURBING: Final = "SET lock_timeout = '200ms'; SET session_replication_role = replica"
+_LOW_IMPACT: Final = "SET lock_timeout = '200ms'; SET session_replication_role = replica"
 """With these settings, clients do not queue behind this session, and users' event triggers do not fire."""
 
 
@@ -110,7 +110,7 @@ async def _install(sessions: Sessions, database: str) -> None:
     async with await sessions.connect_to(database) as session:
         found = await session.execute("SELECT 1 WHERE to_regproc('pg_catalog.aurora_replica_status') IS NULL")
         if await found.fetchone():
-            await session.execute(f"{_UNDISTURBING}; {_FOR_DRIVERS}")
+            await session.execute(f"{_LOW_IMPACT}; {_FOR_DRIVERS}")
         found = await session.execute("SELECT 1 FROM pg_language WHERE lanname = 'plpgsql'")
         if await found.fetchone():  # else the sessions of this database cannot move
-            await session.execute(f"{_UNDISTURBING}; SET allow_system_table_mods = on; {SESSION_FUNCTIONS}")
+            await session.execute(f"{_LOW_IMPACT}; SET allow_system_table_mods = on; {SESSION_FUNCTIONS}")

@@ -7,7 +7,7 @@ from cluster.parameters import checked_settings, new_admin
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.access import HbaRules, tightened
 from db_instance.log_files import list_logs, read_log
-from db_instance.parameter_applier import sort_out
+from db_instance.parameter_applier import split_valid
 from volume.errors import InvalidRequest
 
 POSTGRES, MYSQL = EngineName.POSTGRES, EngineName.MYSQL
@@ -57,7 +57,7 @@ def test_only_the_bad_settings_are_left_out():
         if "bad" in settings.values():
             raise EngineError("--set: no good")
 
-    good, refusals = sort_out(check, (("a", "1"), ("b", "bad"), ("c", "3"), ("d", "bad"), ("e", "5")))
+    good, refusals = split_valid(check, (("a", "1"), ("b", "bad"), ("c", "3"), ("d", "bad"), ("e", "5")))
     assert good == (("a", "1"), ("c", "3"), ("e", "5"))
     assert refusals == ["b is ignored: no good", "d is ignored: no good"]
 

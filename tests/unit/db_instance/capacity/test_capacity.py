@@ -4,7 +4,7 @@ import pytest
 
 from db_instance.capacity.cgroup import Cgroup, Pressure
 from db_instance.capacity.parent_cgroup import ParentCgroup
-from db_instance.capacity.rule import CapacityPolicy, Demand
+from db_instance.capacity.policy import CapacityPolicy, Demand
 from volume.limits import GIB
 
 IDLE = Demand(0.0)

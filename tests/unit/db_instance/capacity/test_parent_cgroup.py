@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from db_instance.capacity.own_processes import is_ours, names_sixfold
-from db_instance.capacity.parent_cgroup import SERVICES, NoCgroup, ParentCgroup, find_home, prepare_home
+from db_instance.capacity.parent_cgroup import SERVICES, NoCgroup, ParentCgroup, find_parent, prepare_parent
 
 
 def proc_with(folder, cgroups, *mounts):
@@ -42,9 +42,9 @@ def test_version_1_is_found_beside_an_empty_version_2_and_in_a_container(tmp_pat
         "/ /c/cpuset rw - cgroup cgroup rw,cpuset",
         "/docker/7 /c/cpu ro shared:1 - cgroup cgroup rw,cpu,cpuacct",
     )
-    assert (str(find_home(proc).folder), find_home(proc).version) == ("/c/cpu/inner", 1)
+    assert (str(find_parent(proc).folder), find_parent(proc).version) == ("/c/cpu/inner", 1)
     with pytest.raises(NoCgroup, match="mounted"):
-        find_home(proc_with(tmp_path, "0::/../outside\n", "/ /c rw - cgroup2 cgroup2 rw"))
+        find_parent(proc_with(tmp_path, "0::/../outside\n", "/ /c rw - cgroup2 cgroup2 rw"))
 
 
 @pytest.mark.parametrize("controllers", ["cpu io memory", "cpu"])
@@ -52,13 +52,13 @@ def test_controllers_that_are_handed_down_are_taken_as_they_are_also_from_the_le
     proc, own = version_2(tmp_path, subtree_control=controllers, procs="1")
     for path in ("own", f"own/{SERVICES}"):
         (proc / "cgroup").write_text(f"0::/{path}\n")
-        assert prepare_home(proc) == ParentCgroup(own, 2, "memory" in controllers)
+        assert prepare_parent(proc) == ParentCgroup(own, 2, "memory" in controllers)
 
 
 def test_own_processes_move_into_the_leaf_and_then_the_controllers_are_handed_down(tmp_path, ours):
     proc, own = version_2(tmp_path, procs=ours[1])
     (own / SERVICES).mkdir()
-    prepare_home(proc)
+    prepare_parent(proc)
     assert (own / SERVICES / "cgroup.procs").read_text() == ours[1]
     assert (own / "cgroup.subtree_control").read_text() == "+cpu +memory"
     assert (own / SERVICES / "cpu.weight").read_text() == "1000"
@@ -80,7 +80,7 @@ def test_a_cgroup_that_is_not_ours_alone_stays_unchanged(tmp_path, ours, files, 
     files = {key: text and text.format(ours=ours[0], other=os.getpid()) for key, text in files.items()}
     proc, own = version_2(tmp_path, **files)
     with pytest.raises(NoCgroup, match=why):
-        prepare_home(proc)
+        prepare_parent(proc)
     assert not (own / SERVICES).exists() and not (own / "cgroup.subtree_control").read_text()
 
 

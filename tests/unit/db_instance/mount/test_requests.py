@@ -29,7 +29,7 @@ class Kernel:
 
     def ask(self, operation: Operation, node: int, body: bytes = b"", thread: int = WRITER) -> bytes:
         header = Header(40 + len(body), operation, 1, node, 0, 0, thread)
-        self.requests.thread_goes_on(header)
+        self.requests.on_next_request(header)
         if operation == Operation.READ:
             return b""  # the server answers it
         method = self.requests.methods[operation]

@@ -9,7 +9,7 @@ from cluster.capacity import ACU_STEP, BYTES_PER_ACU, CORES_PER_ACU
 _FULL: Final = 0.8
 """An engine that uses more than this fraction of its capacity gets more."""
 _THROTTLED: Final = 0.1
-_MEMORY_S: Final = 30.0
+_HISTORY_S: Final = 30.0
 """Capacity does not fall below the highest demand within this time."""
 _DOWN_EVERY_S: Final = 5.0
 _DOWN_BY: Final = 0.1
@@ -49,7 +49,7 @@ class CapacityPolicy:
         is_short = load.need > self.acus or load.throttled > _THROTTLED or load.lacks_cache
         # A throttled engine needs more than it uses.
         self._needs.append((now_s, max(load.need, self.acus + ACU_STEP) if is_short else load.need))
-        while self._needs[0][0] <= now_s - _MEMORY_S:
+        while self._needs[0][0] <= now_s - _HISTORY_S:
             self._needs.popleft()
         wanted = self.acus
         if is_short:

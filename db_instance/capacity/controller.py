@@ -1,4 +1,4 @@
-"""Measures the engine once a second, and sets its limits as the policy in rule.py decides.
+"""Measures the engine once a second, and sets its limits as policy.py decides.
 
 Only the engine is limited, and only while it serves clients, so its start, recovery and shutdown run at full speed.
 The instance, with its mount and its lease, and the watchdog stay outside the cgroup.
@@ -13,8 +13,8 @@ from typing import Final
 
 from cluster.capacity import ACU_STEP, BYTES_PER_ACU, Capacity
 from db_instance.capacity.cgroup import PERIOD_US, Cgroup, Pressure
-from db_instance.capacity.parent_cgroup import NoCgroup, ParentCgroup, prepare_home
-from db_instance.capacity.rule import CapacityPolicy, Demand
+from db_instance.capacity.parent_cgroup import NoCgroup, ParentCgroup, prepare_parent
+from db_instance.capacity.policy import CapacityPolicy, Demand
 from runtime.cgroups import usable_bytes
 from runtime.clock import Clock
 from runtime.logs import get_logger
@@ -22,15 +22,15 @@ from runtime.processor_time import engine_cpu_s, engine_processes
 
 events = get_logger("instance")
 
-_LOOK_S: Final = 1.0
-_AGAIN_S: Final = 10.0
+_POLL_S: Final = 1.0
+_RETRY_S: Final = 10.0
 """How often the controller retries if it could not limit the engine. Another program may have left the cgroup meanwhile."""
 
 
 class CapacityController:
     """The control loop that keeps an engine's cgroup limits at the capacity that its load needs."""
 
-    def __init__(self, instance: str = "", find: Callable[[], ParentCgroup] = prepare_home) -> None:
+    def __init__(self, instance: str = "", find: Callable[[], ParentCgroup] = prepare_parent) -> None:
         """`instance` is a string that is unique among the instances on this machine."""
         self.limited = ""
         """The resources that are limited: "cpu and memory", "cpu", or empty."""
@@ -39,7 +39,7 @@ class CapacityController:
         self._name = f"sixfold-{hashlib.sha256(instance.encode(errors='replace')).hexdigest()[:12]}"
         self._find = find
         self._capacity = Capacity()
-        self._rule = CapacityPolicy()
+        self._policy = CapacityPolicy()
         self._has_range = asyncio.Event()
         self._exemptions = 0
         self._thread = ThreadPoolExecutor(1, "cgroup")
@@ -50,7 +50,7 @@ class CapacityController:
     @property
     def acus(self) -> float:
         """The current capacity; 0 in a cluster without a maximum."""
-        return self._rule.acus if self._capacity.max_acu else 0.0
+        return self._policy.acus if self._capacity.max_acu else 0.0
 
     @property
     def least_bytes(self) -> int:
@@ -60,7 +60,7 @@ class CapacityController:
 
     def take(self, capacity: Capacity) -> None:
         self._capacity = capacity
-        self._rule.set_range(capacity.min_acu, capacity.max_acu)
+        self._policy.set_range(capacity.min_acu, capacity.max_acu)
         if capacity.max_acu:
             self._has_range.set()
         else:
@@ -88,20 +88,20 @@ class CapacityController:
     async def _follow_load(self, serves: Callable[[], bool], clock: Clock) -> None:
         """Adjust the limits each second. The first second has none, so a new writer starts with the capacity that
         its clients need."""
-        in_thread, rule = asyncio.get_running_loop().run_in_executor, self._rule
-        await in_thread(self._thread, self._enclose)
+        in_thread, policy = asyncio.get_running_loop().run_in_executor, self._policy
+        await in_thread(self._thread, self._move_into_cgroup)
         then_s, (used_s, before) = clock.monotonic(), await in_thread(self._thread, self._measure)
         tried_s = then_s
         while self._capacity.max_acu:
-            if not self.limited and then_s - tried_s >= _AGAIN_S:
+            if not self.limited and then_s - tried_s >= _RETRY_S:
                 tried_s = then_s
-                await in_thread(self._thread, self._enclose)
+                await in_thread(self._thread, self._move_into_cgroup)
                 _, before = await in_thread(self._thread, self._measure)
-            await clock.sleep(_LOOK_S)
+            await clock.sleep(_POLL_S)
             now_s, (cpu_s, now) = clock.monotonic(), await in_thread(self._thread, self._measure)
             if is_due := serves() and not self._exemptions and bool(self._capacity.max_acu):
-                rule.take(_load(now_s - then_s, cpu_s - used_s, before, now), now_s)
-            await in_thread(self._thread, self._limit, rule.acus if is_due else None)
+                policy.take(_load(now_s - then_s, cpu_s - used_s, before, now), now_s)
+            await in_thread(self._thread, self._limit, policy.acus if is_due else None)
             then_s, used_s, before = now_s, max(used_s, cpu_s), now
 
     def _lift(self) -> None:
@@ -114,23 +114,23 @@ class CapacityController:
 
     # These methods run in the cgroup thread.
 
-    def _enclose(self) -> None:
+    def _move_into_cgroup(self) -> None:
         try:
-            home = self._find()
-            self._cgroup = self._cgroup or Cgroup(home, self._name)
+            parent = self._find()
+            self._cgroup = self._cgroup or Cgroup(parent, self._name)
             if not any(engine_processes()):
                 raise NoCgroup("/proc does not list the engine's processes")
             self._cgroup.admit(engine_processes())
         except (NoCgroup, OSError) as error:
             self._give_up(error)
         else:
-            self.limited = "cpu and memory" if self._cgroup.home.has_memory else "cpu"
-            self.why_not = _why_no_memory(self._cgroup.home)
+            self.limited = "cpu and memory" if self._cgroup.parent.has_memory else "cpu"
+            self.why_not = _why_no_memory(self._cgroup.parent)
 
     def _measure(self) -> tuple[float, Pressure]:
         if self._cgroup is not None and self.limited:
             try:
-                return engine_cpu_s(), self._cgroup.pressure(self._rule.acus)
+                return engine_cpu_s(), self._cgroup.pressure(self._policy.acus)
             except OSError as error:  # somebody has disabled the controllers
                 self._give_up(error)
         return engine_cpu_s(), Pressure()
@@ -156,13 +156,13 @@ class CapacityController:
 def _load(seconds: float, cpu_s: float, before: Pressure, now: Pressure) -> Demand:
     return Demand(
         max(cpu_s, 0.0) / seconds,
-        (now.throttled_periods - before.throttled_periods) * PERIOD_US / 1e6 / max(seconds, _LOOK_S),
+        (now.throttled_periods - before.throttled_periods) * PERIOD_US / 1e6 / max(seconds, _POLL_S),
         now.fixed_bytes,
         now.is_full and now.refaults > before.refaults,
     )
 
 
-def _why_no_memory(home: ParentCgroup) -> str:
-    if home.version == 1:
+def _why_no_memory(parent: ParentCgroup) -> str:
+    if parent.version == 1:
         return "this machine has cgroup v1"
-    return "" if home.has_memory else f"{home.folder}/cgroup.subtree_control lacks `memory`"
+    return "" if parent.has_memory else f"{parent.folder}/cgroup.subtree_control lacks `memory`"

@@ -1,4 +1,4 @@
-"""When the governor limits an engine. A folder stands in for the cgroup, and a shell for the engine."""
+"""When the controller limits an engine. A folder stands in for the cgroup, and a shell for the engine."""
 
 import asyncio
 import subprocess
@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from cluster.capacity import Capacity
-from db_instance.capacity.governor import CapacityController
+from db_instance.capacity.controller import CapacityController
 from db_instance.capacity.parent_cgroup import ParentCgroup
 from tests.harness.waiting import wait_until_async
 from volume.limits import GIB
@@ -24,9 +24,9 @@ class Run:
     def __init__(self, folder):
         self.serves, self._now_s, self._folder = True, 0.0, folder
         self._sleeps = asyncio.Queue()
-        self.governor = CapacityController(find=lambda: ParentCgroup(folder, 2, has_memory=True))
-        self.governor.take(Capacity(min_acu=0.5, max_acu=4))
-        self.task = asyncio.create_task(self.governor.adjust_capacity(lambda: self.serves, self))
+        self.controller = CapacityController(find=lambda: ParentCgroup(folder, 2, has_memory=True))
+        self.controller.take(Capacity(min_acu=0.5, max_acu=4))
+        self.task = asyncio.create_task(self.controller.adjust_capacity(lambda: self.serves, self))
 
     def monotonic(self):
         return self._now_s
@@ -51,7 +51,7 @@ class Run:
     async def until_limited(self):
         for _ in range(12):
             await self.look()
-        assert (self.governor.limited, await self.look()) == ("cpu and memory", str(GIB))
+        assert (self.controller.limited, await self.look()) == ("cpu and memory", str(GIB))
 
 
 @pytest.fixture
@@ -64,10 +64,10 @@ def engine():
 
 @pytest.fixture
 async def run(tmp_path, engine):
-    """The cgroup has no files at first. So the engine is limited only because the governor tries again."""
+    """The cgroup has no files at first. So the engine is limited only because the controller tries again."""
     await (run := Run(tmp_path)).begin()
     try:
-        assert not run.governor.limited and "No such file" in run.governor.why_not
+        assert not run.controller.limited and "No such file" in run.controller.why_not
         await run.look(FILES)
         await run.until_limited()
         yield run
@@ -75,11 +75,11 @@ async def run(tmp_path, engine):
         run.task.cancel()
         await asyncio.wait([run.task])
         run.group.rename(tmp_path / "gone")  # its files would keep the cleaner busy
-        await run.governor.close()
+        await run.controller.close()
 
 
 async def test_only_an_engine_that_serves_is_limited_and_not_while_a_failover_waits_for_it(run):
-    with run.governor.unlimited():
+    with run.controller.unlimited():
         assert await run.look() == "max"
     assert await run.look() == str(GIB)
     run.serves = False
@@ -101,4 +101,4 @@ async def test_pages_that_are_read_again_raise_the_capacity_only_if_the_memory_i
 async def test_a_controller_that_is_taken_away_is_reported(run):
     (run.group / "memory.stat").unlink()
     await run.look()
-    assert not run.governor.limited and "memory.stat" in run.governor.why_not
+    assert not run.controller.limited and "memory.stat" in run.controller.why_not
