@@ -26,7 +26,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.chaos import Loss, killed, without_power
 from tests.machines.hosts import DEADLINE_S, Host, connect
 from tests.machines.three_machines import ThreeMachines
-from tests.machines.write_probe import Pulse
+from tests.machines.write_probe import WriteProbe
 
 LOOK_S: Final = 0.02
 PARTS: Final = ("join", "loss", "cost")
@@ -67,7 +67,7 @@ def join_s(cluster: ThreeMachines, host: Host) -> float:
     return took_s
 
 
-def loss_s(cluster: ThreeMachines, pulse: Pulse, loss: Loss) -> tuple[float, float]:
+def loss_s(cluster: ThreeMachines, probe: WriteProbe, loss: Loss) -> tuple[float, float]:
     """Fail the machine with the leader and the writer. Return the times to the next commit, and to the next leader."""
     wait_until(lambda: is_complete(cluster), "a complete cluster")
     victim = cluster.leader()
@@ -82,20 +82,20 @@ def loss_s(cluster: ThreeMachines, pulse: Pulse, loss: Loss) -> tuple[float, flo
             lost_at_s = time.time()
             away.enter_context(loss(cluster, [victim]))
 
-        commit_s = pulse.gap_during(lose)
+        commit_s = probe.gap_during(lose)
         leader_s = cluster.first_leader_after(lost_at_s) - lost_at_s
     say(f"{victim.name} {loss.__name__}: a leader after {leader_s:.1f} s, a commit after {commit_s:.1f} s")
     return commit_s, leader_s
 
 
 def measure_losses(cluster: ThreeMachines, rounds: int, table: TextTable) -> None:
-    pulse = Pulse(partial(connect, cluster.hosts, cluster.password))
+    probe = WriteProbe(partial(connect, cluster.hosts, cluster.password))
     for loss, title in ((killed, "machine killed"), (without_power, "machine without power")):
-        commits, leaders = zip(*(loss_s(cluster, pulse, loss) for _ in range(rounds)), strict=True)
+        commits, leaders = zip(*(loss_s(cluster, probe, loss) for _ in range(rounds)), strict=True)
         table.add(f"{title}, to the next commit", f"{spread(commits, 1)} s")
         table.add(f"{title}, to the next leader", f"{spread(leaders, 1)} s")
-    pulse.stop()
-    if lost := pulse.lost():
+    probe.stop()
+    if lost := probe.lost():
         raise BenchFailed(f"{len(lost)} acknowledged rows are lost")
 
 
@@ -106,7 +106,7 @@ def measure(options: argparse.Namespace, table: TextTable, costs: TextTable, _fo
             cluster = ThreeMachines(undoing, EngineName.POSTGRES)
             if options.keep_logs:
                 undoing.callback(cluster.keep_logs, options.keep_logs)
-            cluster.found()
+            cluster.create_deployment()
             if "join" in parts:
                 fill(cluster, options.size)
             times = [join_s(cluster, host) for host in cluster.hosts[1:]]

@@ -43,10 +43,10 @@ def rds(aws: Callable[..., Any]) -> Any:
 
 
 @pytest.fixture
-def mended(cluster: Cluster, rds: Any) -> Iterator[None]:
+def healthy_afterwards(cluster: Cluster, rds: Any) -> Iterator[None]:
     """For a test that kills or changes something that others share. The next test begins with everything available."""
 
-    def is_whole() -> bool:
+    def is_healthy() -> bool:
         try:
             instances = rds.describe_db_instances()["DBInstances"]
         except (BotoCoreError, ClientError):
@@ -57,7 +57,7 @@ def mended(cluster: Cluster, rds: Any) -> Iterator[None]:
         )
 
     yield
-    cluster.until(is_whole)
+    cluster.until(is_healthy)
 
 
 @pytest.fixture

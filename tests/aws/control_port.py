@@ -10,7 +10,7 @@ from tests.harness.dialects import ERRORS
 from volume.errors import VolumeError
 
 
-class Plane:
+class ControlPort:
     def __init__(self, cluster):
         self.cluster = cluster
 

@@ -91,7 +91,7 @@ def test_cloudwatch_pages(loaded, cloudwatch):
     assert len(pages) > 1 and ids == [each["Id"] for each in queries]
 
 
-def test_cloudwatch_says_what_it_lacks(cloudwatch):
+def test_cloudwatch_names_unsupported_requests(cloudwatch):
     for words, asked in {
         "with the metrics": query("FreeableMemory"),
         "no statistic": query("ReadIOPS", "tm99"),
@@ -107,7 +107,7 @@ def test_cloudwatch_says_what_it_lacks(cloudwatch):
         cloudwatch.describe_alarms()
 
 
-@pytest.mark.usefixtures("mended")
+@pytest.mark.usefixtures("healthy_afterwards")
 def test_the_bill_outlasts_the_control_plane_and_the_cluster(cluster, rds):
     clone_with_load(cluster, name := "invoiced")
     (instance,) = billed(cluster, name)["instances"]

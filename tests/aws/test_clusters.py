@@ -142,7 +142,7 @@ def test_a_copy_has_only_the_parameters_that_its_request_names(cluster, rds):
         rds.delete_db_cluster(DBClusterIdentifier=name, SkipFinalSnapshot=True, DeleteDBInstances=True)
 
 
-def test_what_the_command_line_has_made_shows_and_can_be_changed(cluster, rds):
+def test_the_api_describes_and_modifies_a_cluster_of_the_command_line(cluster, rds):
     main = described(rds, "main")
     assert (main["Engine"], main["Endpoint"], main["Port"]) == (ENGINE, "127.0.0.1", cluster.port)
     rds.modify_db_cluster(DBClusterIdentifier="main", BackupRetentionPeriod=2)
@@ -263,7 +263,7 @@ def test_an_unsigned_or_large_request_is_refused_before_its_body(cluster, length
     connection.close()
 
 
-def test_a_slow_client_holds_up_nobody(cluster, rds):
+def test_a_slow_client_blocks_no_other_client(cluster, rds):
     with socket.create_connection(host_and_port(cluster.spec().process("api").address)) as slow:
         slow.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nAction=")
         assert described(rds, "main")

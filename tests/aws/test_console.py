@@ -11,7 +11,7 @@ from api.console.actions import ACTIONS
 from tests.aws.aws_tools import url_of
 from tests.aws.browser import Browser
 from tests.aws.console_http import link_of, send, sign_in
-from tests.aws.control_port import Plane
+from tests.aws.control_port import ControlPort
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -46,7 +46,7 @@ def page(cluster, tmp_path_factory):
         browser.driver.quit()
 
 
-def test_nothing_without_both_secrets(cluster, session):
+def test_every_action_needs_the_cookie_and_the_proof(cluster, session):
     for headers in ({}, *({name: value} for name, value in session.items())):
         for action in ACTIONS:
             assert send(cluster, f"/console/do/{action}", {}, headers)[0] == 401
@@ -165,7 +165,7 @@ def test_text_stays_text(page):
     assert not page.all("main img, dialog img")
 
 
-def test_copies_and_the_failback(cluster, page):
+def test_clone_snapshot_backtrack_and_delete(cluster, page):
     page.press("Clone")
     assert not page.confirm("console-dev")
     choose(page, "console-dev")
@@ -185,7 +185,7 @@ def test_copies_and_the_failback(cluster, page):
     assert not page.confirm()
     page.sees("#failovers", "backtrack")
     # For a moment the page may still show the writer of before the backtrack.
-    assert Plane(cluster).value(cluster.spec().endpoint_of("console-dev"), "TABLE orders") == 4711
+    assert ControlPort(cluster).value(cluster.spec().endpoint_of("console-dev"), "TABLE orders") == 4711
     page.sees("#summary .state", "writer ")
     run_sql(page, "TABLE orders", "4711")
 
@@ -203,7 +203,7 @@ def _instances(rds):
     return [each["DBInstanceIdentifier"] for each in main["DBClusterMembers"]]
 
 
-@pytest.mark.usefixtures("mended")
+@pytest.mark.usefixtures("healthy_afterwards")
 def test_readers_and_a_killed_zone(cluster, rds, page):
     before = _instances(rds)
     page.press("Add reader")
@@ -241,8 +241,8 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
     assert _instances(rds) == before
 
 
-@pytest.mark.usefixtures("mended")
-def test_it_continues_after_the_control_plane_was_away(cluster, page):
+@pytest.mark.usefixtures("healthy_afterwards")
+def test_the_page_recovers_after_the_control_plane_was_unreachable(cluster, page):
     cluster.kill("control")
     try:
         page.sees("#notices", "The control plane is not responding")

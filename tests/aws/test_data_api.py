@@ -116,7 +116,7 @@ def test_postgresqls_own_types(postgresql):
         db.rows("COPY (SELECT 1) TO STDOUT")
 
 
-def test_mysqls_own_ways(mysql):
+def test_mysql_specific_behaviour(mysql):
     db = mysql
     db.execute("CREATE TABLE keyed (id serial, name varchar(9) COLLATE utf8mb4_unicode_ci)")
     added = db.execute("INSERT INTO keyed (name) VALUES (:a)", parameters=parameters(a="é"))
@@ -231,13 +231,13 @@ def test_bad_calls_say_what_is_wrong(db, rds):
 async def limited(db, cluster, **limits):
     """Yields a function that calls a DataApi of its own. Each test shortens only the time that it waits for."""
     transport, api = SocketTransport(), DataApi(Limits(**limits))
-    plane = ControlClient(
+    control_port = ControlClient(
         transport, cluster.spec().process("control").address, cluster.folder.data_dir("api")
     )
 
     async def call(path, **given):
         try:
-            return await api.call(plane, path, json.dumps(db.arns | given).encode())
+            return await api.call(control_port, path, json.dumps(db.arns | given).encode())
         except ApiError as error:
             return {"error": f"{error.code}: {error.message}"}
 

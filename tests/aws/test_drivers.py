@@ -92,7 +92,7 @@ def test_a_reader_names_itself_to_a_searcher_without_autocommit(own):
             failing_over.result()
 
 
-def test_every_instance_tells_the_same_topology(own):
+def test_every_instance_reports_the_same_topology(own):
     hosts = dict(zip(own.instances, own.hosts(), strict=True))
     asked = "SELECT json_object_agg(server_id, session_id = 'MASTER_SESSION_ID') FROM aurora_replica_status()"
     for host in hosts.values():
@@ -108,7 +108,7 @@ def test_new_databases_have_the_functions_and_dumps_do_not(own):
     assert "aurora_" not in _dump(own) and "pg_settings" not in _dump(own, "--binary-upgrade")
 
 
-def test_a_database_of_an_older_release_gets_them(own):
+def test_a_database_of_an_older_release_gets_the_aurora_functions(own):
     for statement in (
         "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC",
         "DROP FUNCTION aurora_replica_status, aurora_db_instance_identifier",

@@ -167,7 +167,7 @@ def test_a_restore_has_the_rows_of_its_time(rds, shop):
         delete(rds, "ops-past")
 
 
-def test_branches_go_their_own_way_and_end(rds, shop, cluster):
+def test_branches_are_independent_and_expire(rds, shop, cluster):
     def branch(name, **more):
         made = rds.create_branch(SourceDBClusterIdentifier=NAME, BranchName=name, **more)["Branch"]
         wait(rds, "branch_available", BranchName=made["BranchArn"])
@@ -315,7 +315,7 @@ def test_the_log_has_what_the_engine_wrote(rds, shop, cluster):
         rds.download_db_log_file_portion(**file | {"LogFileName": "no-such.log"})
 
 
-def test_a_call_whose_answer_was_lost_gets_what_it_has_made(aws, rds):
+def test_a_repeated_create_call_is_idempotent(aws, rds):
     def twice(operation, **parameters):
         def same_call(request, **_):
             request.headers["amz-sdk-invocation-id"] = f"ops {operation}"

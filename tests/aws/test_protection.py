@@ -5,14 +5,14 @@ import time
 from proto import clusters_pb2 as pb
 from tests.aws.aws_tools import refused
 from tests.aws.console_http import link_of, send, sign_in
-from tests.aws.control_port import Plane
+from tests.aws.control_port import ControlPort
 
 NAME = "main.guarded"
 HOW = f"--db-cluster-identifier {NAME} --no-deletion-protection"
 
 
 def test_nothing_deletes_a_protected_cluster(cluster, rds):
-    plane = Plane(cluster)
+    control_port = ControlPort(cluster)
     rds.create_branch(SourceDBClusterIdentifier="main", BranchName="guarded")
     rds.modify_db_cluster(DBClusterIdentifier=NAME, DeletionProtection=True)
 
@@ -26,14 +26,14 @@ def test_nothing_deletes_a_protected_cluster(cluster, rds):
         rds.delete_db_cluster(
             DBClusterIdentifier=NAME, DeleteDBInstances=True, FinalDBSnapshotIdentifier="guarded-final"
         )
-    assert not plane.find("guarded-final")
+    assert not control_port.find("guarded-final")
 
-    plane.ask(pb.ChangeClusterRequest(name=NAME, ttl_s=1))
-    cluster.until(lambda: time.time() > plane.find(NAME).expires_s)
+    control_port.ask(pb.ChangeClusterRequest(name=NAME, ttl_s=1))
+    cluster.until(lambda: time.time() > control_port.find(NAME).expires_s)
     # When a later end has deleted this one, the control plane has also looked at the protected cluster.
-    plane.ask(pb.MakeClusterRequest(name="unguarded", ttl_s=1))
-    cluster.until(lambda: not plane.find("unguarded"))
-    assert not plane.serving(NAME, 1).deleting
+    control_port.ask(pb.MakeClusterRequest(name="unguarded", ttl_s=1))
+    cluster.until(lambda: not control_port.find("unguarded"))
+    assert not control_port.serving(NAME, 1).deleting
 
     rds.modify_db_cluster(DBClusterIdentifier=NAME, DeletionProtection=False)
-    cluster.until(lambda: not plane.find(NAME))
+    cluster.until(lambda: not control_port.find(NAME))

@@ -57,7 +57,7 @@ KILLS = (
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.usefixtures("mended")
+@pytest.mark.usefixtures("healthy_afterwards")
 def test_the_next_apply_finishes(cluster, rds, tmp_path):
     runs = [Terraform(cluster, tmp_path / name, TEXT) for name in NAMES]
     for name, terraform in zip(NAMES, runs, strict=True):

@@ -30,7 +30,7 @@ output "writers" {
 
 
 @pytest.mark.timeout(600)
-def test_apply_names_the_regions_and_destroy_parts_them(tmp_path):
+def test_apply_lists_the_regions_and_destroy_detaches_them(tmp_path):
     with global_database(tmp_path, 2) as (one, two):
         terraform = Terraform(one, tmp_path / "terraform", FILE.replace("URL", url_of(one)))
         terraform.apply()

@@ -15,7 +15,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.real_cluster import Cluster
 
 
-class Gated(Cluster):
+class GatewayCluster(Cluster):
     """Clients use the gateway's own port."""
 
     @property
@@ -81,7 +81,7 @@ def startup(**more):
     return OPENING.pack(OPENING.size + len(body), 3 << 16) + body
 
 
-class Bare:
+class RawClient:
     def __init__(self, port, first=None):
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=100)
         self.socket.sendall(startup() if first is None else first)

@@ -43,7 +43,7 @@ _LINGER_S: Final = 8.0
 _HOST: Final = {EngineName.POSTGRES: "SELECT inet_server_addr()", EngineName.MYSQL: "SELECT @@bind_address"}
 
 
-class Stage:
+class LoadedCluster:
     """One cluster with its clients. It belongs to one thread."""
 
     def __init__(self, control: ControlClient, name: str, engine: EngineName) -> None:
@@ -66,7 +66,7 @@ class Stage:
             each.start()
         self._until_all_work()
 
-    def play(self, event: str) -> None:
+    def run_event(self, event: str) -> None:
         self._until_all_serve()
         self.ledger.event = event
         EVENTS[event](self)
@@ -77,7 +77,7 @@ class Stage:
         acknowledged = self.ledger.acknowledged[:]
         with self._connect() as connection:
             rows = connection.execute("SELECT n FROM done").fetchall()
-        self.ledger.judge(acknowledged, (number for (number,) in rows))
+        self.ledger.verify(acknowledged, (number for (number,) in rows))
 
     def fail_over(self) -> None:
         old = self._writer()
@@ -186,12 +186,12 @@ class Stage:
 
 
 EVENTS: Final = {
-    "planned failover": Stage.fail_over,
-    KILL: Stage.kill_writer,
-    "pause": Stage.pause,
-    "clients return as a pause is due": Stage.nearly_pause,
-    "scaling of ACUs": Stage.scale,
-    "a reader comes or goes": Stage.scale_readers,
+    "planned failover": LoadedCluster.fail_over,
+    KILL: LoadedCluster.kill_writer,
+    "pause": LoadedCluster.pause,
+    "clients return as a pause is due": LoadedCluster.nearly_pause,
+    "scaling of ACUs": LoadedCluster.scale,
+    "a reader comes or goes": LoadedCluster.scale_readers,
 }
 
 
@@ -200,44 +200,44 @@ class Loop:
         self._cluster = cluster
         self._events = events
         self._tickets = iter(range(events))
-        self._stages: list[Stage] = []
+        self._loaded: list[LoadedCluster] = []
         self._began_s = time.monotonic()
 
     def run(self, name: str, engine: EngineName) -> None:
         """The clusters share the events, so the faster one gets more."""
         with ControlClient(control_address(self._cluster.folder.path)) as control:
-            self._stages.append(stage := Stage(control, name, engine))
+            self._loaded.append(loaded := LoadedCluster(control, name, engine))
             try:
-                stage.begin()
+                loaded.begin()
                 for ticket, event in zip(self._tickets, _shuffled(), strict=False):
-                    stage.play(event)
+                    loaded.run_event(event)
                     if event in (KILL, "pause"):
-                        stage.check_rows()
+                        loaded.check_rows()
                     if ticket % 10 == 9 and ticket + 1 < self._events:
                         self.print_counts()
-                stage.check_rows()
+                loaded.check_rows()
             except BaseException as error:
                 print(f"STOPPED: {error}", flush=True)
                 raise
             finally:
-                stage.ledger.ended = True
+                loaded.ledger.ended = True
 
     def stop(self) -> None:
         """Use up the tickets, so that each cluster ends after its present event."""
         list(self._tickets)
 
     def faults(self) -> Counter[str]:
-        return Counter(kind for stage in self._stages for kind, _ in list(stage.ledger.faults))
+        return Counter(kind for loaded in self._loaded for kind, _ in list(loaded.ledger.faults))
 
     def print_counts(self) -> None:
-        faults, total = self.faults(), sum(len(each.done) for each in self._stages)
+        faults, total = self.faults(), sum(len(each.done) for each in self._loaded)
         lines = [
             f"{total} events in {time.monotonic() - self._began_s:.0f} s: {_listed({it: faults[it] for it in FAULTS})}"
         ]
-        for stage in self._stages:
-            allowed = Counter(f"{code} in {event}" for event, code in stage.ledger.allowed[:])
+        for loaded in self._loaded:
+            allowed = Counter(f"{code} in {event}" for event, code in loaded.ledger.allowed[:])
             lines += [
-                f"  {stage.engine.label}: {len(stage.ledger.acknowledged):,} rows; {_listed(Counter(stage.done))}",
+                f"  {loaded.engine.label}: {len(loaded.ledger.acknowledged):,} rows; {_listed(Counter(loaded.done))}",
                 f"    allowed errors: {_listed(allowed) or 'none'}",
             ]
         print("\n".join(lines), flush=True)

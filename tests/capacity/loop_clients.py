@@ -49,7 +49,7 @@ class Ledger:
             self.faults[kind, key] = words
             print(f"FAULT in {self.event}: {kind}: {words}", flush=True)
 
-    def judge(self, acknowledged: Iterable[int], rows: Iterable[int]) -> None:
+    def verify(self, acknowledged: Iterable[int], rows: Iterable[int]) -> None:
         """`acknowledged`: as it was before the rows were read."""
         found = Counter(rows)
         for kind, numbers in {

@@ -4,12 +4,12 @@ import psycopg
 import pytest
 
 from endpoints.gateway.postgres.messages import HEAD, OPENING, message
-from tests.capacity.gateway_tools import Bare, Gated, pid_of, value
+from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    cluster = Gated(tmp_path_factory.mktemp("gateway"))
+    cluster = GatewayCluster(tmp_path_factory.mktemp("gateway"))
     try:
         cluster.up()
         yield cluster
@@ -17,10 +17,15 @@ def cluster(tmp_path_factory):
         cluster.down()
 
 
-def test_only_a_session_that_is_known_outlives_its_writer(cluster):
+def test_only_a_session_with_captured_state_survives_a_writer_crash(cluster):
     cluster.direct("CREATE TABLE t (n int); CREATE ROLE clerk")
     port = cluster.gateway_port
-    with cluster.session() as known, cluster.session() as locked, Bare(port) as open_one, Bare(port) as busy:
+    with (
+        cluster.session() as known,
+        cluster.session() as locked,
+        RawClient(port) as open_one,
+        RawClient(port) as busy,
+    ):
         known.execute("SET app.tenant = 'Müller'; SET work_mem = '9MB'; SET ROLE clerk")
         known.execute("PREPARE twice (int) AS SELECT 2 * $1")
         locked.execute("SELECT pg_advisory_lock(1)")
@@ -52,13 +57,13 @@ def test_only_a_session_that_is_known_outlives_its_writer(cluster):
     "first", [b"GET / HTTP/1.1\r\n\r\n", OPENING.pack(2**31, 3 << 16), OPENING.pack(8, 3 << 16)]
 )
 def test_a_bad_startup_is_refused(cluster, first):
-    with Bare(cluster.gateway_port, first) as client:
+    with RawClient(cluster.gateway_port, first) as client:
         assert client.answer() == ["08P01", "closed"]
 
 
 @pytest.mark.parametrize("bad", [HEAD.pack(ord("Q"), 2**31), HEAD.pack(ord("B"), 3), b"\xff" * 9])
 def test_a_bad_message_ends_only_its_own_session(cluster, bad):
-    with Bare(cluster.gateway_port) as client, Bare(cluster.gateway_port) as other:
+    with RawClient(cluster.gateway_port) as client, RawClient(cluster.gateway_port) as other:
         assert client.answer() == other.answer() == ["I"]
         whole = message(b"Q", b"SELECT 7\0")
         other.socket.sendall(whole[:7])

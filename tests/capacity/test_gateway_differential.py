@@ -19,7 +19,7 @@ from tests.harness.real_cluster import Cluster
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
-class Compared(Cluster):
+class ComparedCluster(Cluster):
     """The writer listens at the cluster endpoint, and the gateway at its own port."""
 
     @property
@@ -41,7 +41,7 @@ class Compared(Cluster):
         self.until(lambda: self.run("failover").returncode == 0)
 
 
-class ComparedPostgres(Compared):
+class ComparedPostgres(ComparedCluster):
     client_class, schema, cases = traffic.PostgresClient, traffic.POSTGRES_SCHEMA, traffic.POSTGRES_CASES
     options, newest_tls = ("--set", "ssl=on"), "ssl_min_protocol_version=TLSv1.3"
 
@@ -57,7 +57,7 @@ class ComparedPostgres(Compared):
         assert connection.recv(1) == b"S"
 
 
-class ComparedMysql(Compared):
+class ComparedMysql(ComparedCluster):
     client_class, schema, cases = traffic.MysqlClient, traffic.MYSQL_SCHEMA, traffic.MYSQL_CASES
     options, newest_tls = (), "tls_version=TLSv1.3"
 
@@ -121,7 +121,7 @@ def _differences(cluster, cases, meanwhile):
     ]
 
 
-def test_answers_are_the_same_without_a_break(cluster):
+def test_answers_are_the_same_without_a_failover(cluster):
     assert not (found := _differences(cluster, cluster.cases, lambda clients: None)), "\n".join(found)
 
 

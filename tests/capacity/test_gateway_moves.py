@@ -23,7 +23,7 @@ from endpoints.gateway.postgres.messages import HEAD, SYNC, message, parse
 from endpoints.gateway.postgres.state import state_of
 from proto import clusters_pb2
 from runtime.aws_signature import KEY_FILE, read_access_key
-from tests.capacity.gateway_tools import Bare, Gated, pid_of, value
+from tests.capacity.gateway_tools import GatewayCluster, RawClient, pid_of, value
 from tests.harness.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
@@ -69,7 +69,7 @@ _STAYS = [
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    cluster = Gated(tmp_path_factory.mktemp("gateway-moves"))
+    cluster = GatewayCluster(tmp_path_factory.mktemp("gateway-moves"))
     try:
         cluster.up("--readers", "1")
         cluster.direct(_SCHEMA)
@@ -82,7 +82,7 @@ def _fail_over(cluster):
     cluster.until(lambda: cluster.run("failover").returncode == 0)
 
 
-def test_a_session_moves_whole_or_ends(cluster):
+def test_a_session_moves_with_all_its_state_or_is_closed(cluster):
     with ExitStack() as stack:
         sessions = {each: stack.enter_context(cluster.session()) for each in [*_MOVES, *_STAYS]}
         for statement, session in sessions.items():
@@ -153,7 +153,7 @@ def test_no_custom_setting_escapes_while_others_write(cluster):
 
 def test_half_a_message_is_waited_for_within_a_bound(cluster):
     port = cluster.gateway_port
-    with Bare(port, b"\0\0") as early, Bare(port) as small, Bare(port) as large:
+    with RawClient(port, b"\0\0") as early, RawClient(port) as small, RawClient(port) as large:
         for client, length in ((small, 100), (large, 2**29)):
             client.answer()
             client.socket.sendall(HEAD.pack(ord("Q"), length) + b"SELECT")
@@ -177,9 +177,9 @@ def test_a_statement_that_waits_for_a_writer_can_be_cancelled(cluster):
         assert value(session, "SELECT count(*) FROM acknowledged WHERE who = -2") == 0
 
 
-def test_questions_disturb_neither_the_unnamed_statement_nor_notifications(cluster):
+def test_state_queries_disturb_neither_the_unnamed_statement_nor_notifications(cluster):
     use = message(b"B", bytes(8)) + message(b"E", bytes(5)) + SYNC
-    with Bare(cluster.gateway_port) as client, cluster.session() as listener:
+    with RawClient(cluster.gateway_port) as client, cluster.session() as listener:
         client.answer()
         pid = int(client.query("SELECT pg_backend_pid()")[0])
         assert client.send(parse(b"", b"SELECT 8") + SYNC) == ["I"]
@@ -296,7 +296,7 @@ def _cancels(cluster, session):
 
 
 def test_connections_to_a_frozen_writer_are_closed(cluster):
-    with cluster.session() as idle, Bare(cluster.gateway_port) as busy:
+    with cluster.session() as idle, RawClient(cluster.gateway_port) as busy:
         busy.answer()
         cluster.until_asked(pid_of(idle))
         cluster.pause(frozen := cluster.writer())
@@ -332,7 +332,7 @@ def test_ten_thousand_idle_clients(cluster):
     with ExitStack() as stack:
         clients = []
         for _ in range(100):
-            batch = [stack.enter_context(Bare(cluster.gateway_port)) for _ in range(100)]
+            batch = [stack.enter_context(RawClient(cluster.gateway_port)) for _ in range(100)]
             assert [each.answer() for each in batch] == [["I"]] * 100
             clients += batch
         assert cluster.metric("parked") >= 9_500
@@ -354,7 +354,7 @@ def _is_refused(cluster, words, **more):
 @pytest.fixture
 def secured(tmp_path):
     """A cluster with a master user and TLS. It is not shared, because its tests change who may log in."""
-    cluster = Gated(tmp_path)
+    cluster = GatewayCluster(tmp_path)
     try:
         cluster.up("--readers", "1")
         cluster.change(user="boss", password="it's a secret")
@@ -413,7 +413,7 @@ def test_a_cluster_with_its_own_rules_passes_through(tmp_path):
     (rules := tmp_path / "rules").write_text(
         "local all all trust\nhost all plain all password\nhostssl all bound all scram-sha-256\nhost all sixfold all trust\n"
     )
-    cluster = Gated(tmp_path)
+    cluster = GatewayCluster(tmp_path)
     try:
         cluster.up("--set", f"hba_file={rules}", "--set", "ssl=on")
         cluster.direct("CREATE USER plain PASSWORD 'p'; CREATE USER bound PASSWORD 'b'")

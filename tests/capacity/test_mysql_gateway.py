@@ -65,7 +65,7 @@ _STAYS = [
 ]
 
 
-class Gated(Cluster):
+class GatewayCluster(Cluster):
     def session(self, user="app", password="secret", **more):
         given = {"database": "main", "autocommit": True, "client_flag": CLIENT.MULTI_STATEMENTS, **more}
         return pymysql.connect(host="127.0.0.1", port=self.port, user=user, password=password, **given)
@@ -85,7 +85,7 @@ class Gated(Cluster):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    made = Gated(tmp_path_factory.mktemp("mysql-gateway"), engine="mysql")
+    made = GatewayCluster(tmp_path_factory.mktemp("mysql-gateway"), engine="mysql")
     try:
         made.up("--gateway", "--readers", "1")
         made.admin(_SCHEMA)
@@ -273,7 +273,7 @@ def test_a_switchover_costs_busy_clients_no_error(cluster):
     assert cluster.admin("SELECT who, n FROM acknowledged ORDER BY 1, 2") == acknowledged
 
 
-def test_only_a_known_session_outlives_a_killed_writer(cluster):
+def test_only_a_session_with_captured_state_survives_a_killed_writer(cluster):
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         fresh, known, locking, halfway, waiting = (stack.enter_context(cluster.session()) for _ in range(5))
         [(id,)] = ask(known, "SELECT CONNECTION_ID(); SET @id = CONNECTION_ID()")

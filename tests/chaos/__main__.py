@@ -11,7 +11,7 @@ from typing import Final
 from cluster.engine import EngineName
 from tests.harness.chaos.faults import ALONE, FAULTS
 from tests.harness.chaos.namespace_cluster import REPLACE_AFTER_S, Cluster
-from tests.harness.chaos.runner import play, read_options
+from tests.harness.chaos.runner import read_options, run_chaos
 
 _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/chaos-mysql"}
 
@@ -19,7 +19,7 @@ _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/
 def main() -> int:
     options = read_options(argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__), FAULTS)
     make = partial(Cluster, replace_after_s=REPLACE_AFTER_S, engine=options.engine)
-    return play(make, FAULTS, ALONE, options, _OUTPUTS)
+    return run_chaos(make, FAULTS, ALONE, options, _OUTPUTS)
 
 
 if __name__ == "__main__":

@@ -19,12 +19,12 @@ from typing import Final
 
 from cluster.engine import EngineName
 from control_plane.probes.health import RepairTimeouts
-from tests.harness.chaos.checks import Finding, judge_answers, judge_files, judge_readers
+from tests.harness.chaos.checks import Finding, check_client_results, check_readers, check_tables
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History, longest_silence_s, quantile
 from tests.harness.chaos.namespace_cluster import CONTROL, INSTANCES, ZONES, Cluster
 from tests.harness.chaos.network import CommandFailed, Undo
-from tests.harness.chaos.setup import Load, is_complete, on_stage, start
+from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.chaos.workloads import keys_are_new
 from tests.harness.checkers.history import Outcome
 from tests.harness.dialects import add_engine_option
@@ -40,7 +40,7 @@ _RESULTS: Final = {EngineName.POSTGRES: "failovers.jsonl", EngineName.MYSQL: "fa
 def _kill(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
     for name in names:
         cluster.machines[name].keep_down()
-    return [cluster.machines[name].let_up for name in names]
+    return [cluster.machines[name].allow_start for name in names]
 
 
 def _pause(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
@@ -79,7 +79,7 @@ class Loop:
         self._rng = rng
         self._ledger = start(cluster)
 
-    def play(self, fault: str, *, with_files: bool) -> Round:
+    def run_round(self, fault: str, *, with_files: bool) -> Round:
         """`with_files`: the engine's own checker looks at all tables and indexes, too."""
         cluster, history = self._cluster, History()
         load = Load(cluster, history, Gate(), self._ledger, self._rng)
@@ -96,12 +96,12 @@ class Loop:
         load.end()
         commits = [each for each in history.samples if each.workload == "bank"]
         silence_s = longest_silence_s(commits, lost_at, time.monotonic())
-        findings = judge_answers(cluster, self._ledger, history, load.clients)
-        findings += [judge_files(cluster)] if with_files else []
+        findings = check_client_results(cluster, self._ledger, history, load.clients)
+        findings += [check_tables(cluster)] if with_files else []
         ended = time.monotonic()
         self._until(lambda: is_complete(cluster) and keys_are_new(ended), "every node and instance is well")
-        findings.append(judge_readers(cluster))
-        return Round(fault, round(silence_s, 2), [_told(each) for each in findings if each.violations])
+        findings.append(check_readers(cluster))
+        return Round(fault, round(silence_s, 2), [_summary(each) for each in findings if each.violations])
 
     def _lose(self, fault: str, writer: str) -> list[Undo]:
         loss, _, zone = fault.partition("-")
@@ -125,7 +125,7 @@ class Loop:
             raise CommandFailed(f"not within {_WAIT_S_MAX:.0f} s: {what}; {self._cluster.status()}")
 
 
-def _told(finding: Finding) -> str:
+def _summary(finding: Finding) -> str:
     return f"{finding.checker}: {'; '.join(finding.violations)}"
 
 
@@ -152,18 +152,18 @@ def main() -> int:
                 or number % _ROUNDS_WITHOUT_CHECK == 0
                 or number == found.rounds
             )
-            played = loop.play(found.fault or FAULTS[number % len(FAULTS)], with_files=with_files)
-            rounds.append(played)
-            _write(found.results, played)
-            print(f"{number}: {played.fault}, {played.silence_s:.1f} s without a commit", *played.violations)
+            result = loop.run_round(found.fault or FAULTS[number % len(FAULTS)], with_files=with_files)
+            rounds.append(result)
+            _write(found.results, result)
+            print(f"{number}: {result.fault}, {result.silence_s:.1f} s without a commit", *result.violations)
             sys.stdout.flush()
-            if played.violations:
+            if result.violations:
                 break
         return 0
 
     make = partial(Cluster, replace_after_s=RepairTimeouts().unreachable_s, engine=found.engine)
     status = (
-        on_stage(make, perform, found.results.parent / "logs", found.engine)
+        run_with_cluster(make, perform, found.results.parent / "logs", found.engine)
         if len(rounds) < found.rounds
         else 0
     )
@@ -177,10 +177,10 @@ def _read(results: Path) -> list[Round]:
     return [Round(**json.loads(line)) for line in results.read_text().splitlines()]
 
 
-def _write(results: Path, played: Round) -> None:
+def _write(results: Path, result: Round) -> None:
     results.parent.mkdir(parents=True, exist_ok=True)
     with results.open("a") as file:
-        file.write(json.dumps(asdict(played)) + "\n")
+        file.write(json.dumps(asdict(result)) + "\n")
 
 
 def summary(rounds: Sequence[Round]) -> str:

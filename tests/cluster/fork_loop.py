@@ -40,7 +40,7 @@ class Forks:
             connection.execute("CREATE TABLE marks (id bigint PRIMARY KEY)")
         self._change_tables()
 
-    def play(self) -> None:
+    def run_round(self) -> None:
         cluster = self._cluster
         noted, noted_s = self._contents(MAIN_VOLUME), time.time()
         cluster.must("snapshot", "noted")
@@ -130,7 +130,7 @@ def main() -> None:
         cluster.up("--readers", "1")
         forks = Forks(cluster, random.Random(given.seed))
         for number in range(1, given.rounds + 1):
-            forks.play()
+            forks.run_round()
             print(f"round {number}: {forks.compared} rows compared so far", flush=True)
     finally:
         cluster.down()

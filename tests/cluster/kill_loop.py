@@ -20,7 +20,7 @@ from launcher import pids
 from tests.harness.dialects import DIALECTS, add_engine_option
 from tests.harness.ledger import Ledger, Verdict, run_clients
 from tests.harness.real_cluster import Cluster
-from tests.harness.schema_builder import Builder
+from tests.harness.schema_builder import SchemaBuilder
 
 _CLIENTS: Final = 4
 _LOAD_S: Final = (0.3, 1.5)
@@ -39,7 +39,7 @@ def _victims(cluster: Cluster, kind: str, rng: random.Random) -> Callable[[], li
     return lambda: [rng.choice(cluster.dialect.PROCESSES[kind](running[writer]))]
 
 
-def play_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str = "all") -> Verdict:
+def run_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str = "all") -> Verdict:
     """Load, death, resurrection, judgement."""
     before = len(ledger.acknowledged)
     clients = run_clients(ledger, rng, _CLIENTS)
@@ -56,7 +56,7 @@ def play_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str =
     for client in clients:
         client.wait_until_cut_off()
     start(cluster)
-    return ledger.judge()
+    return ledger.verify()
 
 
 def start(cluster: Cluster) -> None:
@@ -86,7 +86,7 @@ def main() -> int:
     cluster = Cluster(folder, _DEADLINE_S, found.engine)
     try:
         cluster.up("--readers", str(dialect.READERS if found.readers is None else found.readers))
-        status = _play(cluster, found.rounds, kinds, random.Random(found.seed))
+        status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
     finally:
         cluster.down()
         print(f"logs are in {folder}")
@@ -95,16 +95,16 @@ def main() -> int:
     return status
 
 
-def _play(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Random) -> int:
+def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Random) -> int:
     ledger = Ledger(cluster.connect)
     ledger.set_up()
-    builder, pool = Builder(), ThreadPoolExecutor(1)
+    builder, pool = SchemaBuilder(), ThreadPoolExecutor(1)
     started = time.monotonic()
     lost = half = ghosts = damaged = unequal = 0
     for number in range(1, rounds + 1):
         began, kind = time.monotonic(), kinds[number % len(kinds)]
         building = pool.submit(builder.until_cut_off, cluster.connect, random.Random(rng.random()))
-        verdict = play_round(cluster, ledger, rng, kind)
+        verdict = run_round(cluster, ledger, rng, kind)
         building.result(_DEADLINE_S)
         lost, half, ghosts = lost + len(verdict.lost), half + len(verdict.half), ghosts + len(verdict.ghosts)
         print(

@@ -21,7 +21,7 @@ MEMBERS = ("db1", "db2", "db3")
 _READ_ONLY = 1290
 
 
-class Group(Cluster):
+class MultiWriterCluster(Cluster):
     def __init__(self, folder):
         super().__init__(folder, engine=EngineName.MYSQL)
         self.ledger = Ledger(self.connect, several_writers=True)
@@ -67,7 +67,7 @@ class Group(Cluster):
         found = []
         for id in MEMBERS:
             self.ledger.connect = connect = partial(self.fresh, id)
-            verdict = self.ledger.judge()
+            verdict = self.ledger.verify()
             with self.fresh(MEMBERS[0]) as first, connect() as own:
                 lines = [*differences(contents(first), contents(own)), *damage(partial(self.at, id))]
             found += [f"{id}: {line}" for line in (*lines, *([] if verdict else [verdict]))]
@@ -78,7 +78,7 @@ class Group(Cluster):
         with ControlClient(self.spec().control.address) as control:
             return {each.id for each in control.endpoints().targets if each.serves and each.cluster == "main"}
 
-    def until_whole(self):
+    def until_all_write(self):
         self.until(lambda: self.writing() == set(MEMBERS))
 
     def until_expelled(self, victim):

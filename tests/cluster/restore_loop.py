@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from tests.harness.dialects import Connect, add_engine_option
-from tests.harness.ledger import Ledger, Load, look, until_acknowledged
+from tests.harness.ledger import Ledger, Load, read_transfers, until_acknowledged
 from tests.harness.real_cluster import Cluster
 
 
@@ -34,7 +34,7 @@ class TimedLedger(Ledger):
     def compare(self, connect: Connect, time_s: float) -> set[int]:
         """The database must be what clients had at that time. Returns its transactions."""
         with connect() as connection:
-            seen, half = look(connection)
+            seen, half = read_transfers(connection)
         undone = {each for each, when_s in self.undone_s.items() if when_s < time_s}
         needed = {each for each, when_s in self.acknowledged_s.items() if when_s <= time_s} - undone
         allowed = {each for each, when_s in self.sent_s.items() if when_s <= time_s} - undone
@@ -43,7 +43,7 @@ class TimedLedger(Ledger):
         assert seen <= allowed, f"too many: {sorted(seen - allowed)}"
         return seen
 
-    def go_on_with(self, seen: set[int]) -> None:
+    def continue_from(self, seen: set[int]) -> None:
         self.undone_s = dict.fromkeys(self.sent_s.keys() - seen, time.time()) | self.undone_s
 
 
@@ -96,7 +96,7 @@ def lose_everything(
     end_s = restored["time_us"] / 1e6
     assert restored["lsn"] >= archived
     seen = ledger.compare(cluster.connect, max(end_s, promised_s))
-    ledger.go_on_with(seen)
+    ledger.continue_from(seen)
     return f"{len(seen)} rows; the backup ends {killed_s - end_s:.1f} s before the loss"
 
 
@@ -111,7 +111,7 @@ def make_history(
         if period == 3:
             back_s = rng.uniform(*periods[0])
             cluster.must("backtrack", as_typed(back_s))
-            ledger.go_on_with(ledger.compare(cluster.connect, back_s))
+            ledger.continue_from(ledger.compare(cluster.connect, back_s))
             time.sleep(1.0)  # the second of a backtrack belongs to the old volume
         with under_load(ledger, rng):
             began_s = time.time()

@@ -29,7 +29,7 @@ def _write(cluster: Cluster) -> None:
         )
 
 
-def test_a_backup_outlasts_a_bad_store_and_a_kill_and_shows_no_key(cluster: Cluster, monkeypatch) -> None:
+def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Cluster, monkeypatch) -> None:
     url = f"{BUCKET}/{cluster.port}"
     with s3_server() as s3:
         for name, value in s3.environment.items():
@@ -68,7 +68,7 @@ def test_a_backup_outlasts_a_bad_store_and_a_kill_and_shows_no_key(cluster: Clus
         assert [path.name for path, data in files.items() if secret.encode() in data] == ["object-keys.json"]
 
 
-def test_each_cluster_has_a_place_of_its_own(cluster: Cluster, tmp_path: Path) -> None:
+def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: Path) -> None:
     assert "No backup is configured" in cluster.must("status")
     cluster.must("backup", "./first")
     cluster.must("clone", "dev")

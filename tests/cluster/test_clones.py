@@ -54,7 +54,7 @@ def _dsn(cluster: Cluster, name: str) -> str:
     return f"host={host} port={port} user=sixfold dbname=main connect_timeout=5"
 
 
-def test_a_clone_and_its_source_continue_alone(cluster: Cluster) -> None:
+def test_a_clone_and_its_source_are_independent(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t (id int)")
     _change(cluster.dsn, "INSERT INTO t VALUES (1)")
     _change(cluster.dsn, "SELECT pg_create_physical_replication_slot('of_the_source')")
@@ -85,7 +85,7 @@ def test_a_clone_and_its_source_continue_alone(cluster: Cluster) -> None:
     assert _ids(cluster.dsn) == [1, 2, 4]
 
 
-def test_backtrack_leads_there_and_back_again(cluster: Cluster) -> None:
+def test_a_backtrack_can_be_undone_and_readers_follow(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t AS SELECT generate_series(1, 3) AS id")
     full = _now()
     _change(cluster.dsn, "DELETE FROM t")
@@ -113,7 +113,7 @@ def _reads(dsn: str, expected: list[int]) -> bool:
         return False  # it begins on a new view just now
 
 
-def test_a_snapshot_keeps_what_was_and_the_past_can_be_read(cluster: Cluster) -> None:
+def test_a_snapshot_and_a_point_in_time_query_return_old_rows(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t AS SELECT 1 AS id")
     cluster.must("snapshot", "monday")
     before = _now()
@@ -130,7 +130,7 @@ def test_a_snapshot_keeps_what_was_and_the_past_can_be_read(cluster: Cluster) ->
 
 
 @pytest.mark.long
-def test_the_clone_of_the_past_is_deleted_after_its_command_is_killed(cluster: Cluster) -> None:
+def test_the_clone_of_sql_at_is_deleted_after_its_command_is_killed(cluster: Cluster) -> None:
     def clones() -> list:
         return [each for each in client.describe() if "-at-" in each.name]
 
@@ -145,7 +145,7 @@ def test_the_clone_of_the_past_is_deleted_after_its_command_is_killed(cluster: C
         cluster.until(lambda: not clones())
 
 
-def test_a_time_that_cannot_be_had_is_refused_in_one_line(cluster: Cluster) -> None:
+def test_a_time_outside_the_retention_window_is_refused_in_one_line(cluster: Cluster) -> None:
     for when in ("tomorrow", "2 days ago"):
         result = cluster.run("backtrack", when)
         assert result.returncode == 1
@@ -157,7 +157,7 @@ def test_a_time_that_cannot_be_had_is_refused_in_one_line(cluster: Cluster) -> N
         control.change(BacktrackRequest(time_us=int(1e6 * time.time()) + 60_000_000))
 
 
-def test_a_backtrack_ends_the_old_writer_even_if_the_control_plane_cannot_reach_it(cluster: Cluster) -> None:
+def test_a_backtrack_fences_an_old_writer_that_the_control_plane_cannot_reach(cluster: Cluster) -> None:
     _change(cluster.dsn, "CREATE TABLE t AS SELECT generate_series(1, 3) AS id")
     full = _now()
     _change(cluster.dsn, "DELETE FROM t")

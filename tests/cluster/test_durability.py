@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.cluster.fast_path import check_rows, insert_on_the_fast_path, needs_fast_path
-from tests.cluster.kill_loop import play_round
+from tests.cluster.kill_loop import run_round
 from tests.harness.ledger import Ledger
 from tests.harness.real_cluster import Cluster
 
@@ -15,7 +15,7 @@ def cluster(reused: Cluster) -> Cluster:
     return reused
 
 
-def test_a_row_survives_the_death_of_every_process(cluster: Cluster) -> None:
+def test_a_row_survives_a_crash_of_all_processes(cluster: Cluster) -> None:
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
         connection.execute("INSERT INTO t VALUES (1, 'one'), (2, NULL)")
@@ -27,7 +27,7 @@ def test_a_row_survives_the_death_of_every_process(cluster: Cluster) -> None:
 
 
 @needs_fast_path
-def test_commits_on_the_fast_path_survive_the_death_of_every_process(cluster: Cluster) -> None:
+def test_commits_on_the_fast_path_survive_a_crash_of_all_processes(cluster: Cluster) -> None:
     pids = cluster.pids()
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY, v text)")
@@ -37,13 +37,13 @@ def test_commits_on_the_fast_path_survive_the_death_of_every_process(cluster: Cl
     check_rows(cluster, count)
 
 
-def test_what_clients_were_told_is_there_after_everything_was_killed_in_mid_load(cluster: Cluster) -> None:
+def test_acknowledged_commits_survive_a_crash_of_all_processes_under_load(cluster: Cluster) -> None:
     """`make kill-loop` does the same fifty times."""
     seed = random.SystemRandom().randrange(1 << 32)
     rng = random.Random(seed)
     ledger = Ledger(cluster.connect)
     ledger.set_up()
     for _ in range(2):
-        verdict = play_round(cluster, ledger, rng)
+        verdict = run_round(cluster, ledger, rng)
         assert verdict, f"seed {seed}: {verdict}"
         assert verdict.rows >= len(ledger.acknowledged) > 0

@@ -6,7 +6,7 @@ import pytest
 from tests.harness.real_cluster import Cluster
 
 
-def test_a_paused_writer_answers_nothing_outdated_and_commits_nothing(cluster: Cluster) -> None:
+def test_a_frozen_writer_serves_no_stale_read_and_commits_nothing(cluster: Cluster) -> None:
     assert cluster.run("add-reader", "--az", "az2").returncode == 0
     with cluster.connect() as setup:
         setup.execute("CREATE TABLE t (id int PRIMARY KEY)")

@@ -67,7 +67,7 @@ def _rows(connection: Connection) -> int:
     return connection.execute("SELECT count(*) FROM large").fetchone()[0]
 
 
-def test_a_statement_fails_the_server_stays_and_all_continues_with_room(cluster: Cluster) -> None:
+def test_full_disks_fail_a_statement_but_not_the_server(cluster: Cluster) -> None:
     with cluster.connect() as connection:  # it must last: the server never ends
         connection.execute("CREATE TABLE large (id bigint PRIMARY KEY, content text)")
         connection.execute("CREATE TABLE unwanted (id bigint PRIMARY KEY)")

@@ -22,7 +22,7 @@ def _scale_down(monkeypatch: pytest.MonkeyPatch, size_mib: int, reserve_mib: int
     monkeypatch.setattr(server, "VOLUME_RESERVE_BYTES", reserve_mib * MIB)
 
 
-def test_tables_stop_first_and_no_file_crosses_the_border(
+def test_tables_stop_growing_first_and_no_file_exceeds_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _scale_down(monkeypatch, size_mib=16, reserve_mib=10)

@@ -18,7 +18,7 @@ _LISTENING: Final = "0A"
 _BUG: Final = re.compile(r"rpc\.bug|session\.bug|Traceback|never retrieved", re.IGNORECASE)
 
 
-def test_no_bytes_from_the_network_end_a_process_or_disturb_another_client(cluster: Cluster) -> None:
+def test_malformed_input_crashes_no_process_and_disturbs_no_client(cluster: Cluster) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     rng = random.Random(seed)
     before = cluster.pids()

@@ -111,13 +111,13 @@ def test_a_reader_that_skips_can_take_over(cluster):
     assert cluster.status()["writer"] == reader
 
 
-def _stays_during_a_load(cluster, each_look):
+def _stays_during_a_load(cluster, on_poll):
     """The load lasts until it is larger, and the reader older, than skipping needs."""
-    reader, looks = _reader(cluster)["id"], []
+    reader, polls = _reader(cluster)["id"], []
 
     def has_lasted():
-        looks.append(each_look())
-        return len(batches) >= 10 and len(looks) > 8 * UNUSED_S
+        polls.append(on_poll())
+        return len(batches) >= 10 and len(polls) > 8 * UNUSED_S
 
     with _loading(cluster) as batches:
         cluster.until(has_lasted)

@@ -17,7 +17,7 @@ def cluster(reused: Cluster) -> Cluster:
     return reused
 
 
-def test_writes_outlive_two_nodes_wait_for_a_third_and_continue_by_themselves(cluster: Cluster) -> None:
+def test_writes_survive_two_lost_nodes_and_block_while_three_are_lost(cluster: Cluster) -> None:
     with cluster.connect() as writing, cluster.connect() as reading:
         writing.execute("CREATE TABLE t (id bigint PRIMARY KEY)")
         cluster.kill("s1")

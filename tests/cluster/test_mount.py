@@ -66,14 +66,14 @@ def test_the_mount_that_a_killed_process_left_is_replaced(tmp_path: Path) -> Non
     assert os.listdir(folder) == []
 
 
-def test_what_nobody_syncs_is_committed_all_the_same(mounted: MountedVolume) -> None:
+def test_unsynced_writes_are_committed_in_the_background(mounted: MountedVolume) -> None:
     (mounted.folder / "postgresql.conf").write_text("port = 5440\n")
     wait_until(lambda: not mounted.files.tree.dirty_inodes(), timeout_s=20, interval_s=0.01)
     mounted.crash()
     assert (mounted.folder / "postgresql.conf").read_text() == "port = 5440\n"
 
 
-def test_what_was_synced_survives_a_crash(mounted: MountedVolume) -> None:
+def test_synced_data_survives_a_crash(mounted: MountedVolume) -> None:
     """As PostgreSQL makes a file durable: under another name at first, then renamed."""
     made, final = mounted.folder / "xlogtemp.1", mounted.folder / "000000010000000000000001"
     with open(made, "wb") as file:
@@ -93,17 +93,17 @@ WRITE_IN_HALVES: Final = """
 import mmap, os, random, sys
 content = open(sys.argv[1], "r+b")
 target = os.open(sys.argv[2], os.O_RDWR)
-dice = random.Random(int(sys.argv[3]))
+rng = random.Random(int(sys.argv[3]))
 print("writing")
 while True:
     # The second half's memory is not mapped yet, so the kernel stops there and sends two requests.
     memory = mmap.mmap(content.fileno(), 0, access=mmap.ACCESS_READ)
-    start = dice.randrange(1, 250) * 65536 - dice.randrange(1, 8192)
-    value = dice.randrange(1, 256)
+    start = rng.randrange(1, 250) * 65536 - rng.randrange(1, 8192)
+    value = rng.randrange(1, 256)
     content.seek(start)
     content.write(bytes([value]) * 8192)
     content.flush()
-    os.pwrite(target, memoryview(memory)[start : start + 8192], dice.randrange(16) * 8192)
+    os.pwrite(target, memoryview(memory)[start : start + 8192], rng.randrange(16) * 8192)
 """
 
 
@@ -207,7 +207,7 @@ def test_fsync_continues_when_the_quorum_is_back(mounted: MountedVolume) -> None
 
 
 @pytest.mark.parametrize("error", [ZeroDivisionError(), CorruptPage("no copy is left")], ids=repr)
-def test_what_we_cannot_answer_refuses_one_request_and_no_more(
+def test_an_internal_error_fails_only_one_request(
     mounted: MountedVolume, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     (mounted.folder / "a").write_text("still here")

@@ -95,7 +95,7 @@ def _as_root(cluster, instance, *statements):
         "DROP USER sixfold_replica",
     ],
 )
-def test_the_administrator_cannot_weaken_commits_or_widen_its_rights(mysql, statement) -> None:
+def test_the_administrator_cannot_weaken_commits_or_gain_privileges(mysql, statement) -> None:
     with pytest.raises(pymysql.Error) as refusal:
         _ask(mysql.connect, statement)
     assert refusal.value.args[0] in _DENIED
@@ -125,7 +125,7 @@ def test_a_plugin_of_the_user_is_loaded_beside_ours(mysql) -> None:
     assert {"auth_socket", "rpl_semi_sync_source"} <= plugins
 
 
-def test_what_would_lose_rows_is_refused(mysql) -> None:
+def test_myisam_tables_and_writes_on_a_reader_are_refused(mysql) -> None:
     with pytest.raises(pymysql.Error, match="MyISAM is disabled"):
         _ask(mysql.connect, "CREATE TABLE m (id int) ENGINE = MyISAM")
     with pytest.raises(pymysql.Error, match="1290"):

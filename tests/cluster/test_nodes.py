@@ -39,7 +39,7 @@ def ledger(cluster: Cluster) -> Ledger:
     return made
 
 
-def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Cluster, ledger: Ledger) -> None:
+def test_the_segments_of_a_lost_node_are_rebuilt_on_a_spare(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         holders, spare = _holders(cluster), f"s{max(int(id[1:]) for id in _health(cluster)) + 1}"
         assert f"Added storage node {spare} in az1" in cluster.must("add-node", "--az", "az1")
@@ -56,7 +56,7 @@ def test_what_a_lost_node_held_is_made_anew_on_a_spare_that_joined(cluster: Clus
         cluster.until(lambda: len(ledger.acknowledged) > acknowledged + 20)
         for node in ("s1", "s3", "s5"):
             cluster.start(node)
-    verdict = ledger.judge()
+    verdict = ledger.verify()
     assert verdict, verdict
     cluster.until(cluster.all_copies_are_alike)
     cluster.until(lambda: set(_health(cluster).values()) == {"ok"})
@@ -84,7 +84,7 @@ def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None
         assert not cluster.folder.data_dir("s4").exists()
         cluster.until(lambda: 'node="s4"' not in _metrics(cluster))
         assert 'sixfold_node_answering{node="s5"} 1.0' in _metrics(cluster)
-    verdict = ledger.judge()
+    verdict = ledger.verify()
     assert verdict, verdict
     cluster.until(cluster.all_copies_are_alike)
 
@@ -104,7 +104,7 @@ def test_a_scrub_repairs_a_corrupt_layer(cluster: Cluster, ledger: Ledger) -> No
         assert scrubbed.returncode == 0, scrubbed.stdout + scrubbed.stderr
         assert f"layer {layer.name}: checksum differs" in scrubbed.stdout
         assert "on 1 node: 1 corrupt, 1 repaired" in scrubbed.stdout
-    verdict = ledger.judge()
+    verdict = ledger.verify()
     assert verdict, verdict
     cluster.until(cluster.all_copies_are_alike)
 

@@ -59,7 +59,7 @@ async def test_a_database_survives_stop_kill_and_start(host: EngineHost) -> None
         await host.kill()
 
 
-async def test_an_idle_server_tells_without_a_query_that_a_client_has_come(host: EngineHost) -> None:
+async def test_an_idle_server_detects_a_new_client_without_a_query(host: EngineHost) -> None:
     async def until_idle() -> None:
         async with asyncio.timeout(60):
             while not engine.is_still_idle():
@@ -87,7 +87,7 @@ async def test_the_paths_are_the_same_everywhere_and_the_user_is_not_root(host: 
     assert foreign_memory == "0"
 
 
-async def test_text_is_sorted_as_users_expect_and_knows_all_letters(host: EngineHost) -> None:
+async def test_the_default_collation_handles_case_and_non_ascii_letters(host: EngineHost) -> None:
     await host.start()
     assert await host.sql("SELECT 'apple' < 'Zebra', lower('ÄÖ')") == [(True, "äö")]
     assert await host.sql("SELECT to_tsvector('german', 'Ärzte') @@ to_tsquery('german', 'ärzte')") == [
@@ -95,7 +95,7 @@ async def test_text_is_sorted_as_users_expect_and_knows_all_letters(host: Engine
     ]
 
 
-async def test_nobody_is_let_in_after_a_crash_before_the_older_writer_is_gone(host: EngineHost) -> None:
+async def test_no_client_is_admitted_after_a_crash_until_the_old_writer_is_fenced(host: EngineHost) -> None:
     await host.start()
     await host.sql("CREATE TABLE t AS SELECT 1 AS a")
     await host.kill()
@@ -139,7 +139,7 @@ async def test_the_engine_ends_before_its_lease(host: EngineHost) -> None:
     assert (await host.engine.ended).reason.startswith("its lease ended")
 
 
-async def test_stopped_processes_end_with_the_lease_too(host: EngineHost) -> None:
+async def test_frozen_processes_are_killed_when_the_lease_expires(host: EngineHost) -> None:
     """As if somebody had paused the whole machine, and let it go on later."""
     await host.start()
     processes = _descendants(os.getpid())
@@ -151,7 +151,7 @@ async def test_stopped_processes_end_with_the_lease_too(host: EngineHost) -> Non
     assert ended.reason.startswith("its lease ended")
 
 
-def test_the_engine_ends_with_its_instance(folder: Path) -> None:
+def test_the_engine_exits_with_its_instance(folder: Path) -> None:
     port = free_ports(1)
     command = [sys.executable, "-m", "tests.harness.engine_host", folder, str(port)]
     environment = {**os.environ, "PYTHONPATH": "."}
@@ -185,12 +185,12 @@ async def test_orphans_of_a_program_do_not_disturb_the_server(host: EngineHost) 
         ("port", "5432", "--set port: each instance has its own"),
     ],
 )
-def test_wrong_settings_are_told(name: str, value: str, message: str) -> None:
+def test_invalid_settings_are_reported(name: str, value: str, message: str) -> None:
     with pytest.raises(EngineError, match=message):
         check_settings(find_binaries(None), {name: value})
 
 
-def test_right_settings_are_taken() -> None:
+def test_valid_settings_are_accepted() -> None:
     check_settings(find_binaries(None), {"work_mem": "1MB", "pg_stat_statements.max": "500"})
 
 
@@ -206,7 +206,7 @@ async def test_a_mistake_with_alter_system_is_repaired_with_set(host: EngineHost
     assert await host.sql("SHOW fsync") == [("on",)]
 
 
-async def test_access_rules_that_shut_the_instance_out_are_told(
+async def test_access_rules_that_lock_out_the_instance_are_reported(
     host: EngineHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "_REFUSED_S", 1.0)

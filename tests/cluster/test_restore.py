@@ -125,7 +125,7 @@ def test_missing_layers_are_named_and_can_be_put_back(empty: Cluster, backup: Pa
 
 
 @pytest.mark.long
-def test_what_is_no_whole_backup_is_refused_before_anything_starts(empty: Cluster, backup: Path) -> None:
+def test_an_incomplete_backup_is_refused_before_anything_starts(empty: Cluster, backup: Path) -> None:
     def refusal(url: Path, *words: str) -> str:
         return empty.run("restore", "--from", str(url), "--base-port", str(empty.port), *words, "new").stderr
 

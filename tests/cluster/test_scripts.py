@@ -45,7 +45,7 @@ def cluster(shared: Cluster) -> Cluster:
     return shared
 
 
-def test_the_failback_from_a_backtrack_can_be_copied(cluster: Cluster) -> None:
+def test_the_printed_undo_command_of_a_backtrack_works(cluster: Cluster) -> None:
     command = [sys.executable, "-m", "sixfold", "backtrack", "--dir", cluster.folder.path, "now"]
     printed = subprocess.check_output(command, text=True)
     assert printed.startswith("Requested time: 2")
@@ -54,7 +54,7 @@ def test_the_failback_from_a_backtrack_can_be_copied(cluster: Cluster) -> None:
     cluster.until(lambda: "Would backtrack" in cluster.run(*back[1:], "--dry-run").stdout)
 
 
-def test_dumps_of_whole_servers_go_through(cluster: Cluster) -> None:
+def test_dumps_of_whole_servers_are_restored(cluster: Cluster) -> None:
     main = Database("127.0.0.1", cluster.port)
     first = cluster.run("sql", stdin=_OF_ANOTHER_SERVER)
     assert first.returncode == 0 and "tablespace fast is created in place" in first.stderr

@@ -65,7 +65,7 @@ async def test_no_name_of_a_database_or_role_is_needed(host: EngineHost) -> None
     await host.sql('CREATE DATABASE copied TEMPLATE "-my shop\'s"', user="other", dbname="pattern")
 
 
-async def test_one_door_is_opened_if_all_are_closed(host: EngineHost) -> None:
+async def test_one_login_is_enabled_if_all_are_disabled(host: EngineHost) -> None:
     await host.sql("UPDATE pg_database SET datallowconn = false; ALTER ROLE sixfold NOLOGIN")
     await _crash_and_start(host, owner=7, timelines_used=3)
     assert await host.sql("SELECT datname FROM pg_database WHERE datallowconn", dbname="postgres") == [
@@ -105,7 +105,7 @@ async def test_a_copy_starts_with_the_libraries_and_defaults_of_its_source(host:
     await host.sql("LOAD 'libpqwalreceiver'")  # the copy may have subscriptions of its own
 
 
-async def test_a_trial_tells_which_setting_would_prevent_a_start(host: EngineHost) -> None:
+async def test_a_trial_start_names_the_setting_that_prevents_a_start(host: EngineHost) -> None:
     for setting, reason in (
         ("shared_preload_libraries = pg_cronn", 'could not access file "pg_cronn"'),
         ("shared_buffers = '4TB'", "shared memory"),

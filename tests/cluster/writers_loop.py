@@ -19,7 +19,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.cluster.multi_writer_cluster import MEMBERS, Group
+from tests.cluster.multi_writer_cluster import MEMBERS, MultiWriterCluster
 from tests.harness.ledger import until_acknowledged
 
 
@@ -60,7 +60,7 @@ def lose_one(fault, group, rng):
         group.until(lambda: victim not in group.writing())
         group.until_expelled(victim)
         until_acknowledged(group.ledger, 20)
-    group.until_whole()
+    group.until_all_write()
 
 
 def lose_all(group, rng):
@@ -76,7 +76,7 @@ FAULTS = {
 }
 
 
-def play(group, rounds, faults, rest_s, rng):
+def run_rounds(group, rounds, faults, rest_s, rng):
     group.set_up()
     ledger, started = group.ledger, time.monotonic()
     for number, (name, fault) in product(range(1, rounds + 1), faults.items()):
@@ -119,9 +119,9 @@ def main():
     print(f"seed {found.seed}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="sixfold-writers-"))
     faults = {name: fault for name, fault in FAULTS.items() if found.only in (None, name)}
-    group, status = Group(folder), 1
+    group, status = MultiWriterCluster(folder), 1
     try:
-        status = play(group, found.rounds, faults, found.rest, random.Random(found.seed))
+        status = run_rounds(group, found.rounds, faults, found.rest, random.Random(found.seed))
     finally:
         group.down()
         if status == 0:

@@ -138,7 +138,7 @@ def all_serve() -> bool:
     return True
 
 
-def play(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) -> float:
+def inject(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) -> float:
     """Load, fault, failover, and all is well again. Returns the seconds from the fault to the next commit."""
     with connect() as connection:
         (row,) = connection.execute("SELECT host(inet_server_addr())").fetchall()
@@ -183,8 +183,8 @@ def main() -> int:
     chosen = {found.fault: FAULTS[found.fault]} if found.fault else FAULTS
     for name, fault in [*chosen.items()] * found.rounds:
         for whole_zone in (True,) if has_machines() else (False, True):
-            took_s = play(ledger, fault, rng, whole_zone=whole_zone)
-            verdict = ledger.judge()
+            took_s = inject(ledger, fault, rng, whole_zone=whole_zone)
+            verdict = ledger.verify()
             wrong += not verdict
             hit = "the writer's zone" if whole_zone else "the writer"
             print(

@@ -118,7 +118,7 @@ def test_the_server_accepts_the_pods(server: Server) -> None:
     assert [each["spec"]["template"]["metadata"]["labels"]["az"] for each in sets] == ["az1", "az2", "az3"]
 
 
-def test_a_pod_can_store_invitations_and_no_other_secret(server: Server, tmp_path: Path) -> None:
+def test_a_pod_can_store_join_tokens_and_no_other_secret(server: Server, tmp_path: Path) -> None:
     server.must(*_apply(), stdin=_MANIFEST)
     server.must("create", "secret", "generic", "sixfold-password", "--namespace=shop")
     (tmp_path / "token").write_text(server.must("create", "token", "sixfold", "--namespace=shop"))

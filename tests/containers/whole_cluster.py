@@ -60,7 +60,7 @@ def test_data_and_password_last_through_failover_clone_backtrack_and_restart() -
         assert _rows(box.cluster) == [1]
 
 
-def test_a_failed_or_killed_first_start_begins_anew(tmp_path: Path) -> None:
+def test_a_failed_or_killed_first_start_is_repeated(tmp_path: Path) -> None:
     (tmp_path / "1.sql").write_text(
         "CREATE TABLE t AS SELECT 1; ALTER SYSTEM SET max_files_per_process = 999"
     )

@@ -84,10 +84,10 @@ class Ledger:
         with self._lock:
             self.conflicts += 1
 
-    def judge(self) -> Verdict:
+    def verify(self) -> Verdict:
         """Compare what is there with what was told. No client may run meanwhile."""
         with self.connect() as connection:
-            seen, half = look(connection)
+            seen, half = read_transfers(connection)
         lost = sorted((self.acknowledged | self.shown) - seen)
         ghosts = sorted(seen - self.acknowledged - self.in_doubt)
         self.doubts += len(self.in_doubt)
@@ -98,7 +98,7 @@ class Ledger:
         return Verdict(len(seen), lost, ghosts, half)
 
 
-def look(connection: Connection) -> tuple[set[int], list[str]]:
+def read_transfers(connection: Connection) -> tuple[set[int], list[str]]:
     """The transactions that are there, and the balances that they do not explain."""
     with connection.transaction():
         balances = dict(connection.execute("SELECT id, balance FROM account").fetchall())

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
+from tests.harness.delay_relay import DelayRelay
 from tests.harness.dialects import ERRORS, Connection, unequal_readers
-from tests.harness.distance import Distance
 from tests.harness.real_cluster import Cluster
 
 _FAR, _FAR_CONTROL, _CONTROL = 8, 18, 10
@@ -56,7 +56,7 @@ class RealRegion(Cluster):
         self.name = folder.name
         self.url = f"127.0.0.1:{self.port + _FAR}"
         ports = {self.port + _FAR: self.port, self.port + _FAR_CONTROL: self.port + _CONTROL}
-        self.way_in = Distance(ports, one_way_s)
+        self.relay = DelayRelay(ports, one_way_s)
 
     def writing(self) -> Rows:
         return Rows(self.dialect.connect("127.0.0.1", self.port, _CONNECT_S))
@@ -98,7 +98,7 @@ class RealRegion(Cluster):
 
 def cut(regions: list[RealRegion], *, is_cut: bool = True) -> None:
     for each in regions:
-        each.way_in.is_cut = is_cut
+        each.relay.is_cut = is_cut
 
 
 @contextmanager
@@ -114,7 +114,7 @@ def global_database(
     with ExitStack() as stack:
         for number in range(1, count + 1):
             region = RealRegion(folder / f"region{number}", one_way_s, engine)
-            stack.callback(region.way_in.close)
+            stack.callback(region.relay.close)
             stack.callback(region.down)
             options = (
                 "--readers",

@@ -12,7 +12,7 @@ _REST_S: Final = 1.0
 """The next statement would sync what the last one has left unsynced."""
 
 
-class Builder:
+class SchemaBuilder:
     def __init__(self) -> None:
         self.built = 0
         self._finished: set[str] = set()

@@ -36,7 +36,7 @@ _CONTROL: Final = "control:1"
 _ENOUGH_TO_STALL: Final = COPIES - WRITE_QUORUM + 1
 
 
-class PassingClock(RealClock):
+class SkippingClock(RealClock):
     """Real time, of which some may pass at once: between two writers, until the first one's lease is over."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class PassingClock(RealClock):
 
 class SmallStorage:
     def __init__(self, *, group_bytes: int = 64 * MIB) -> None:
-        self.clock = PassingClock()
+        self.clock = SkippingClock()
         self.rng = random.Random(1)
         self._group_bytes = group_bytes
         self._network = Network(self.rng)
@@ -70,7 +70,7 @@ class SmallStorage:
         for node in self._nodes.values():
             await node.stop()
         await self._volumes.close()
-        await self._observer.close()
+        await self._poller.close()
         await self._metadata.close()
         assert not self._network.bugs, self._network.bugs
 
@@ -111,22 +111,22 @@ class SmallStorage:
             rules.put_nodes, [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()], []
         )
         rpc_clients = RpcClients(host)
-        self._observer = NodePoller(rpc_clients, self._metadata, self.clock)
-        self._volumes = Volumes(self._metadata, rpc_clients, self._observer, self.clock)
+        self._poller = NodePoller(rpc_clients, self._metadata, self.clock)
+        self._volumes = Volumes(self._metadata, rpc_clients, self._poller, self.clock)
         own = own_facts("control", _CONTROL)
         forks = Forks(self._metadata, rpc_clients, self._volumes)
-        clusters = Clusters(rpc_clients, self._metadata, self._observer, forks, no_machines(), self.clock)
-        edge = ControlServer(
+        clusters = Clusters(rpc_clients, self._metadata, self._poller, forks, no_machines(), self.clock)
+        server = ControlServer(
             own,
             "small",
             self._metadata,
             self._volumes,
-            self._observer,
+            self._poller,
             rpc_clients,
             clusters,
             no_machines(),
             lambda: None,
         )
-        await host.serve(_CONTROL, edge.handlers())
-        await self._observer.look(1.0)
+        await host.serve(_CONTROL, server.handlers())
+        await self._poller.look(1.0)
         await self._volumes.create_main(self._group_bytes)

@@ -11,7 +11,7 @@ from typing import Final
 
 from cluster.engine import EngineName
 from tests.harness.chaos.injector import FaultInjector, Faults
-from tests.harness.chaos.runner import play, read_options
+from tests.harness.chaos.runner import read_options, run_chaos
 from tests.harness.chaos.setup import is_complete
 from tests.machines.hosts import Host
 from tests.machines.three_machines import ThreeMachines
@@ -25,7 +25,7 @@ _OUTPUTS: Final = {
 _SEGMENT_SIZE: Final = "32MiB"
 """The database has several groups."""
 _COMPLETE_S_MAX: Final = 90.0
-_GOES_ON_S_MAX: Final = 60.0
+_RECOVERS_S_MAX: Final = 60.0
 _COMMITS: Final = 20
 
 
@@ -124,15 +124,15 @@ def leader_and_writer_are_lost(m: FaultInjector) -> bool:
         return False
     victim = cluster.leader()
     m.about(victim.name, loss.__name__)
-    if not cluster.bring_writer_to(victim, _GOES_ON_S_MAX):
+    if not cluster.bring_writer_to(victim, _RECOVERS_S_MAX):
         return False
     with loss(cluster, [victim]):
         wanted = len(m.ledger.acknowledged) + _COMMITS
 
-        def goes_on() -> bool:
+        def has_recovered() -> bool:
             return len(m.ledger.acknowledged) >= wanted and cluster.leader() is not victim
 
-        if not cluster.until(goes_on, _GOES_ON_S_MAX):
+        if not cluster.until(has_recovered, _RECOVERS_S_MAX):
             m.violations.append(f"{victim.name} {loss.__name__}: the others do not go on")
     return True
 
@@ -157,7 +157,7 @@ def main() -> int:
     def make(_prefix: str, undoing: ExitStack) -> ThreeMachines:
         return ThreeMachines(undoing, options.engine, ("--segment-size", _SEGMENT_SIZE), options.encrypted)
 
-    return play(make, FAULTS, [leader_and_writer_are_lost], options, _OUTPUTS)
+    return run_chaos(make, FAULTS, [leader_and_writer_are_lost], options, _OUTPUTS)
 
 
 if __name__ == "__main__":

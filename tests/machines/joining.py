@@ -6,7 +6,7 @@ from tests.harness.waiting import wait_until
 from tests.machines.hosts import Host
 
 
-def found(first: Host, *options: str) -> str:
+def create_deployment(first: Host, *options: str) -> str:
     """Returns the password."""
     first.must("up", "--detach", "--listen", first.address, "--az", "az1", *options)
     return (first.folder / "password").read_text().strip()
@@ -31,7 +31,7 @@ def is_settled(host: Host, machines: int) -> bool:
 
 def grow(hosts: Sequence[Host], *up_options: str, join_options: Sequence[str] = ()) -> str:
     """One host a zone. Returns the password once all copies are in their places."""
-    password = found(hosts[0], *up_options)
+    password = create_deployment(hosts[0], *up_options)
     for number, host in enumerate(hosts[1:], 1):
         join(hosts[0], host, f"az{number % 3 + 1}", *join_options)
     wait_until(lambda: is_settled(hosts[0], len(hosts)), "the copies to move", interval_s=1.0)

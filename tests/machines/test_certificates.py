@@ -10,7 +10,7 @@ import pytest
 from runtime.tls.certificates import found_cluster
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
-from tests.machines.joining import found, grow
+from tests.machines.joining import create_deployment, grow
 
 pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(600)]
 
@@ -72,10 +72,10 @@ def _has_met(host):
     return all(each["state"] == "ok" for each in json.loads(host.must("regions", "--json"))["members"])
 
 
-def test_regions_of_two_authorities_switch_over(tmp_path):
+def test_regions_with_different_cas_switch_over(tmp_path):
     backup = str(tmp_path / "backup")
     with hosts(2, tmp_path / "logs") as (east, west):
-        password = found(east, "--readers", "0")
+        password = create_deployment(east, "--readers", "0")
         east.must("backup", backup)
         follow = ("follow", east.address, "--from", backup, "--own-url", west.address, "--name", "west")
         assert "requires SIXFOLD_TOKEN" in west.run(*follow).stderr
@@ -84,7 +84,7 @@ def test_regions_of_two_authorities_switch_over(tmp_path):
             *follow, "--primary-name", "east", env={"SIXFOLD_TOKEN": token, "SIXFOLD_PASSWORD": password}
         )
         west.must("region-token", "east", stdin=token)
-        assert found(west) == password
+        assert create_deployment(west) == password
         wait_until(lambda: "region-token west" in east.must("regions", "--json"), "the hint", 60)
         east.must("region-token", "west", stdin=_token(west))
         wait_until(lambda: _has_met(east) and _has_met(west), "the regions to meet", 60)

@@ -13,17 +13,17 @@ import pytest
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import connect, hosts, needs_root
 from tests.machines.joining import grow, is_settled, join
-from tests.machines.write_probe import Pulse
+from tests.machines.write_probe import WriteProbe
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
-class Four:
+class FourHosts:
     """The machines m1, m2 and m3, and a spare host."""
 
     def __init__(self, made):
         self.hosts = {f"m{number}": host for number, host in enumerate(made, 1)}
-        self.pulse = Pulse(partial(connect, made, grow(made[:3])))
+        self.probe = WriteProbe(partial(connect, made, grow(made[:3])))
 
     def metadata(self, asked):
         return self.hosts[asked].status().get("metadata") or {}
@@ -48,13 +48,13 @@ def _running():
     """The metadata is in etcd on three machines, and two of their control planes stand by."""
     logs = os.environ.get("KEEP_LOGS")
     with hosts(4, Path(logs) if logs else None) as made:
-        four = Four(made)
+        four = FourHosts(made)
         try:
             four.until_members("m1", "m2", "m3")
             wait_until(lambda: four.logged("control.stands_by") >= 2, "two control planes that stand by")
             yield four
         finally:
-            four.pulse.stop()
+            four.probe.stop()
 
 
 @pytest.fixture(scope="module")
@@ -88,10 +88,10 @@ def test_another_machine_leads_and_the_old_leader_stands_by(four, fault):
     wait_until(lambda: four.logged("control.leads") > leaders, "another leader", interval_s=0.05)
     print(f"{fault}: another leader after {time.monotonic() - began_s:.1f} s")
     repair()
-    four.pulse.gap_during(lambda: None)
+    four.probe.gap_during(lambda: None)
     wait_until(lambda: four.logged("control.stands_by") > standbys, "the old leader's next start")
     wait_until(lambda: is_settled(host, 3), "all machines")
-    assert not four.pulse.lost()
+    assert not four.probe.lost()
 
 
 def test_the_cluster_comes_back_after_all_were_killed_and_one_lost_its_copy(four):
@@ -104,10 +104,10 @@ def test_the_cluster_comes_back_after_all_were_killed_and_one_lost_its_copy(four
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda host: host.must("up", "--detach"), three))
 
-    four.pulse.gap_during(kill_and_start)
+    four.probe.gap_during(kill_and_start)
     wait_until(lambda: list(three[2].folder.glob("etcd/data/member/wal/*.wal")), "a new copy")
     four.until_members("m1", "m2", "m3")
-    assert not four.pulse.lost()
+    assert not four.probe.lost()
 
 
 def test_another_machine_takes_the_etcd_member_of_a_leader_that_leaves(unshared):
@@ -117,7 +117,7 @@ def test_another_machine_takes_the_etcd_member_of_a_leader_that_leaves(unshared)
     join(four.hosts[others[0]], four.hosts["m4"], f"az{leader[1]}")  # through one that stands by
     four.hosts[leader].must("leave")
     four.until_members(*others)
-    assert not four.pulse.lost()
+    assert not four.probe.lost()
 
 
 def test_one_machine_takes_over_when_two_are_lost(unshared):

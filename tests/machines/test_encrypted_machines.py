@@ -9,7 +9,7 @@ import pytest
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import found, is_settled, join
+from tests.machines.joining import create_deployment, is_settled, join
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -27,7 +27,7 @@ def test_machines_join_with_the_key_and_change_it_one_by_one(tmp_path) -> None:
     old, new, backup = tmp_path / "old.key", tmp_path / "new.key", str(tmp_path / "backup")
     new.write_text(secrets.token_hex(32))
     with hosts(3, logs=tmp_path / "logs") as (a, b, c):
-        password = found(a, "--master-key-file", str(old))
+        password = create_deployment(a, "--master-key-file", str(old))
         with connect([a], password) as connection:
             connection.execute("CREATE TABLE secret AS SELECT %s::text AS note", [MARK])
         a.must("backup", backup)

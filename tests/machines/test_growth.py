@@ -9,8 +9,8 @@ import pytest
 
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
-from tests.machines.joining import found, is_settled, join
-from tests.machines.write_probe import Pulse
+from tests.machines.joining import create_deployment, is_settled, join
+from tests.machines.write_probe import WriteProbe
 
 pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -43,8 +43,8 @@ def _grown(logs):
         a.must("clone", "old")
         a.must("failover")
         a.must("down")
-        password = found(a)
-        pulse = Pulse(partial(connect, [a], password))
+        password = create_deployment(a)
+        probe = WriteProbe(partial(connect, [a], password))
         try:
             join(a, b, "az2")
             wait_until(lambda: is_settled(a, 2), "the copies to move", interval_s=1.0)
@@ -53,9 +53,9 @@ def _grown(logs):
             assert [each["loss_costs"] for each in b.status()["machines"]] == ["data", "nothing"]
             wait_until(lambda: not (a.folder / "s3").exists(), "the stand-in's folder to go")
             yield a, b, c, password
-            assert pulse.gap_during(lambda: None) and not pulse.lost()
+            assert probe.gap_during(lambda: None) and not probe.lost()
         finally:
-            pulse.stop()
+            probe.stop()
         (c if c.pids() else b).must("down", "--all")
         wait_until(lambda: not (a.pids() or b.pids() or c.pids()), "the end of all processes")
 
@@ -145,7 +145,7 @@ def test_a_second_machine_in_a_zone_takes_over(tmp_path):
 
 def test_mysql_continues_when_a_machine_is_lost_for_good(tmp_path):
     with hosts(2, logs=tmp_path) as (a, b):
-        found(a, "--engine", "mysql")
+        create_deployment(a, "--engine", "mysql")
         a.must("sql", "CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (1)")
         join(a, b, "az2")
         wait_until(lambda: is_settled(a, 2), "the copies to move", interval_s=1.0)

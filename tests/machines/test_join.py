@@ -4,14 +4,14 @@ import psycopg
 import pytest
 
 from tests.machines.hosts import connect, hosts, needs_root
-from tests.machines.joining import found
+from tests.machines.joining import create_deployment
 
 
 @needs_root
 @pytest.mark.timeout(400)
 def test_a_machine_joins_and_has_the_row() -> None:
     with hosts(2) as (a, b):
-        password = found(a)
+        password = create_deployment(a)
         with connect([a], password) as session:
             session.execute("CREATE TABLE t AS SELECT 'first' AS word")
         token = a.must("invite").strip()

@@ -17,7 +17,7 @@ _GIVEN = {"SIXFOLD_PASSWORD": _PASSWORD}
 _ENGINES = {"postgres": (), "mysql": ("--set", "sql_mode=NO_BACKSLASH_ESCAPES")}
 
 
-def _found(host, engine, *options):
+def _create(host, engine, *options):
     place = ("--listen", host.address, "--az", "az1", "--base-port", str(SQL_PORT))
     host.must("up", "--detach", *place, "--engine", engine, *_ENGINES[engine], *options, env=_GIVEN)
 
@@ -40,7 +40,7 @@ def test_a_machine_joins_and_its_reader_follows(tmp_path, engine):
     key.write_text(text := f"{secrets.token_hex(32)}\r\n", "utf-16")
     (plain_key := tmp_path / "plain-key").write_text(text.strip())
     with hosts(2, tmp_path / "logs") as (a, b):
-        _found(a, engine, "--master-key-file", str(key))
+        _create(a, engine, "--master-key-file", str(key))
         token.write_text(a.must("invite").replace("\n", "\r\n"), "utf-16")
         files = ("--token-file", str(token), "--master-key-file", str(plain_key))
         b.must("join", a.address, "--az", "az2", "--detach", *files)
@@ -56,7 +56,7 @@ def test_a_machine_joins_and_its_reader_follows(tmp_path, engine):
 def test_a_region_follows(tmp_path, engine):
     backup = str(tmp_path / "backup")
     with hosts(2, tmp_path / "logs") as (east, west):
-        _found(east, engine, "--readers", "0")
+        _create(east, engine, "--readers", "0")
         east.must("backup", backup)
         token = json.loads(east.must("token", "make", "region", "--right", "administer", "--json"))["token"]
         follow = ("follow", f"{east.address}:{SQL_PORT}", "--from", backup, "--own-url", west.address)

@@ -14,7 +14,7 @@ from cluster.engine import EngineName
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
 from sixfold.options import control_address
-from tests.harness.chaos.base_cluster import AnyCluster, ailments
+from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.machine import Exit
 from tests.harness.chaos.setup import is_complete
 from tests.harness.waiting import wait_until
@@ -24,7 +24,7 @@ from tests.machines.hosts import Host, hosts, keep_logs
 _MACHINES: Final = 3
 
 
-class ThreeMachines(AnyCluster):
+class ThreeMachines(BaseCluster):
     SETTING = "Three machines with TLS and etcd, each in a network namespace of its own"
     TARGET = "chaos-machines"
 
@@ -47,14 +47,14 @@ class ThreeMachines(AnyCluster):
     # Setting up
 
     def start(self) -> None:
-        self.found()
+        self.create_deployment()
         for host in self.hosts[1:]:
             self.join(host)
         self.until_grown()
 
-    def found(self) -> None:
+    def create_deployment(self) -> None:
         first = self.hosts[0]
-        self.password = joining.found(first, "--engine", self.engine, *self._up, *self._key)
+        self.password = joining.create_deployment(first, "--engine", self.engine, *self._up, *self._key)
         self._learn_addresses(first.status())
 
     def join(self, host: Host) -> None:
@@ -81,7 +81,7 @@ class ThreeMachines(AnyCluster):
 
     # Looking
 
-    def ways_to_writer(self) -> list[str]:
+    def writer_candidates(self) -> list[str]:
         """The cluster endpoint of each machine, as in the line that `sixfold status` prints."""
         return [host.name for host in self.hosts]
 
@@ -198,7 +198,7 @@ def _is_grown(status: dict[str, Any]) -> bool:
         and all(each["runs_control"] and each["loss_costs"] == "nothing" for each in machines)
         and not any(each["stands_in_for"] or each["instances_to_move"] for each in machines)
         and all(each["state"] == "ok" for each in status["instances"])
-        and not ailments(status)
+        and not health_problems(status)
     )
 
 

@@ -20,7 +20,7 @@ from cluster.engine import EngineName
 from proto.control_pb2 import StatusReply, StatusRequest
 from runtime.tls.directory import read_policy
 from sixfold.control_client import ControlClient, ControlTarget
-from tests.harness.chaos.checks import Finding, judge, scrub_all, wait_until_whole
+from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History
 from tests.harness.chaos.machine import ROOT
@@ -36,10 +36,10 @@ from tests.harness.chaos.processes import (
     Processes,
 )
 from tests.harness.chaos.runner import print_finding
-from tests.harness.chaos.setup import Load, is_complete, on_stage, start
+from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.dialects import ERRORS
 from tests.harness.waiting import wait_until
-from tests.machines.write_probe import Pulse
+from tests.machines.write_probe import WriteProbe
 
 RELEASE: Final = "018d316"
 _NODES: Final = {f"s{number}": f"az{(number + 1) // 2}" for number in range(1, 7)}
@@ -116,9 +116,9 @@ class OldCluster(Processes):
 
 
 class Upgrade:
-    def __init__(self, cluster: OldCluster, pulse: Pulse) -> None:
+    def __init__(self, cluster: OldCluster, probe: WriteProbe) -> None:
         self._cluster = cluster
-        self._pulse = pulse
+        self._probe = probe
         self.gaps: dict[str, float] = {}
         """By step: the longest time without a commit."""
         self.surprises: list[str] = []
@@ -140,7 +140,7 @@ class Upgrade:
             wait_until(self._cluster.reader_endpoint_answers, f"the reader endpoint after `{title}`", 90)
 
         epoch = self._cluster.epoch()
-        gap_s = self.gaps[title] = self._pulse.gap_during(act)
+        gap_s = self.gaps[title] = self._probe.gap_during(act)
         print(f"{title:40}{gap_s:5.1f} s without a commit", flush=True)
         if (began := self._cluster.epoch() - epoch) != new_writers:
             self.surprises.append(f"{title}: {began} writers began, and not {new_writers}")
@@ -169,8 +169,8 @@ def _reads(cluster: OldCluster, name: str) -> bool:
 
 def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
     history, rng, ledger = History(), random.Random(seed), start(cluster)
-    load, pulse = Load(cluster, history, Gate(), ledger, rng), Pulse(cluster.connect)
-    upgrade = Upgrade(cluster, pulse)
+    load, probe = Load(cluster, history, Gate(), ledger, rng), WriteProbe(cluster.connect)
+    upgrade = Upgrade(cluster, probe)
 
     def order() -> list[str]:
         names = [CONTROL, *_NODES, _ENDPOINTS, *sorted(INSTANCES, key=cluster.writer().__eq__)]
@@ -181,22 +181,22 @@ def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
     cluster.admin = cluster.certificate("admin")
     upgrade.step("secure", partial(_secure, cluster))
     longest = max(upgrade.gaps, key=upgrade.gaps.__getitem__)
-    failover_s = pulse.gap_during(partial(_lose_writer, cluster))
+    failover_s = probe.gap_during(partial(_lose_writer, cluster))
     note = (
         f"{upgrade.gaps[longest]:.1f} s at `{longest}`; the failover of a lost writer took {failover_s:.1f} s"
     )
     load.end()
-    pulse.stop()
+    probe.stop()
     return [
         Finding("writers", upgrade.surprises),
         Finding(
             "longest gap", ["longer than a failover"] if upgrade.gaps[longest] > failover_s else [], note
         ),
-        Finding("processes", [f"{each.name} ended: {each.last_words}" for each in cluster.exits()]),
-        Finding("pulse", [f"lost: {lost[:5]}"] if (lost := pulse.lost()) else [], f"{pulse.rows} rows"),
-        wait_until_whole(cluster),
+        Finding("processes", [f"{each.name} ended: {each.last_output}" for each in cluster.exits()]),
+        Finding("pulse", [f"lost: {lost[:5]}"] if (lost := probe.lost()) else [], f"{probe.rows} rows"),
+        wait_until_converged(cluster),
         scrub_all(cluster),
-        *judge(cluster, ledger, history, load.clients),
+        *check_all(cluster, ledger, history, load.clients),
     ]
 
 
@@ -229,7 +229,7 @@ def main() -> int:
             print_finding(finding)
         return int(any(finding.violations for finding in findings))
 
-    return on_stage(OldCluster, perform, _LOGS, EngineName.POSTGRES)
+    return run_with_cluster(OldCluster, perform, _LOGS, EngineName.POSTGRES)
 
 
 if __name__ == "__main__":

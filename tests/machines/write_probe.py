@@ -12,7 +12,7 @@ from tests.harness.waiting import wait_until
 _EVERY_S: Final = 0.02
 
 
-class Pulse:
+class WriteProbe:
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
         self._numbers = count(1)

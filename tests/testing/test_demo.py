@@ -16,7 +16,7 @@ from tests.harness.waiting import wait_until
 pytestmark = pytest.mark.timeout(300)
 
 
-def test_the_whole_demo_whatever_the_shell_has_set(programs) -> None:
+def test_the_demo_ignores_the_environment_of_the_shell(programs) -> None:
     demo = programs.start(
         "sixfold", "demo", SIXFOLD_DIR="mine", SIXFOLD_CLUSTER="mine", PGHOSTADDR="none", PGSSLMODE="require"
     )

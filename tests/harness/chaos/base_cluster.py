@@ -17,7 +17,7 @@ from tests.harness.dialects import DIALECTS, ERRORS, Connection, NoSuchServer
 from tests.harness.waiting import becomes_true
 from volume.errors import VolumeError
 
-_ASK_S: Final = 0.3
+_POLL_S: Final = 0.3
 _COPIES: Final = 6
 _CONNECT_S: Final = 3
 _SILENCE_S: Final = 10
@@ -25,7 +25,7 @@ _SILENCE_S: Final = 10
 STATEMENT_S_MAX: Final = 12.0
 
 
-class AnyCluster(ABC):
+class BaseCluster(ABC):
     SETTING: str
     """For the report: what the cluster consists of."""
     TARGET: str
@@ -61,14 +61,14 @@ class AnyCluster(ABC):
 
     # Clients
 
-    def ways_to_writer(self) -> list[str]:
+    def writer_candidates(self) -> list[str]:
         """The names that a client tries, one after the other."""
         return self.instances
 
     def connect(self, name: str = "", *, reads: bool = False) -> Connection:
         """To whichever instance writes, or to the named one if it believes to. `reads`: it must be a reader instead."""
         reasons = []
-        for each in [name] if name else self.ways_to_writer():
+        for each in [name] if name else self.writer_candidates():
             try:
                 return self._connect(each, reads)
             except ERRORS as error:
@@ -124,16 +124,18 @@ class AnyCluster(ABC):
             except VolumeError:
                 return None
 
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """All nodes are well, every group has six copies, and none is being replaced."""
-        return (status := self.status()) is not None and not ailments(status)
+        return (status := self.status()) is not None and not health_problems(status)
 
-    def is_whole(self) -> bool:
+    def is_converged(self) -> bool:
         """All copies of a group are alike besides."""
-        return (status := self.status()) is not None and not ailments(status) and copies_are_alike(status)
+        return (
+            (status := self.status()) is not None and not health_problems(status) and copies_are_alike(status)
+        )
 
     def until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        return becomes_true(condition, seconds, _ASK_S)
+        return becomes_true(condition, seconds, _POLL_S)
 
 
 def _end_after_silence(connection: Connection) -> None:
@@ -144,16 +146,16 @@ def _end_after_silence(connection: Connection) -> None:
         line.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * _SILENCE_S)
 
 
-def ailments(status: dict[str, Any]) -> list[str]:
+def health_problems(status: dict[str, Any]) -> list[str]:
     """What keeps the cluster from being well, in words."""
     groups = Counter(each["group"] for each in status["segments"])
     return [
         *(
             f"{each['id']} is {each['health']} {each['why']}"
             for each in status["nodes"]
-            if not _is_well(each)
+            if not _is_healthy(each)
         ),
-        *(_tell(each) for each in status["segments"] if each["state"] != "ok"),
+        *(_describe(each) for each in status["segments"] if each["state"] != "ok"),
         *(f"pg{each['group']}: {each['from']} to {each['to']}" for each in status["changes"]),
         *(f"pg{group} has {count} copies" for group, count in groups.items() if count < _COPIES),
         *([] if groups else ["there is no group"]),
@@ -167,9 +169,9 @@ def copies_are_alike(status: dict[str, Any]) -> bool:
     return all(len(each) == 1 for each in scls.values())
 
 
-def _is_well(node: dict[str, Any]) -> bool:
+def _is_healthy(node: dict[str, Any]) -> bool:
     return node["health"] in ("ok", "slow")
 
 
-def _tell(segment: dict[str, Any]) -> str:
+def _describe(segment: dict[str, Any]) -> str:
     return f"pg{segment['group']} at {segment['node']} is {segment['state']}"

@@ -6,17 +6,17 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from tests.harness.chaos.base_cluster import AnyCluster, ailments
+from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.clients import Client
 from tests.harness.chaos.faults import scrub
 from tests.harness.chaos.history import History
-from tests.harness.chaos.workloads import BALLAST_ROWS, SchemaClient, ballast, counts, look_at_all
+from tests.harness.chaos.workloads import BALLAST_ROWS, SchemaClient, ballast, counts, read_all_keys
 from tests.harness.checkers import list_append, register
 from tests.harness.dialects import ERRORS, Connection, damage, unequal_readers
 from tests.harness.ledger import ACCOUNTS, Ledger
 
 SERVES_S_MAX: Final = 90.0
-WHOLE_S_MAX: Final = 60.0
+CONVERGED_S_MAX: Final = 60.0
 _SHOWN_MAX: Final = 5
 
 
@@ -29,7 +29,7 @@ class Finding:
     note: str = ""
 
 
-def wait_until_served(cluster: AnyCluster) -> Finding:
+def wait_until_served(cluster: BaseCluster) -> Finding:
     """A new connection commits a write."""
     begin, told = time.monotonic(), ""
     while time.monotonic() < begin + SERVES_S_MAX:
@@ -44,10 +44,10 @@ def wait_until_served(cluster: AnyCluster) -> Finding:
     return Finding("serves again", [f"not within {SERVES_S_MAX:.0f} s: {told}"])
 
 
-def wait_until_whole(cluster: AnyCluster) -> Finding:
+def wait_until_converged(cluster: BaseCluster) -> Finding:
     """Six copies of each group, all alike, and nothing is being replaced."""
     begin = time.monotonic()
-    if cluster.until(cluster.is_whole, WHOLE_S_MAX):
+    if cluster.until(cluster.is_converged, CONVERGED_S_MAX):
         return Finding("six copies", [], f"after {time.monotonic() - begin:.1f} s")
     status = cluster.status()
     if status is None:
@@ -55,13 +55,13 @@ def wait_until_whole(cluster: AnyCluster) -> Finding:
     scls = [
         f"pg{each['group']} at {each['node']}: {each['scl']}" for each in status["segments"] if each["lag"]
     ]
-    return Finding("six copies", [f"not within {WHOLE_S_MAX:.0f} s", *ailments(status), *scls])
+    return Finding("six copies", [f"not within {CONVERGED_S_MAX:.0f} s", *health_problems(status), *scls])
 
 
-def scrub_all(cluster: AnyCluster) -> Finding:
+def scrub_all(cluster: BaseCluster) -> Finding:
     """Whatever a first scrub finds, the second one finds mended."""
     first = {name: scrub(cluster, name) for name in cluster.nodes}
-    whole = cluster.until(cluster.is_whole, WHOLE_S_MAX)
+    whole = cluster.until(cluster.is_converged, CONVERGED_S_MAX)
     second = {name: scrub(cluster, name) for name in cluster.nodes}
     problems = [f"{name}: {', '.join(found)}" for name, found in second.items() if found]
     problems += [f"{name} does not come to an end of it" for name, found in second.items() if found is None]
@@ -69,18 +69,20 @@ def scrub_all(cluster: AnyCluster) -> Finding:
     return Finding("scrub", problems, f"{sum(len(found or ()) for found in first.values())} found and mended")
 
 
-def judge(cluster: AnyCluster, ledger: Ledger, history: History, clients: Sequence[Client]) -> list[Finding]:
-    findings = judge_answers(cluster, ledger, history, clients)
+def check_all(
+    cluster: BaseCluster, ledger: Ledger, history: History, clients: Sequence[Client]
+) -> list[Finding]:
+    findings = check_client_results(cluster, ledger, history, clients)
     with cluster.connect() as connection:
         findings += [_counts_finding(connection, len(ledger.acknowledged)), _ballast_finding(connection)]
-    return [*findings, judge_files(cluster), judge_readers(cluster)]
+    return [*findings, check_tables(cluster), check_readers(cluster)]
 
 
-def judge_files(cluster: AnyCluster) -> Finding:
+def check_tables(cluster: BaseCluster) -> Finding:
     return Finding(cluster.dialect.CHECKER, damage(cluster.connect)[:_SHOWN_MAX])
 
 
-def judge_readers(cluster: AnyCluster) -> Finding:
+def check_readers(cluster: BaseCluster) -> Finding:
     """Both readers get the writer's rows and GTIDs. No client may run any more."""
     writer = cluster.writer()
     readers = {
@@ -89,18 +91,18 @@ def judge_readers(cluster: AnyCluster) -> Finding:
     return Finding("readers equal", unequal_readers(cluster.connect, readers, SERVES_S_MAX)[:_SHOWN_MAX])
 
 
-def judge_answers(
-    cluster: AnyCluster, ledger: Ledger, history: History, clients: Sequence[Client]
+def check_client_results(
+    cluster: BaseCluster, ledger: Ledger, history: History, clients: Sequence[Client]
 ) -> list[Finding]:
     """What the clients were told. None of them may run any more."""
     findings = [_clients_finding(clients)]
     with cluster.connect() as connection:
-        look_at_all(connection, history)
+        read_all_keys(connection, history)
         builder = SchemaClient.builder
         findings.append(
             Finding("built tables", builder.wrong_tables(connection), f"{builder.built} were built")
         )
-    verdict = ledger.judge()
+    verdict = ledger.verify()
     problems = [f"lost: {verdict.lost[:_SHOWN_MAX]}"] if verdict.lost else []
     problems += [f"there, and was refused: {verdict.ghosts[:_SHOWN_MAX]}"] if verdict.ghosts else []
     note = f"{verdict.rows} rows, {ledger.doubts} were in doubt"

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from tests.harness.chaos.base_cluster import STATEMENT_S_MAX, AnyCluster
+from tests.harness.chaos.base_cluster import STATEMENT_S_MAX, BaseCluster
 from tests.harness.chaos.history import History, Sample, Span, outcome_of
 from tests.harness.checkers.history import Outcome
 from tests.harness.dialects import ERRORS, Connection
@@ -25,7 +25,7 @@ class Declined(Exception):
     """The client itself, or the data, did not want it: not done, and nobody's failure."""
 
 
-class Guard(threading.Thread):
+class Watchdog(threading.Thread):
     """Hangs up connections whose transaction takes too long: the machine may be silent for ever."""
 
     def __init__(self) -> None:
@@ -119,7 +119,7 @@ class Client(threading.Thread):
     workload = ""
 
     def __init__(
-        self, cluster: AnyCluster, history: History, gate: Gate, guard: Guard, rng: random.Random
+        self, cluster: BaseCluster, history: History, gate: Gate, watchdog: Watchdog, rng: random.Random
     ) -> None:
         super().__init__(daemon=True)
         self.cluster = cluster
@@ -127,7 +127,7 @@ class Client(threading.Thread):
         self.rng = rng
         self.unexpected: Exception | None = None
         self._gate = gate
-        self._guard = guard
+        self._watchdog = watchdog
         self._stopping = threading.Event()
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
@@ -171,7 +171,7 @@ class Client(threading.Thread):
     def _try(self, connection: Connection) -> bool:
         attempt, told = Attempt(), ""
         try:
-            with self._guard.limit(connection, STATEMENT_S_MAX + _GRACE_S):
+            with self._watchdog.limit(connection, STATEMENT_S_MAX + _GRACE_S):
                 self.transact(connection, attempt)
             attempt.outcome = Outcome.OK
         except Declined:

@@ -10,12 +10,12 @@ import threading
 import time
 from typing import Any, Final
 
-from tests.harness.chaos.base_cluster import AnyCluster, ailments
+from tests.harness.chaos.base_cluster import BaseCluster, health_problems
 from tests.harness.chaos.injector import Fault, FaultInjector
 from tests.harness.chaos.namespace_cluster import CONTROL, COPY, INSTANCES, REPLACE_AFTER_S, ZONES
 from tests.harness.chaos.network import FROM_HOST, TO_HOST
 from tests.harness.dialects import ERRORS
-from tests.harness.ledger import look
+from tests.harness.ledger import read_transfers
 from tests.harness.waiting import WaitTimeout, wait_until
 
 _DELAY_S: Final = (0.05, 0.1, 0.2, 0.5)
@@ -23,11 +23,11 @@ _LOSS: Final = (0.02, 0.1, 0.3)
 _DRAINED_S: Final = (5.0, 20.0)
 _UNDRAINED_S_MAX: Final = 50.0
 _AWAY_S: Final = (REPLACE_AFTER_S + 3.0, REPLACE_AFTER_S + 10.0)
-_WELL_S_MAX: Final = 15.0
+_HEALTHY_S_MAX: Final = 15.0
 _ALIKE_S_MAX: Final = 5.0
-_WHOLE_S_MAX: Final = 20.0
+_CONVERGED_S_MAX: Final = 20.0
 _SCRUB_S_MAX: Final = 20.0
-_SCRUB_LOOK_S: Final = 0.3
+_SCRUB_POLL_S: Final = 0.3
 _FLIP_BYTES: Final = 16
 _COPY_S_MAX: Final = 60.0
 _BACK_S_MAX: Final = 100.0
@@ -67,10 +67,10 @@ def writer_dies_half_heard(m: FaultInjector) -> bool:
         m.machine(name).keep_down()
     for undo in undoes:
         undo()
-    m.machine(writer).let_up()
+    m.machine(writer).allow_start()
     m.wait(m.rng.uniform(2.0, 5.0))
     for name in heard:
-        m.machine(name).let_up()
+        m.machine(name).allow_start()
     return True
 
 
@@ -203,10 +203,10 @@ def disk_is_full(m: FaultInjector) -> bool:
 def bytes_rot(m: FaultInjector) -> bool:
     """In one layer or hot log of a node that runs, or is down meanwhile. A scrub finds what nobody has read."""
     name, is_down = m.some_node(), m.rng.random() < 0.5
-    if not _is_well(m):
+    if not _is_healthy(m):
         return False
     with m.gate.closed():
-        if not _is_whole(m):
+        if not _is_converged(m):
             return False
         if is_down:
             m.machine(name).keep_down()
@@ -222,23 +222,25 @@ def bytes_rot(m: FaultInjector) -> bool:
             _flip(m.rng, str(file), offset)
         finally:
             if is_down:
-                m.machine(name).let_up()
-    threading.Thread(target=_see_to_damage, args=(m, name, m.rng.uniform(1.0, 5.0)), daemon=True).start()
+                m.machine(name).allow_start()
+    threading.Thread(
+        target=_scrub_until_repaired, args=(m, name, m.rng.uniform(1.0, 5.0)), daemon=True
+    ).start()
     return True
 
 
 def disk_is_emptied(m: FaultInjector) -> bool:
     """The node comes back with nothing."""
     name = m.some_node()
-    if not _is_well(m):
+    if not _is_healthy(m):
         return False
     with m.gate.closed():
-        if not _is_whole(m):
+        if not _is_converged(m):
             return False
         m.about(name)
         m.machine(name).keep_down()
         m.machine(name).empty_disk()
-        m.machine(name).let_up()
+        m.machine(name).allow_start()
     return True
 
 
@@ -274,8 +276,8 @@ def cluster_is_cloned(m: FaultInjector) -> bool:
             return False
         known = m.ledger.known()
         if happened := m.cluster.clone():
-            m.machine(COPY).let_up()
-            if not m.cluster.until(lambda: _look_at_copy(m, known), _COPY_S_MAX):
+            m.machine(COPY).allow_start()
+            if not m.cluster.until(lambda: _check_clone(m, known), _COPY_S_MAX):
                 m.about("it did not answer in time")
             m.machine(COPY).keep_down()
             m.machine(COPY).empty_disk()
@@ -283,11 +285,11 @@ def cluster_is_cloned(m: FaultInjector) -> bool:
         return happened
 
 
-def _look_at_copy(m: FaultInjector, known: set[int]) -> bool:
+def _check_clone(m: FaultInjector, known: set[int]) -> bool:
     """Try to compare the copy with what has to be there. False: it does not answer."""
     try:
         with m.cluster.connect(COPY) as connection:
-            seen, half = look(connection)
+            seen, half = read_transfers(connection)
             half += m.cluster.dialect.check(connection) if m.cluster.dialect.CHECK_IS_QUICK else []
     except ERRORS:
         return m.is_over
@@ -297,21 +299,21 @@ def _look_at_copy(m: FaultInjector, known: set[int]) -> bool:
     return True
 
 
-def _is_well(m: FaultInjector) -> bool:
+def _is_healthy(m: FaultInjector) -> bool:
     """While the clients go on. What keeps it from that goes into the story."""
     if m.damaged:
         m.about(f"{m.damaged} is not known to be mended")
-    elif not m.cluster.until(m.cluster.is_well, _WELL_S_MAX):
+    elif not m.cluster.until(m.cluster.is_healthy, _HEALTHY_S_MAX):
         status = m.cluster.status()
-        m.about("; ".join(ailments(status)) if status else "the control plane does not answer")
+        m.about("; ".join(health_problems(status)) if status else "the control plane does not answer")
     else:
         return True
     return False
 
 
-def _is_whole(m: FaultInjector) -> bool:
+def _is_converged(m: FaultInjector) -> bool:
     """While the clients rest."""
-    if m.cluster.until(m.cluster.is_whole, _ALIKE_S_MAX):
+    if m.cluster.until(m.cluster.is_converged, _ALIKE_S_MAX):
         return True
     m.about("the copies do not become alike")
     return False
@@ -325,18 +327,18 @@ def _flip(rng: random.Random, file: str, offset: int) -> None:
         opened.write(bytes(byte ^ rng.randint(1, 255) for byte in found))
 
 
-def _see_to_damage(m: FaultInjector, name: str, after_s: float) -> None:
+def _scrub_until_repaired(m: FaultInjector, name: str, after_s: float) -> None:
     """After a while, and until the node has looked at all it has and has nothing left to mend."""
     m.wait(after_s)
     while not m.is_over:
         # One may have been under way: the second one began after the damage for sure.
         scrubbed = all(scrub(m.cluster, name) is not None for _ in range(2))
-        if scrubbed and m.cluster.until(m.cluster.is_well, _WHOLE_S_MAX):
+        if scrubbed and m.cluster.until(m.cluster.is_healthy, _CONVERGED_S_MAX):
             m.damaged = ""
             return
 
 
-def scrub(cluster: AnyCluster, name: str) -> list[str] | None:
+def scrub(cluster: BaseCluster, name: str) -> list[str] | None:
     """What it found; None if it did not come to its end."""
     number = cluster.scrub(name, start=True).get("number", 0)
 
@@ -345,7 +347,7 @@ def scrub(cluster: AnyCluster, name: str) -> list[str] | None:
         return report if report.get("number", 0) >= number > 0 and not report["running"] else None
 
     try:
-        report = wait_until(finished_report, "the scrub", _SCRUB_S_MAX, _SCRUB_LOOK_S)
+        report = wait_until(finished_report, "the scrub", _SCRUB_S_MAX, _SCRUB_POLL_S)
     except WaitTimeout:
         return None
     return [str(each) for each in report["found"]]

@@ -18,10 +18,10 @@ _PACKET_VNET_HDR, _PACKET_IGNORE_OUTGOING = 15, 23
 _SO_RCVBUFFORCE: Final = 33
 _FRAME_BYTES_MAX: Final = 1 << 17
 _BUFFER_BYTES: Final = 1 << 24
-_LOOK_S: Final = 0.05
+_POLL_S: Final = 0.05
 
 
-class HeldFrames:
+class FrameDelay:
     """From `start` to `stop`, what comes in at one port leaves at the other `delay_s` later."""
 
     def __init__(self, port: str, way_out: str, delay_s: float) -> None:
@@ -49,7 +49,7 @@ class HeldFrames:
             now = time.monotonic()
             while self._held and self._held[0][0] <= now:
                 self._send(self._held.popleft()[1])
-            wait_s = min(_LOOK_S, self._held[0][0] - now) if self._held else _LOOK_S
+            wait_s = min(_POLL_S, self._held[0][0] - now) if self._held else _POLL_S
             if select.select([self._source], [], [], max(0.0, wait_s))[0]:
                 frame = self._source.recv(_FRAME_BYTES_MAX)
                 self._held.append((time.monotonic() + self._delay_s, frame))

@@ -29,7 +29,7 @@ Faults = Sequence[tuple[Fault, float]]
 _PAUSE_S: Final = 1.5
 _NEXT_S: Final = (0.5, 6.0)
 _WHILE_S: Final = (0.5, 2.0, 5.0, 10.0)
-_WHOLE_S_MAX: Final = 20.0
+_CONVERGED_S_MAX: Final = 20.0
 _REPAIR_S_MAX: Final = 120.0
 
 
@@ -50,7 +50,7 @@ class FaultInjector:
         self.violations: list[str] = []
         """What a story has found that no checker could see at the end."""
         self._rng = rng
-        self.stories: list[FaultRecord] = []
+        self.records: list[FaultRecord] = []
         self.damaged = ""
         """The node that has a copy which is not known to be mended."""
         self.copying = threading.Lock()
@@ -67,7 +67,7 @@ class FaultInjector:
         faults: Faults,
         alone: Collection[Fault],
         seconds: float,
-        tell: Callable[[FaultRecord], None],
+        report: Callable[[FaultRecord], None],
     ) -> None:
         """Faults by their weight, one after the other, some at the same time, for so long. `alone`: those that nothing else goes on beside."""
         end = time.monotonic() + seconds
@@ -76,11 +76,11 @@ class FaultInjector:
             time.sleep(self._rng.expovariate(1 / _PAUSE_S))
             fault = self._rng.choices(kinds, weights)[0]
             rng, timeout_s = random.Random(self._rng.random()), self._rng.uniform(*_NEXT_S)
-            story = FaultRecord(fault.__name__, time.monotonic())
-            self.stories.append(story)
+            record = FaultRecord(fault.__name__, time.monotonic())
+            self.records.append(record)
             if fault in alone:
-                self._wait_for_stories(_WHOLE_S_MAX)
-            thread = threading.Thread(target=self._play, args=(fault, story, rng, tell), daemon=True)
+                self._wait_for_faults(_CONVERGED_S_MAX)
+            thread = threading.Thread(target=self._inject, args=(fault, record, rng, report), daemon=True)
             self._threads.append(thread)
             thread.start()
             thread.join(None if fault in alone else timeout_s)
@@ -90,26 +90,26 @@ class FaultInjector:
     def repair_all(self) -> None:
         """The end of all faults. Each story mends what it broke."""
         self._repairing.set()
-        self._wait_for_stories(_REPAIR_S_MAX)
+        self._wait_for_faults(_REPAIR_S_MAX)
         for name in self.needs_restart:
             self.machine(name).keep_down()
-            self.machine(name).let_up()
+            self.machine(name).allow_start()
         if self._failures:
             raise self._failures[0]
         assert not any(thread.is_alive() for thread in self._threads), "a fault does not end"
 
-    def _play(
-        self, fault: Fault, story: FaultRecord, rng: random.Random, tell: Callable[[FaultRecord], None]
+    def _inject(
+        self, fault: Fault, record: FaultRecord, rng: random.Random, report: Callable[[FaultRecord], None]
     ) -> None:
-        self._own.story, self._own.rng = story, rng
+        self._own.record, self._own.rng = record, rng
         try:
-            story.happened = fault(self)
+            record.happened = fault(self)
         except BaseException as error:
             self._failures.append(error)
-        story.end = time.monotonic()
-        tell(story)
+        record.end = time.monotonic()
+        report(record)
 
-    def _wait_for_stories(self, seconds: float) -> None:
+    def _wait_for_faults(self, seconds: float) -> None:
         deadline = time.monotonic() + seconds
         for thread in self._threads:
             if thread is not threading.current_thread():
@@ -132,7 +132,7 @@ class FaultInjector:
 
     def about(self, *names: str) -> None:
         """What this thread's story is about."""
-        self._own.story.about = " ".join(names)
+        self._own.record.about = " ".join(names)
 
     def some_node(self) -> str:
         return self.rng.choice(list(ZONES))
@@ -154,7 +154,7 @@ class FaultInjector:
             self.machine(name).keep_down()
         self.wait(seconds)
         for name in names:
-            self.machine(name).let_up()
+            self.machine(name).allow_start()
         return True
 
     def pause(self, name: str) -> bool:

@@ -26,7 +26,7 @@ class Exit:
     at: float
     name: str
     status: int
-    last_words: str
+    last_output: str
 
 
 class Machine:
@@ -50,11 +50,11 @@ class Machine:
         with self._lock:
             return self._process is not None and self._process.poll() is None
 
-    def look_after(self) -> None:
+    def supervise(self) -> None:
         """Start it if it should run and does not; note how it ended."""
         with self._lock:
             if self._process is not None and (status := self._process.poll()) is not None:
-                self.exits.append(Exit(time.monotonic(), self.name, status, self._last_words()))
+                self.exits.append(Exit(time.monotonic(), self.name, status, self._last_output()))
                 self._process, self._ended_at = None, time.monotonic()
             if (
                 self._process is None
@@ -71,7 +71,7 @@ class Machine:
                 self._command, stdout=stderr, stderr=stderr, env=environment, start_new_session=True
             )
 
-    def _last_words(self) -> str:
+    def _last_output(self) -> str:
         lines = self.stderr.read_text(errors="replace").strip().splitlines()
         return lines[-1] if lines else ""
 
@@ -88,7 +88,7 @@ class Machine:
             self._kept_down += 1
             self._kill()
 
-    def let_up(self) -> None:
+    def allow_start(self) -> None:
         with self._lock:
             self._kept_down -= 1
             assert self._kept_down >= 0

@@ -35,7 +35,7 @@ _SEGMENT_BYTES: Final = 32 << 20
 """The database has several groups."""
 _DISK: Final = "3g"
 """With less than 1 GiB free a storage node says that it lacks room."""
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 
 
 class Cluster(Processes):
@@ -73,27 +73,27 @@ class Cluster(Processes):
 
     def backtrack(self, time_us: int) -> bool:
         """Let the cluster go on as it was at that time. False: it does not."""
-        before = self._pasts()
-        self._order(
+        before = self._backtracks()
+        self._request(
             lambda client: client.change(control_pb2.BacktrackRequest(time_us=time_us))
         )  # an answer may be lost
-        return self._pasts() > before
+        return self._backtracks() > before
 
-    def _pasts(self) -> int:
+    def _backtracks(self) -> int:
         """How many volumes the cluster has left behind. Waits for the control plane."""
         while True:
             found = self._ask(lambda client: sum(each.past_of == MAIN_VOLUME for each in client.clusters()))
             if found is not None:
                 return int(found)
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
     def clone(self) -> bool:
         """Let COPY begin as the cluster is now."""
         addresses = self.at(COPY, INSTANCE_PORT), self.at(COPY, SQL_PORT)
         instance = Instance(COPY, self.machines[COPY].zone, *addresses, cluster=COPY)
-        return self._order(
+        return self._request(
             lambda client: client.change(control_pb2.ForkVolumeRequest(name=COPY))
-        ) and self._order(
+        ) and self._request(
             lambda client: client.change(
                 control_pb2.AddInstanceRequest(
                     instance=instance.id,
@@ -111,7 +111,7 @@ class Cluster(Processes):
         found = self._ask(lambda client: [each.volume.name for each in client.clusters()])
         return found is not None and (
             COPY not in found
-            or self._order(lambda client: client.change(control_pb2.DeleteClusterRequest(name=COPY)))
+            or self._request(lambda client: client.change(control_pb2.DeleteClusterRequest(name=COPY)))
         )
 
     def drain(self, node: str, *, undo: bool = False) -> int | None:
@@ -123,7 +123,7 @@ class Cluster(Processes):
         )
         return left
 
-    def _order(self, order: Callable[[ControlClient], object]) -> bool:
+    def _request(self, order: Callable[[ControlClient], object]) -> bool:
         """False: the control plane does not do it, or nobody says."""
 
         def give(client: ControlClient) -> bool:

@@ -18,7 +18,7 @@ from random import Random
 from typing import Final
 
 from tests.harness.chaos import packet_filter
-from tests.harness.chaos.frame_delay import HeldFrames
+from tests.harness.chaos.frame_delay import FrameDelay
 
 Undo = Callable[[], None]
 
@@ -86,7 +86,7 @@ class Network:
             if name in self._held:
                 return lambda: None
             self._held.add(name)
-        held = HeldFrames(self.namespace(name), f"{self._prefix}-in", delay_s)
+        held = FrameDelay(self.namespace(name), f"{self._prefix}-in", delay_s)
         held.start()
         undo_filter = self._filter(name, FROM_HOST, packet_filter.drop_all())
 

@@ -28,10 +28,10 @@ def plot(run: Run, path: Path) -> bool:
     _draw_latencies(latencies, run)
     _draw_faults(faults, run)
     for axes in (rates, latencies):
-        for story in run.stories:
-            if story.happened:
+        for record in run.records:
+            if record.happened:
                 axes.axvspan(
-                    story.begin - run.begin, story.end - run.begin, color="tab:red", alpha=0.06, lw=0
+                    record.begin - run.begin, record.end - run.begin, color="tab:red", alpha=0.06, lw=0
                 )
         for begin, end in run.rests:
             axes.axvspan(begin - run.begin, end - run.begin, color="black", alpha=0.15, lw=0)
@@ -56,11 +56,11 @@ def _draw_latencies(axes: Any, run: Run) -> None:
 
 
 def _draw_faults(axes: Any, run: Run) -> None:
-    happened = [story for story in run.stories if story.happened]
-    kinds = sorted({story.kind for story in happened}, reverse=True)
-    for story in happened:
-        width = max(0.3, story.end - story.begin)
-        axes.barh(kinds.index(story.kind), width, left=story.begin - run.begin, height=0.6, color="tab:red")
+    happened = [record for record in run.records if record.happened]
+    kinds = sorted({record.kind for record in happened}, reverse=True)
+    for record in happened:
+        width = max(0.3, record.end - record.begin)
+        axes.barh(kinds.index(record.kind), width, left=record.begin - run.begin, height=0.6, color="tab:red")
     axes.axvline(run.faults_end - run.begin, color="black", linewidth=1)
     axes.set_yticks(range(len(kinds)), [kind.replace("_", " ") for kind in kinds])
     axes.set_xlabel("seconds; at the line all is mended; grey above: the clients rest")

@@ -11,16 +11,16 @@ from typing import Final
 
 from cluster.engine import EngineName
 from sixfold.control_client import ControlClient
-from tests.harness.chaos.base_cluster import AnyCluster
+from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.machine import Exit, Machine
 from tests.harness.chaos.network import Network
 
 CONTROL: Final = "control"
 CONTROL_PORT, NODE_PORT, INSTANCE_PORT, SQL_PORT, METRICS_PORT = 5450, 5451, 5460, 5440, 5470
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 
 
-class Processes(AnyCluster):
+class Processes(BaseCluster):
     """Everything of it is undone by the `undoing` stack: it may break off anywhere."""
 
     def __init__(
@@ -43,7 +43,7 @@ class Processes(AnyCluster):
         self.machines = {name: self._machine(name, zone) for name, zone in zones.items()}
         self._undoing = undoing
         self._stopping = threading.Event()
-        self._nurse = threading.Thread(target=self._look_after_all, daemon=True)
+        self._supervisor = threading.Thread(target=self._supervise_all, daemon=True)
 
     @abstractmethod
     def command(self, name: str, zone: str) -> list[str]:
@@ -57,17 +57,17 @@ class Processes(AnyCluster):
 
     def start(self) -> None:
         self._undoing.callback(self._stop)
-        self._nurse.start()
+        self._supervisor.start()
 
-    def _look_after_all(self) -> None:
-        while not self._stopping.wait(_LOOK_S):
+    def _supervise_all(self) -> None:
+        while not self._stopping.wait(_POLL_S):
             for machine in self.machines.values():
-                machine.look_after()
+                machine.supervise()
 
     def _stop(self) -> None:
         self._stopping.set()
-        if self._nurse.ident is not None:
-            self._nurse.join()
+        if self._supervisor.ident is not None:
+            self._supervisor.join()
         for machine in self.machines.values():
             machine.stop()
 

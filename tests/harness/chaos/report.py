@@ -24,7 +24,7 @@ class Run:
     faults_end: float
     end: float
     samples: Sequence[Sample]
-    stories: Sequence[FaultRecord]
+    records: Sequence[FaultRecord]
     findings: Sequence[Finding]
     exits: Sequence[Exit]
     rests: Sequence[Span] = ()
@@ -49,7 +49,7 @@ def markdown(run: Run, plot: str | None) -> str:
     seconds = run.faults_end - run.begin
     parts = [
         "# Chaos",
-        f"{run.setting}, with {len(_happened(run.stories))} faults in {seconds:.0f} s. Seed {run.seed}:"
+        f"{run.setting}, with {len(_happened(run.records))} faults in {seconds:.0f} s. Seed {run.seed}:"
         f' `make {run.target} ARGS="--engine {run.engine} --minutes {seconds / 60:.2g} --seed {run.seed}"`.',
         f"Verdict: **{'passed' if run.passed else 'VIOLATED'}**."
         f" Longest time without a commit: {run.silence_s:.1f} s.",
@@ -59,7 +59,7 @@ def markdown(run: Run, plot: str | None) -> str:
         "## Workloads",
         _workloads(run.samples),
         "## Faults",
-        _faults(run.stories),
+        _faults(run.records),
         "## What clients were told",
         _errors(run.samples),
         "## Processes that ended by themselves",
@@ -91,14 +91,14 @@ def _workloads(samples: Sequence[Sample]) -> str:
     return _table(head, rows)
 
 
-def _happened(stories: Sequence[FaultRecord]) -> list[FaultRecord]:
-    return [story for story in stories if story.happened]
+def _happened(records: Sequence[FaultRecord]) -> list[FaultRecord]:
+    return [record for record in records if record.happened]
 
 
-def _faults(stories: Sequence[FaultRecord]) -> str:
+def _faults(records: Sequence[FaultRecord]) -> str:
     asked, happened = (
-        Counter(each.kind for each in stories),
-        Counter(each.kind for each in _happened(stories)),
+        Counter(each.kind for each in records),
+        Counter(each.kind for each in _happened(records)),
     )
     rows = [(kind, happened[kind], count - happened[kind] or "") for kind, count in sorted(asked.items())]
     return _table(("fault", "times", "not possible"), rows)
@@ -114,7 +114,7 @@ def _exits(run: Run) -> str:
     if not run.exits:
         return "None, but for those whose lease had ended."
     rows = [
-        (times, f"{first.at - run.begin:.1f}", first.name, first.status, first.last_words)
+        (times, f"{first.at - run.begin:.1f}", first.name, first.status, first.last_output)
         for first, times in exits_by_reason(run.exits)
     ]
     return _table(("times", "first at second", "process", "status", "last words"), rows)
@@ -122,8 +122,8 @@ def _exits(run: Run) -> str:
 
 def exits_by_reason(exits: Sequence[Exit]) -> list[tuple[Exit, int]]:
     """The first of those that are alike, and how many there were."""
-    counts = Counter((each.name, each.status, each.last_words) for each in exits)
-    first = {(each.name, each.status, each.last_words): each for each in reversed(exits)}
+    counts = Counter((each.name, each.status, each.last_output) for each in exits)
+    first = {(each.name, each.status, each.last_output): each for each in reversed(exits)}
     return [(first[reason], times) for reason, times in counts.items()]
 
 

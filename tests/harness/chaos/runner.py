@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Final
 
 from cluster.engine import EngineName
-from tests.harness.chaos.base_cluster import AnyCluster
-from tests.harness.chaos.checks import Finding, judge, scrub_all, wait_until_served, wait_until_whole
+from tests.harness.chaos.base_cluster import BaseCluster
+from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged, wait_until_served
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History, figures
 from tests.harness.chaos.injector import Fault, FaultInjector, FaultRecord, Faults
 from tests.harness.chaos.plot import plot
 from tests.harness.chaos.report import WORKLOADS, Run, exits_by_reason, markdown
-from tests.harness.chaos.setup import Load, on_stage, start
+from tests.harness.chaos.setup import Load, run_with_cluster, start
 from tests.harness.dialects import add_engine_option
 
 _ROOT: Final = Path(__file__).parents[3]
@@ -40,8 +40,8 @@ def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Na
     return parser.parse_args()
 
 
-def play(
-    make: Callable[[str, ExitStack], AnyCluster],
+def run_chaos(
+    make: Callable[[str, ExitStack], BaseCluster],
     faults: Faults,
     alone: Collection[Fault],
     options: argparse.Namespace,
@@ -52,22 +52,24 @@ def play(
     chosen = [each for each in faults if options.fault in (None, each[0].__name__)]
     print(f"seed {options.seed}", flush=True)
 
-    def perform(cluster: AnyCluster) -> int:
-        run = _play(cluster, chosen, alone, options.minutes, options.seed)
+    def perform(cluster: BaseCluster) -> int:
+        run = _run_faults(cluster, chosen, alone, options.minutes, options.seed)
         if not run.passed:
             cluster.keep_logs(output / "logs")
         return _report(run, output)
 
-    return on_stage(make, perform, options.keep_logs, options.engine)
+    return run_with_cluster(make, perform, options.keep_logs, options.engine)
 
 
-def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes: float, seed: int) -> Run:
+def _run_faults(
+    cluster: BaseCluster, faults: Faults, alone: Collection[Fault], minutes: float, seed: int
+) -> Run:
     history, gate, rng = History(), Gate(), random.Random(seed)
     ledger = start(cluster)
     load = Load(cluster, history, gate, ledger, rng)
     begin = time.monotonic()
     injector = FaultInjector(cluster, gate, ledger, rng)
-    injector.run(faults, alone, 60 * minutes, lambda story: _tell(story, begin))
+    injector.run(faults, alone, 60 * minutes, lambda record: _print_fault(record, begin))
     faults_end = time.monotonic()
     injector.repair_all()
     print(f"{time.monotonic() - begin:6.1f}  all is mended", flush=True)
@@ -77,15 +79,15 @@ def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes
     end = time.monotonic()
     findings = [serves, Finding("stories", injector.violations), Finding("logs", cluster.bugs())]
     if not serves.violations:
-        findings += [wait_until_whole(cluster), scrub_all(cluster)]
-        findings += judge(cluster, ledger, history, load.clients)
+        findings += [wait_until_converged(cluster), scrub_all(cluster)]
+        findings += check_all(cluster, ledger, history, load.clients)
     return Run(
         seed,
         begin,
         faults_end,
         end,
         history.samples,
-        injector.stories,
+        injector.records,
         findings,
         cluster.exits(),
         gate.rests,
@@ -95,9 +97,11 @@ def _play(cluster: AnyCluster, faults: Faults, alone: Collection[Fault], minutes
     )
 
 
-def _tell(story: FaultRecord, begin: float) -> None:
-    times = f"{story.begin - begin:6.1f} {story.end - begin:6.1f}"
-    print(f"{times}  {story.kind} {'' if story.happened else 'was not possible: '}{story.about}", flush=True)
+def _print_fault(record: FaultRecord, begin: float) -> None:
+    times = f"{record.begin - begin:6.1f} {record.end - begin:6.1f}"
+    print(
+        f"{times}  {record.kind} {'' if record.happened else 'was not possible: '}{record.about}", flush=True
+    )
 
 
 def _report(run: Run, output: Path) -> int:
@@ -114,7 +118,7 @@ def _report(run: Run, output: Path) -> int:
     for first, times in exits_by_reason(run.exits):
         print(
             f"ended by itself at {first.at - run.begin:.1f}, {times} times: "
-            f"{first.name} {first.status} {first.last_words}"
+            f"{first.name} {first.status} {first.last_output}"
         )
     for finding in run.findings:
         print_finding(finding)

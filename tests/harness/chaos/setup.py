@@ -15,8 +15,8 @@ from typing import Final, NoReturn, TypeVar
 
 from cluster.engine import EngineName
 from db_instance.engines import programs
-from tests.harness.chaos.base_cluster import AnyCluster
-from tests.harness.chaos.clients import Gate, Guard
+from tests.harness.chaos.base_cluster import BaseCluster
+from tests.harness.chaos.clients import Gate, Watchdog
 from tests.harness.chaos.history import History
 from tests.harness.chaos.network import CommandFailed
 from tests.harness.chaos.workloads import (
@@ -32,14 +32,14 @@ from tests.harness.chaos.workloads import (
 )
 from tests.harness.ledger import Ledger
 
-C = TypeVar("C", bound=AnyCluster)
+C = TypeVar("C", bound=BaseCluster)
 
 _UP_S_MAX: Final = 180.0
 _CLIENT_END_S_MAX: Final = 30.0
 _TOOLS: Final = ("ip", "tc", "mount", "umount")
 
 
-def on_stage(
+def run_with_cluster(
     make: Callable[[str, ExitStack], C], perform: Callable[[C], int], logs: Path | None, engine: EngineName
 ) -> int:
     """Give a cluster to `perform`, and take it down afterwards. Returns the exit status of the program.
@@ -89,7 +89,7 @@ def _ignore_signals() -> None:
         signal.signal(number, signal.SIG_IGN)
 
 
-def start(cluster: AnyCluster) -> Ledger:
+def start(cluster: BaseCluster) -> Ledger:
     """Return when everything is well and the tables are there."""
     cluster.start()
     served = cluster.until(lambda: _answers(cluster), _UP_S_MAX)
@@ -102,7 +102,7 @@ def start(cluster: AnyCluster) -> Ledger:
     return ledger
 
 
-def _answers(cluster: AnyCluster) -> bool:
+def _answers(cluster: BaseCluster) -> bool:
     try:
         cluster.connect().close()
     except Exception:
@@ -110,7 +110,7 @@ def _answers(cluster: AnyCluster) -> bool:
     return True
 
 
-def is_complete(cluster: AnyCluster) -> bool:
+def is_complete(cluster: BaseCluster) -> bool:
     """Every storage node is well, every group has its six copies, one instance writes and the others read.
 
     A new group gets its last copies late if nodes were away when it was made. Until then a lost zone may be one too many."""
@@ -126,13 +126,13 @@ class Load:
     """Clients of all kinds, until `end`."""
 
     def __init__(
-        self, cluster: AnyCluster, history: History, gate: Gate, ledger: Ledger, rng: random.Random
+        self, cluster: BaseCluster, history: History, gate: Gate, ledger: Ledger, rng: random.Random
     ) -> None:
         BankClient.ledger = ledger
-        self._guard = Guard()
+        self._watchdog = Watchdog()
         kinds = (BankClient, ListClient, RegisterClient, RegisterReader, LedgerReader)
         self.clients: Final = [
-            kind(cluster, history, gate, self._guard, random.Random(rng.random()))
+            kind(cluster, history, gate, self._watchdog, random.Random(rng.random()))
             for kind in (*(kind for kind in kinds for _ in range(CLIENTS_EACH)), ChurnClient, SchemaClient)
         ]
         for client in self.clients:
@@ -145,4 +145,4 @@ class Load:
         deadline = time.monotonic() + _CLIENT_END_S_MAX
         for client in self.clients:
             client.join(max(0.0, deadline - time.monotonic()))
-        self._guard.end()
+        self._watchdog.end()

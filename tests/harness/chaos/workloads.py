@@ -24,7 +24,7 @@ from tests.harness.checkers.list_append import Append, Read, Transaction
 from tests.harness.checkers.register import Operation
 from tests.harness.dialects import Connection, dialect_of
 from tests.harness.ledger import ACCOUNTS, Ledger
-from tests.harness.schema_builder import Builder
+from tests.harness.schema_builder import SchemaBuilder
 
 CLIENTS_EACH: Final = 2
 BALLAST_ROWS: Final = 6_000
@@ -34,7 +34,7 @@ CHURN_ROWS: Final = 2_000
 _CHURN_BATCH: Final = 50
 _CHURN_PAUSE_S: Final = 0.15
 _BUILD_PAUSE_S: Final = 0.5
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 _KEYS: Final = 5
 _KEYS_LIVE_S: Final = 3.0
 _OPERATIONS_MAX: Final = 4
@@ -113,7 +113,7 @@ class LedgerReader(Client):
         return self.cluster.connect(self.rng.choice(self.cluster.instances), reads=True)
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
         rows = connection.execute("SELECT id FROM ledger ORDER BY id DESC LIMIT 100").fetchall()
         BankClient.ledger.shown.update(row[0] for row in rows)
 
@@ -228,7 +228,7 @@ class ChurnClient(Client):
 
 class SchemaClient(Client):
     workload = "schema"
-    builder: Final = Builder()
+    builder: Final = SchemaBuilder()
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         time.sleep(_BUILD_PAUSE_S)
@@ -252,7 +252,7 @@ def read_register(connection: Connection, key: int) -> int | None:
     return row[0] if row is not None else None
 
 
-def look_at_all(connection: Connection, history: History) -> None:
+def read_all_keys(connection: Connection, history: History) -> None:
     """Read every list and register once more, when nothing else goes on: what is lost shows here at the latest."""
     lists = sorted({each.key for one in history.transactions for each in one.operations})
     for key in lists:

@@ -21,7 +21,7 @@ from volume.errors import VolumeError
 from volume.ids import PageNumber
 from volume.page import ZERO_PAGE
 
-_COMPLAINTS_MAX: Final = 100
+_PROBLEMS_MAX: Final = 100
 
 
 def check(pages: Pages, usable: Sequence[Run] = ()) -> list[str]:
@@ -30,19 +30,19 @@ def check(pages: Pages, usable: Sequence[Run] = ()) -> list[str]:
     It may ask for one page after the volume's end: answer with zeros. `usable`: of a sparse volume
     (tests/harness/sparse_volume.py).
     """
-    examination = _Examination(pages, usable)
+    checker = _Checker(pages, usable)
     try:
         if is_formatted(get_all(pages, [SUPERBLOCK])[0]):
-            examination.run()
+            checker.run()
     except VolumeError as error:
-        examination.complaints.append(str(error))
-    return examination.complaints[:_COMPLAINTS_MAX]
+        checker.problems.append(str(error))
+    return checker.problems[:_PROBLEMS_MAX]
 
 
-class _Examination:
+class _Checker:
     def __init__(self, pages: Pages, usable: Sequence[Run]) -> None:
         self._filler = filler_bits(usable)
-        self.complaints: list[str] = []
+        self.problems: list[str] = []
         self._pages = pages
         self._used: dict[int, int] = {}
         """What something uses, as each group's bitmap should have it."""
@@ -174,6 +174,6 @@ class _Examination:
         last = group * GROUP_PAGES + wrong.bit_length() - 1
         self._expect(not wrong, f"{wrong.bit_count()} pages are {what}, the last is {last}")
 
-    def _expect(self, holds: bool, complaint: str) -> None:
+    def _expect(self, holds: bool, problem: str) -> None:
         if not holds:
-            self.complaints.append(complaint)
+            self.problems.append(problem)

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.harness.chaos.base_cluster import ailments, copies_are_alike
+from tests.harness.chaos.base_cluster import copies_are_alike, health_problems
 from tests.harness.chaos.checks import Finding
 from tests.harness.chaos.faults import FAULTS
 from tests.harness.chaos.history import Sample
@@ -62,14 +62,14 @@ def _segment(**changed: Any) -> dict[str, Any]:
 
 
 def test_well_is_six_copies_and_no_change() -> None:
-    assert not ailments(_status())
-    assert ailments(_status(segments=[])) == ["there is no group"]
-    assert ailments(_status(segments=[_segment()] * 5)) == ["pg0 has 5 copies"]
+    assert not health_problems(_status())
+    assert health_problems(_status(segments=[])) == ["there is no group"]
+    assert health_problems(_status(segments=[_segment()] * 5)) == ["pg0 has 5 copies"]
     failed = [*[_segment()] * 5, _segment(state="failed")]
-    assert ailments(_status(segments=failed)) == ["pg0 at s1 is failed"]
-    assert ailments(_status(changes=[{"group": 0, "from": "s1", "to": "s7"}])) == ["pg0: s1 to s7"]
+    assert health_problems(_status(segments=failed)) == ["pg0 at s1 is failed"]
+    assert health_problems(_status(changes=[{"group": 0, "from": "s1", "to": "s7"}])) == ["pg0: s1 to s7"]
     gone = [{"id": "s1", "health": "gone", "why": ""}]
-    assert ailments(_status(nodes=gone)) == ["s1 is gone "]
+    assert health_problems(_status(nodes=gone)) == ["s1 is gone "]
 
 
 def test_copies_are_alike_within_each_group() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 
 
-class Distance:
+class DelayRelay:
     """`ports`: for each port to listen on, the port that it leads to."""
 
     def __init__(self, ports: Mapping[int, int], one_way_s: float) -> None:

@@ -35,7 +35,7 @@ def lines_of(cluster, name):
     return [(it["via"], it["what"].split()[0], it["result"]) for it in lines if it["who"] == name]
 
 
-def test_who_may_look_changes_nothing_and_sees_no_secret(cluster, person, monkeypatch, tmp_path):
+def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monkeypatch, tmp_path):
     client = person("lea", "look")
     assert client("rds").describe_db_clusters(DBClusterIdentifier="main")["DBClusters"]
     assert "Metrics" in client("cloudwatch").list_metrics()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from tests.cluster.multi_writer_cluster import MEMBERS, Group
+from tests.cluster.multi_writer_cluster import MEMBERS, MultiWriterCluster
 from tests.harness.ports import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -25,7 +25,7 @@ _WAITING = "waiting for the other writers"
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
-    made = Group(tmp_path_factory.mktemp("writers"))
+    made = MultiWriterCluster(tmp_path_factory.mktemp("writers"))
     try:
         made.set_up()
         yield made
@@ -36,7 +36,7 @@ def shared(tmp_path_factory):
 @pytest.fixture
 def group(shared):
     yield shared
-    shared.until_whole()
+    shared.until_all_write()
     assert not shared.problems()
 
 
@@ -56,7 +56,7 @@ def _events(group):
     return group.logs()["control"]
 
 
-def test_the_endpoint_spreads_and_status_tells_all(group):
+def test_the_endpoint_balances_sessions_and_status_lists_all_writers(group):
     with ExitStack() as stack:
         sessions = [stack.enter_context(group.connect()) for _ in MEMBERS]
         assert len({each.execute("SELECT @@server_uuid").fetchone() for each in sessions}) == 3
@@ -78,7 +78,7 @@ def test_the_group_continues_without_the_control_plane(group):
     group.until(lambda: group.status()["writer_group"] == before)
 
 
-def test_what_needs_one_writer_is_refused(group):
+def test_single_writer_operations_are_refused(group):
     for command in (["failover"], ["add-reader"], ["remove-reader", "db2"]):
         assert "single-writer copy with `sixfold clone NEW`" in " ".join(group.run(*command).stderr.split())
     assert "cannot delete main" in group.run("delete", "main@db2").stderr
@@ -90,7 +90,7 @@ def test_what_needs_one_writer_is_refused(group):
             connection.execute("STOP GROUP_REPLICATION")
 
 
-def test_the_retry_loop_of_the_page_counts_each_transaction_once(group):
+def test_the_documented_retry_loop_counts_each_transaction_once(group):
     page = {}
     exec(
         re.search(r"```python\n(.*?)```", (_ROOT / "docs/guides/multi-writer.md").read_text(), re.DOTALL)[1],
@@ -116,7 +116,7 @@ def test_the_retry_loop_of_the_page_counts_each_transaction_once(group):
     assert len(tries) > 153
 
 
-def test_a_member_disconnects_a_client_that_holds_up_the_changes_of_the_others(group):
+def test_a_member_disconnects_a_client_that_blocks_replication(group):
     with _holding_up(group, "db1", ["note"]) as blocker:
         group.write("db2", "held up")
         group.until(lambda: "held up" in _notes(group.instances_of()["db1"]()))
@@ -169,7 +169,7 @@ def test_a_member_whose_log_is_gone_begins_as_a_clone_and_the_backup_continues(g
             cursor.execute("SHOW BINARY LOG STATUS")
             cursor.execute("PURGE BINARY LOGS TO %s", cursor.fetchone()[:1])
     group.start("db1")
-    group.until_whole()
+    group.until_all_write()
     assert "began as a copy" in group.must("events")
     group.must("backup", "--wait")
     group.must("restore", "--from", str(tmp_path / "backup"), "again")
@@ -193,7 +193,7 @@ def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):
     group.start("db2")
     group.until(lambda: group.writing() == {"db1", "db2"})
     group.start("db3")
-    group.until_whole()
+    group.until_all_write()
     assert "only two" in _notes(group.fresh("db3"))
 
 
@@ -218,7 +218,7 @@ def test_commits_are_merged_when_no_member_has_all_even_from_expired_logs(group)
 
 
 def test_a_cluster_with_data_and_a_reader_becomes_a_group(tmp_path):
-    group = Group(tmp_path)
+    group = MultiWriterCluster(tmp_path)
     try:
         group.up("--readers", "1", "--set", group.dialect.LITTLE_MEMORY)
         group.must("failover")

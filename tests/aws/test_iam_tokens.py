@@ -58,7 +58,7 @@ def test_everything_else_is_refused(own, aws):
     assert "made for another user" in logs and "X-Amz-Signature" not in logs
 
 
-def test_a_persons_access_key_needs_the_right_to_operate(own, cluster, aws):
+def test_a_users_access_key_needs_the_role_operate(own, cluster, aws):
     def token_of(name, right):
         made = json.loads(cluster.must("token", "make", name, "--right", right, "--json"))
         return _token(own, rds=aws("rds", **{key: made[key] for key in made if key.startswith("aws_")}))
@@ -69,7 +69,7 @@ def test_a_persons_access_key_needs_the_right_to_operate(own, cluster, aws):
     assert not _admits(own, user="jane", password=token)
 
 
-@pytest.mark.usefixtures("mended")
+@pytest.mark.usefixtures("healthy_afterwards")
 def test_logins_need_neither_the_api_nor_the_control_plane(own, cluster):
     found, token = own.described(), _token(own)
     cluster.kill("api")
@@ -104,8 +104,8 @@ def test_the_admin_uses_tokens_once_it_grants_itself_the_role(own):
     own.cluster.until(lambda: _admits(own) and _admits(own, user="jane", password=_token(own)))
 
 
-@pytest.mark.usefixtures("mended")
-def test_the_first_cluster_takes_tokens_without_a_restart(cluster, rds):
+@pytest.mark.usefixtures("healthy_afterwards")
+def test_main_accepts_tokens_without_a_restart(cluster, rds):
     place = {"host": "127.0.0.1", "port": cluster.port, "dbname": "main", "autocommit": True}
     with psycopg.connect(user="sixfold", **place) as session:
         rds.modify_db_cluster(DBClusterIdentifier="main", EnableIAMDatabaseAuthentication=True)

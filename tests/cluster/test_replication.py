@@ -68,7 +68,7 @@ def _until_reader_has(cluster: Cluster, mark: str) -> None:
     cluster.until(lambda: _sql(cluster, query, reader=True) == [(True,)])
 
 
-def test_text_sorts_as_the_chosen_language_does(cluster: Cluster) -> None:
+def test_text_sorts_by_the_chosen_locale(cluster: Cluster) -> None:
     assert _sql(cluster, "SELECT 'apple' < 'Zebra', 'Zebra' < 'äpple'") == [(True, True)]
 
 

@@ -19,7 +19,7 @@ def _backup(*words: str, status: int = 0) -> str:
     return done.stdout + done.stderr
 
 
-def test_a_backup_is_looked_after_without_its_cluster(tmp_path: Path) -> None:
+def test_backup_commands_work_without_the_cluster(tmp_path: Path) -> None:
     url = str(tmp_path / "backup")
     with temporary_cluster() as cluster, cluster.connect() as session:
         session.execute("CREATE TABLE t AS SELECT 'early' AS word")

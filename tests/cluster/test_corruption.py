@@ -9,7 +9,7 @@ _ROW_BYTES = 1_000
 """Enough for the first layer, which is written at 16 MiB."""
 
 
-def test_a_damaged_layer_is_refetched_from_a_peer(cluster: Cluster) -> None:
+def test_a_corrupt_layer_is_refetched_from_a_peer(cluster: Cluster) -> None:
     rng = random.Random(1)
     folder = cluster.folder.data_dir("s1") / "segments"
     with cluster.connect() as connection:

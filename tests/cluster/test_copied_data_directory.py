@@ -71,7 +71,7 @@ async def _has_no_empty_history(host: EngineHost) -> None:
     )
 
 
-def test_it_has_no_slots_no_subscriptions_and_a_new_timeline_however_often_it_is_interrupted(
+def test_a_clone_drops_slots_and_subscriptions_despite_interrupted_starts(
     host_folder: Path,
 ) -> None:
     async def run() -> None:
@@ -105,7 +105,7 @@ def test_it_has_no_slots_no_subscriptions_and_a_new_timeline_however_often_it_is
     asyncio.run(run())
 
 
-def test_after_a_backtrack_it_has_a_new_timeline_no_slots_and_no_enabled_subscription(
+def test_a_backtrack_starts_a_timeline_drops_slots_and_disables_subscriptions(
     host_folder: Path,
 ) -> None:
     async def run() -> None:

@@ -104,7 +104,7 @@ def test_a_failover_waits_for_the_readers_of_a_cluster_that_a_client_has_just_wo
         assert client.fail_over("", "main")[0] != before
 
 
-def test_it_goes_back_in_time_and_stops_while_it_is_paused(cluster):
+def test_a_paused_cluster_can_be_backtracked_and_stopped(cluster):
     insert(cluster, 2)
     moment = cluster.now()
     insert(cluster, 3)
@@ -147,7 +147,7 @@ def test_sessions_that_a_pause_would_end_keep_it_awake(cluster):
     until_paused(cluster)
 
 
-def test_a_client_that_comes_while_it_pauses_is_answered(cluster):
+def test_a_statement_that_arrives_during_an_auto_pause_is_answered(cluster):
     log = DataDirectory(cluster.folder).log_file("control")
     with cluster.connect() as session:
         for n in range(100, 104):
@@ -159,7 +159,7 @@ def test_a_client_that_comes_while_it_pauses_is_answered(cluster):
         assert rows(session, "SELECT count(*) FROM t WHERE n >= 100") == [(4,)]
 
 
-def test_the_cluster_endpoint_changes_hands_in_both_directions(cluster):
+def test_the_gateway_is_enabled_and_disabled_at_the_cluster_endpoint(cluster):
     with pytest.raises(CommandFailed, match="steps of"):
         cluster.run("capacity", "--min", "0.3")
     until_paused(cluster)
