@@ -60,7 +60,7 @@ def run(
     try:
         out, errors = process.communicate(timeout=timeout_s)
     except subprocess.TimeoutExpired as error:
-        raise BenchFailed(f"{name}: no end after {timeout_s:.0f} s") from error
+        raise BenchFailed(f"{name}: timed out after {timeout_s:.0f} s") from error
     finally:
         _end(process)
     if process.returncode != 0:

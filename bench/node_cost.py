@@ -151,7 +151,7 @@ class Measurement:
             if now != seen or self._node.cpu_s() - cpu > 0.02:
                 seen, since = now, time.monotonic()
             if since - began > _QUIET_S_MAX:
-                raise BenchFailed("compaction comes to no end")
+                raise BenchFailed("compaction does not finish")
 
 
 def _say(what: str) -> None:

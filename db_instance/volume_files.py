@@ -76,7 +76,7 @@ class LocalPages:
         stored = os.pread(self._file, self._slot_bytes, number * self._slot_bytes)
         data = self._cipher.open(stored, number.to_bytes(8)) if self._cipher else stored
         if data is None:
-            raise OSError(errno.EIO, f"a temporary page in {self._folder} is damaged")
+            raise OSError(errno.EIO, f"a temporary page in {self._folder} is corrupt")
         return data
 
     def put(self, number: int, data: bytes) -> None:

@@ -32,7 +32,7 @@ class EngineError(Exception):
 
 
 class EngineKilled(EngineError):
-    """The engine was killed while it started, for example because its lease ended on a busy machine. Start it again."""
+    """The engine was killed while it started, for example because its lease expired on a busy machine. Start it again."""
 
 
 class NotYet(EngineError):

@@ -96,7 +96,7 @@ class Sandbox:
     def describe_exit(self, status: int) -> EngineExit:
         """Describe an exit. `status` is the result of `EngineProcess.ended`."""
         if status == -signal.SIGKILL:
-            return EngineExit(128 - status, "its lease ended, or its instance killed it")
+            return EngineExit(128 - status, "its lease expired, or its instance killed it")
         return EngineExit(status, f"{self.exit_reason()} (exit status {status})")
 
     def start_error(self, ended: EngineExit) -> EngineError:

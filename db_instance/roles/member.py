@@ -102,7 +102,7 @@ class MemberWriter(Writer):
             engine.kill()
         finally:
             if engine.ended.done():
-                self.left_because = f"its engine ended with status {engine.ended.result().status}"
+                self.left_because = f"its engine exited with status {engine.ended.result().status}"
             self.view, self.run_id = _OUTSIDE, ""
             self.phase = "leaving the other writers"
 

@@ -115,7 +115,7 @@ class Reader(InstanceRole):
                 await self._run_on_snapshot(writer.point)
                 if self.phase == _SKIPS_LOAD:
                     await self._skip_load()
-                self.phase = "opening: a new view of the volume"
+                self.phase = "opening: a new read snapshot of the volume"
             except _ReplicationStalled as error:
                 events.warning("reader.does_not_follow", reason=str(error))
             except (VolumeError, EngineError) as error:
@@ -265,5 +265,5 @@ class Reader(InstanceRole):
         )
         if snapshot.id != volume:
             await snapshot.close()
-            raise VolumeBusy(f"volume {snapshot.id} has taken the place of volume {volume}")
+            raise VolumeBusy(f"volume {snapshot.id} has replaced volume {volume}")
         return snapshot

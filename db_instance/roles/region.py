@@ -56,7 +56,9 @@ class RegionReplication:
         ) is not None and await shipping.can_follow(ends):
             await shipping.set_mark(topology.mark, diverges=False)
         else:
-            self.halted = Progress(diverged=True, problem=f"going back: it has changes that {primary} lacks")
+            self.halted = Progress(
+                diverged=True, problem=f"failing back: it has changes that {primary} lacks"
+            )
 
     async def survey(self, shipping: LogShipping, positions: Mapping[str, str], awaits: str) -> Progress:
         """Retain the log that the other regions need, and return this region's progress. Raises EngineError."""

@@ -164,7 +164,7 @@ class InstanceRole(ABC):
         parameter_applier = self.context.parameter_applier
         await until_first_ends(parameter_applier.keep_applied(engine), parameter_applier.until_restart())
         events.info("instance.restarts")
-        self.phase = f"restarting: {self.context.kind.name} ends"
+        self.phase = f"restarting: {self.context.kind.name} shuts down"
 
     async def watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         """Monitor the engine until it exits or one of `others` finishes. Raises that one's error, if any."""

@@ -97,7 +97,7 @@ class Writer(InstanceRole):
             stack.push_async_callback(volume.close)
             if volume.id != self.database.volume:
                 await self.context.clock.sleep(_OPEN_RETRY_S[0])  # a new assignment is on its way
-                raise VolumeBusy(f"volume {volume.id} has taken the place of volume {self.database.volume}")
+                raise VolumeBusy(f"volume {volume.id} has replaced volume {self.database.volume}")
             volume.use(self.context.local_cache)
             renewing = start(stack, self._renew(volume))
             start(stack, volume.read(self.start_pages.recall(volume.size_pages)))
@@ -108,7 +108,7 @@ class Writer(InstanceRole):
                 if self._steps_down.is_set():
                     await self.context.clock.sleep(_SUCCESSOR_S)
                     self._steps_down.clear()
-                self.phase = f"recovering: {self.context.kind.name} has ended and starts again"
+                self.phase = f"recovering: {self.context.kind.name} has exited and restarts"
                 await self._until_leased(volume)
 
     async def step_down(self) -> None:

@@ -136,7 +136,7 @@ async def test_the_engine_ends_before_its_lease(host: EngineHost) -> None:
                 await client.execute("SELECT 1")
                 last_answer_s = time.clock_gettime(time.CLOCK_BOOTTIME)
     assert host.lease.until_s - LEASE_S < last_answer_s < host.lease.until_s
-    assert (await host.engine.ended).reason.startswith("its lease ended")
+    assert (await host.engine.ended).reason.startswith("its lease expired")
 
 
 async def test_frozen_processes_are_killed_when_the_lease_expires(host: EngineHost) -> None:
@@ -148,7 +148,7 @@ async def test_frozen_processes_are_killed_when_the_lease_expires(host: EngineHo
         os.kill(process, signal.SIGSTOP)
     async with asyncio.timeout(2 * LEASE_S):
         ended = await asyncio.shield(host.engine.ended)
-    assert ended.reason.startswith("its lease ended")
+    assert ended.reason.startswith("its lease expired")
 
 
 def test_the_engine_exits_with_its_instance(folder: Path) -> None:

@@ -43,7 +43,7 @@ def _ranges(gtids: str) -> list[tuple[str, int, int]]:
     found = []
     for part in gtids.split(",") if gtids != NONE else ():
         if not _OF_SERVER.fullmatch(part):
-            raise EngineError(f"{part!r} is no set of MySQL's GTIDs")
+            raise EngineError(f"{part!r} is not a MySQL GTID set")
         uuid, *words = part.split(":")
         source = uuid
         for word in words:

@@ -196,7 +196,7 @@ class WalShipping:
 
 def _number(text: str) -> int:
     if not text.isdecimal():
-        raise EngineError(f"{text!r} is no position in PostgreSQL's WAL")
+        raise EngineError(f"{text!r} is not a position in PostgreSQL's WAL")
     return int(text)
 
 
