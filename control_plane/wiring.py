@@ -17,6 +17,7 @@ from clients.machines import MACHINES
 from clients.meter import METER
 from clients.pki import TRUST
 from clients.restores import RESTORES
+from cluster.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
 from control_plane.backup.restore_rpc import RestoreHandlers
@@ -47,7 +48,7 @@ from control_plane.regions.controller import RegionController
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.rpc import RegionHandlers
 from control_plane.rpc import ControlServer, own_facts
-from control_plane.state.machine_model import CONTROL_PORT, SharedSettings
+from control_plane.state.machine_model import SharedSettings
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController

@@ -2,10 +2,9 @@
 
 import sys
 
-from cluster.endpoint import GATEWAY_METRICS_PORT
 from cluster.engine import EngineName
+from cluster.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
 from launcher.data_directory import (
-    CONTROL_PORTS,
     MACHINE,
     MODULES,
     SUPERVISOR,
@@ -55,7 +54,9 @@ def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSp
         case "instance":
             words += [*listening, "--az", process.az, *control, *_instance_words(folder, spec, process)]
         case "control" if machine:
-            address, metrics = (machine.at(spec.base_port + offset) for offset in CONTROL_PORTS)
+            address, metrics = (
+                machine.at(spec.base_port + offset) for offset in (CONTROL_PORT, CONTROL_METRICS_PORT)
+            )
             words += ["--listen", address, "--metrics", metrics, "--machine", str(folder.path)]
             words += ["--first-machine", f"{machine.name},{machine.az}"] if machine.is_first else []
         case "control":

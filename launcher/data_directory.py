@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.engine import EngineName
+from cluster.ports import GROUP_PORTS
 from cluster.processes import DesiredState
 from runtime.addresses import address_at
 from runtime.deployment import ID_LENGTH
@@ -58,9 +59,6 @@ SUPERVISOR: Final = "control.supervisor"
 
 CONTROL_LOCK: Final = "control.lock"
 """Whoever starts the control plane on loopback holds this lock."""
-
-CONTROL_PORTS: Final = (10, 30)
-"""The control plane's ports for RPCs and for metrics, as offsets from the base port."""
 
 MODULES: Final = {
     "control": "control_plane",
@@ -191,7 +189,9 @@ class DeploymentSpec:
         MySQL accepts only 127.0.0.1.
         """
         members = self.instances_of(MAIN_VOLUME) if self.is_group else ()
-        return {each.id: f"127.0.0.1:{self.base_port + 21 + at}" for at, each in enumerate(members)}
+        return {
+            each.id: f"127.0.0.1:{self.base_port + GROUP_PORTS.start + at}" for at, each in enumerate(members)
+        }
 
     def cluster_called(self, name: str) -> str:
         """Resolve a cluster's name. `main` is also known by the name that its restore gave it."""

@@ -1,6 +1,6 @@
 """Chooses the name, zone and addresses of the next instance of a loopback deployment. Pure.
 
-Every instance has its own loopback address, so all instances use the same ports (sixfold/local/layout.py).
+Every instance has its own loopback address, so all instances use the same ports (cluster/ports.py).
 """
 
 from collections.abc import Collection, Iterable
@@ -9,6 +9,7 @@ from itertools import count
 from typing import Final
 
 from cluster.engine import EngineName
+from cluster.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
 from launcher.data_directory import DeploymentSpec, LocalClusterError, ProcessSpec
 from runtime.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
@@ -17,7 +18,7 @@ from volume.limits import TIER_USUAL
 INSTANCES_MAX: Final = 16
 CLONES_MAX: Final = 254
 
-OWN_PORTS: Final = (20, 40)
+OWN_PORTS: Final = (INSTANCE_PORT, INSTANCE_METRICS_PORT)
 """An instance's ports for RPCs and for metrics, as offsets from the base port."""
 
 

@@ -7,13 +7,13 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.ports import BASE_PORT, CONTROL_PORT
 from launcher import pids
 from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import CONTROL_PORTS, DataDirectory, DeploymentSpec, Stage
+from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from runtime.addresses import address_at
 from sixfold.control_client import ControlTarget
 from sixfold.errors import CommandFailed
-from sixfold.local.layout import BASE_PORT
 from sixfold.parsing.hosts import parse_address
 from volume.ids import MAIN_VOLUME
 
@@ -119,7 +119,7 @@ def check_no_conflict(data_dir: DataDirectory) -> None:
 
 def _with_port(text: str) -> str:
     written = parse_address(text)
-    return address_at(written.host, written.port or BASE_PORT + CONTROL_PORTS[0])
+    return address_at(written.host, written.port or BASE_PORT + CONTROL_PORT)
 
 
 At = Annotated[

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
+from cluster.ports import ETCD_PORT
 from control_plane.election import rules as election_rules
 from control_plane.election.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.etcd_model import ETCD_PORT
 from control_plane.state.state import State
 from proto import council_pb2 as pb
 from runtime.clock import Clock, until_tick

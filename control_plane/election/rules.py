@@ -11,8 +11,9 @@ Pure.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from control_plane.state.etcd_model import ETCD_MEMBERS, ETCD_PEER_PORT, EtcdMember, EtcdMemberRecord
-from control_plane.state.machine_model import CONTROL_PORT, Machine
+from cluster.ports import CONTROL_PORT, ETCD_PEER_PORT
+from control_plane.state.etcd_model import ETCD_MEMBERS, EtcdMember, EtcdMemberRecord
+from control_plane.state.machine_model import Machine
 from control_plane.state.state import State
 
 

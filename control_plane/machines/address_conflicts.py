@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 from clients.address_claims import claim_addresses
+from cluster.ports import CONTROL_PORT
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.machine_model import CONTROL_PORT
 from launcher.conflict_files import ConflictFiles
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger

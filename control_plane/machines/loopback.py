@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from cluster.ports import READER_PORT
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.config import instance_of
 from control_plane.machines.registry import MachineRegistry
@@ -144,7 +145,7 @@ def endpoints_at(address: str, cluster: str) -> list[Endpoint]:
     host, port = host_and_port(address)
     addresses = {
         WRITER_ENDPOINT: address,
-        READER_ENDPOINT: f"{host}:{port + 1}",
+        READER_ENDPOINT: f"{host}:{port + READER_PORT}",
         SAME_PORT_READER_ENDPOINT: f"{host.rpartition('.')[0]}.2:{port}",
     }
     return [Endpoint(name, address, cluster=cluster) for name, address in addresses.items()]

@@ -1,7 +1,7 @@
 """Assigns machines and ports to processes and endpoints. Pure.
 
-Up to offset 40 from the base port, a machine uses the ports of a loopback deployment (sixfold/local/layout.py).
-Other ports are the lowest free ones above. Every machine listens on the ports of all endpoints; the metadata
+A machine uses the fixed ports of cluster/ports.py.
+Other ports are the lowest free ones above them. Every machine listens on the ports of all endpoints; the metadata
 advertises one machine's host for them.
 """
 
@@ -11,16 +11,12 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.endpoint import READER_ENDPOINT, WRITER_ENDPOINT, Endpoint
+from cluster.ports import FIRST_FREE_PORT, FIXED_PORTS, READER_PORT, STORAGE_PORTS, metrics_port
 from control_plane.state.machine_model import Machine
 from control_plane.state.model import Instance, Node, NodeId
 from control_plane.state.rules import put_nodes
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, VolumeBusy
-
-_FIRST_NODES: Final = range(11, 17)
-_METRICS_ABOVE: Final = 20
-_KEPT: Final = range(10, 41)
-"""The offsets from the base port that the first storage nodes and each machine's services use."""
 
 _PORTS_END: Final = 65536
 
@@ -34,12 +30,12 @@ def port_of(address: str) -> int:
 def metrics_of(machine: Machine, address: str) -> str:
     """Return the metrics address of the process that listens at this address."""
     host, port = address.rpartition(":")[0], port_of(address)
-    return f"{host}:{port + (_METRICS_ABOVE if port - machine.base_port in _KEPT else 1)}"
+    return f"{host}:{machine.base_port + metrics_port(port - machine.base_port)}"
 
 
 def ports_of_processes(state: State, machine: str = "") -> set[int]:
     """The ports that processes may use on this machine; without a name, on any machine."""
-    taken = {state.shared.base_port + offset for offset in _KEPT}
+    taken = {state.shared.base_port + offset for offset in FIXED_PORTS}
     processes: list[Node | Instance] = [*state.nodes, *state.instances]
     for each in processes:
         if each.machine and machine in ("", each.machine):
@@ -52,7 +48,7 @@ def ports_of_processes(state: State, machine: str = "") -> set[int]:
 def free_ports(state: State, count: int, machine: str = "") -> int:
     """Return the first of `count` consecutive free ports."""
     taken = ports_of_processes(state, machine) | {port_of(each.address) for each in state.endpoints}
-    for port in range(state.shared.base_port + _KEPT.stop, _PORTS_END - count + 1):
+    for port in range(state.shared.base_port + FIRST_FREE_PORT, _PORTS_END - count + 1):
         if taken.isdisjoint(range(port, port + count)):
             return port
     raise InvalidRequest(f"no port is left above the base port {state.shared.base_port}")
@@ -81,7 +77,7 @@ def check_zone(state: State, az: str) -> None:
 
 def node_on(state: State, node: Node, machine: Machine) -> Node:
     taken = {each.address for each in state.nodes}
-    usual = (machine.at(offset) for offset in _FIRST_NODES if machine.at(offset) not in taken)
+    usual = (machine.at(offset) for offset in STORAGE_PORTS if machine.at(offset) not in taken)
     address = next(usual, "") or machine.at_port(free_ports(state, 2, machine.name))
     return replace(node, address=address, machine=machine.name)
 
@@ -144,7 +140,7 @@ def advertised_machine(state: State, gone: Collection[str] = ()) -> Machine:
 def endpoints_for(state: State, cluster: str, port: int) -> list[Endpoint]:
     """Return a cluster's two built-in endpoints, on this port and the next one. Port 0 picks free ports."""
     port = port or free_ports(state, 2)
-    built_in = {WRITER_ENDPOINT: port, READER_ENDPOINT: port + 1}
+    built_in = {WRITER_ENDPOINT: port, READER_ENDPOINT: port + READER_PORT}
     return [
         endpoint_at(state, Endpoint(name, "", cluster=cluster), at, built_in) for name, at in built_in.items()
     ]

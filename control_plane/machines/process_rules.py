@@ -4,16 +4,13 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from cluster.ports import API_PORT, CONTROL_PORT, ETCD_PORT, READER_PORT
 from cluster.processes import DesiredState
 from control_plane.machines.placement_rules import metrics_of
-from control_plane.state.etcd_model import ETCD_PORT
-from control_plane.state.machine_model import CONTROL_PORT, ProcessOverride
+from control_plane.state.machine_model import ProcessOverride
 from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
 from volume.errors import InvalidRequest
-
-_READER_PORT: Final = 1
-_API_PORT: Final = 17
 
 _WITH_FAULTS: Final = ("storage", "instance", "endpoints", "api")
 """The roles that the control plane can kill and freeze. It could not undo either for itself."""
@@ -34,8 +31,8 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
         for each in state.nodes
         if each.machine == name
     ]
-    found.append(ProcessSpec("endpoints", "endpoints", "", machine.at(_READER_PORT), ""))
-    found.append(ProcessSpec("api", "api", "", machine.at(_API_PORT), ""))
+    found.append(ProcessSpec("endpoints", "endpoints", "", machine.at(READER_PORT), ""))
+    found.append(ProcessSpec("api", "api", "", machine.at(API_PORT), ""))
     found += [
         ProcessSpec(
             *(each.id, "instance", each.az, each.address, metrics_of(machine, each.address), each.sql),

@@ -6,7 +6,6 @@ from typing import Final
 
 from cluster.endpoint import (
     GATEWAY_ENDPOINT,
-    GATEWAY_PORT,
     PRIMARY_REGION,
     WRITER_ENDPOINT,
     BalancingPolicy,
@@ -15,6 +14,7 @@ from cluster.endpoint import (
     Target,
 )
 from cluster.phase import PAUSED_PHASES
+from cluster.ports import GATEWAY_PORT
 from cluster.regions import GlobalTopology
 from control_plane.machines.placement_rules import endpoint_at, port_of
 from control_plane.metadata.metadata import Metadata

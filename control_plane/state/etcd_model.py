@@ -4,9 +4,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 ETCD_MEMBERS: Final = 3
-ETCD_PORT: Final = 18
-ETCD_PEER_PORT: Final = 19
-"""Offsets from the base port."""
 
 
 @dataclass(frozen=True, slots=True)

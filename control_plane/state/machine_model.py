@@ -12,9 +12,6 @@ ZONE_NAMES: Final = ("az1", "az2", "az3")
 LOOPBACK: Final = "own"
 """The name of the only machine of a loopback deployment. It has no record."""
 
-CONTROL_PORT: Final = 10
-"""An offset from the base port."""
-
 
 def is_full_name(host: str) -> bool:
     """Is this a fully qualified name, such as db1.example.com? A machine's host may be one."""

@@ -6,18 +6,13 @@ from dataclasses import dataclass, field
 from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
+from cluster.ports import CONTROL_PORT
 from cluster.regions import NO_REGION_STATE, RegionState
 from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.etcd_model import EtcdCluster
-from control_plane.state.machine_model import (
-    CONTROL_PORT,
-    JoinToken,
-    Machine,
-    ProcessOverride,
-    SharedSettings,
-)
+from control_plane.state.machine_model import JoinToken, Machine, ProcessOverride, SharedSettings
 from control_plane.state.model import (
     NO_PROFILE,
     ApiRecord,

@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
+from cluster.ports import BASE_PORT, CONTROL_PORT
 from container import invitations
-from launcher.data_directory import CONTROL_PORTS, DataDirectory
+from launcher.data_directory import DataDirectory
 from runtime.objects.opening import write_privately
-from sixfold.local.layout import BASE_PORT
 
 _PASSWORD_FILE: Final = Path("/run/secrets/password")
 _WAIT_S_MAX: Final = 600.0
@@ -117,7 +117,7 @@ def _until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(_RETRY_S)
 
 
-def _answers(machine: str, port: int = BASE_PORT + CONTROL_PORTS[0]) -> bool:
+def _answers(machine: str, port: int = BASE_PORT + CONTROL_PORT) -> bool:
     try:
         socket.create_connection((machine, port), _CONNECT_S).close()
     except OSError:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 from rich import box
@@ -16,6 +16,7 @@ from cluster.endpoint import (
     BalancingPolicy,
     Endpoint,
 )
+from cluster.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
@@ -27,9 +28,6 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
-
-ADDED_PORTS: Final = range(2, 10)
-"""The port offsets of custom endpoints, relative to the cluster endpoint."""
 
 
 def endpoints(
@@ -95,10 +93,10 @@ def _free_address(known: Mapping[str, str]) -> str:
     if READER_ENDPOINT not in known:
         raise CommandFailed("this cluster has no endpoints: start its control plane with --reader-endpoint")
     host, port = host_and_port(known[READER_ENDPOINT])
-    for offset in ADDED_PORTS:
-        if (address := f"{host}:{port - 1 + offset}") not in known.values():
+    for offset in CUSTOM_PORTS:
+        if (address := f"{host}:{port - READER_PORT + offset}") not in known.values():
             return address
-    raise CommandFailed(f"a cluster can have at most {len(ADDED_PORTS)} custom endpoints")
+    raise CommandFailed(f"a cluster can have at most {len(CUSTOM_PORTS)} custom endpoints")
 
 
 def _table(cluster: str, client: ControlClient) -> Table:

@@ -9,8 +9,9 @@ from typing import Annotated, Final
 
 import typer
 
+from cluster.ports import BASE_PORTS, CONTROL_PORT
 from launcher.assignment import with_settings
-from launcher.data_directory import CONTROL_PORTS, DataDirectory, DeploymentSpec, MachineSpec
+from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec
 from proto import machines_pb2 as pb
 from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.aws_signature import KEY_FILE
@@ -22,7 +23,6 @@ from sixfold.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
-from sixfold.local.layout import BASE_PORTS
 from sixfold.local.machine_up import check_machine_ports
 from sixfold.local.options import Api, Detach, MySql, Postgres, engine_options
 from sixfold.master_key import MasterKeyCommand, check_outside, key_source, store_data_key, use_master_key
@@ -160,7 +160,7 @@ def _join(
     spec = replace(spec, host=spec.host or address_towards(host))
     if spec.host == host:
         raise CommandFailed(f"{other} is this machine: specify another running machine of the deployment")
-    check_machine_ports(spec.host, port - CONTROL_PORTS[0], "all machines of a deployment use the same ports")
+    check_machine_ports(spec.host, port - CONTROL_PORT, "all machines of a deployment use the same ports")
     if folder.path.is_dir() and any(folder.path.glob("*/log")):
         raise CommandFailed(
             f"{folder.path} contains files of an earlier deployment: choose an empty directory with --dir"
@@ -196,7 +196,7 @@ def _find_control(other: TypedAddress, token: str) -> ControlTarget:
     hosts = [each for each in resolve(other.host) if not is_loopback(each)]
     if not hosts:
         raise CommandFailed(f"{other} is this machine: specify the --listen address of the first machine")
-    ports = [each + CONTROL_PORTS[0] for each in ([other.port] if other.port else BASE_PORTS.values())]
+    ports = [each + CONTROL_PORT for each in ([other.port] if other.port else BASE_PORTS.values())]
     ports = [each for each in (*ports, other.port) if each and each <= PORT_MAX]
     for address in (address_at(host, port) for port in ports for host in hosts):
         with ControlClient(control := ControlTarget(address, token=token)) as client:

@@ -6,6 +6,7 @@ from typing import Annotated, Final
 import typer
 
 from clients.capacity import capacity_from
+from cluster.ports import BASE_PORT_MAX
 from cluster.writer_group import MEMBERS_MAX
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
@@ -21,7 +22,7 @@ from sixfold.capacity import (
 from sixfold.engines import EngineOption
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
-from sixfold.local.layout import BASE_PORT_MAX, parse_size
+from sixfold.local.layout import parse_size
 from sixfold.local.options import (
     ENGINE_PANEL,
     NETWORK_PANEL,

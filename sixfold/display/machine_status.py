@@ -7,11 +7,10 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from launcher.data_directory import CONTROL_PORTS
+from cluster.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
 from proto import status_pb2 as pb
 from runtime.addresses import address_at, host_and_port
 from sixfold.display.output import counted
-from sixfold.local.layout import BASE_PORT, BASE_PORTS
 from volume.quorum import COPIES
 
 _COSTS: Final = {
@@ -84,7 +83,7 @@ def replacement_advice(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
     others = [each for each in found.machines if each.name != lost.name and each.state == "running"]
     host = next((each.host for each in others if each.runs_control), "ADDRESS")
     control = next((each.address for each in found.processes if each.role == "control"), "")
-    base_port = host_and_port(control)[1] - CONTROL_PORTS[0] if control else BASE_PORT
+    base_port = host_and_port(control)[1] - CONTROL_PORT if control else BASE_PORT
     address = host if base_port in BASE_PORTS.values() else address_at(host, base_port)
     lines = [
         "To replace it, at the same address or another one:",

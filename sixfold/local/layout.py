@@ -1,25 +1,12 @@
 """The processes of a new local deployment, and their addresses. Pure.
 
-127.0.0.1   base + 0         cluster endpoint: the writer            5440
-127.0.0.1   base + 1         reader endpoint                         5441
-127.0.0.1   base + 2..9      custom endpoints                        5442..5449
-127.0.0.1   base + 10        control plane                           5450
-127.0.0.1   base + 11..16    storage nodes s1..s6                    5451..5456
-127.0.0.1   base + 17        API and console                         5457
-127.0.0.1   base + 21..29    multi-writer group communication        5461..5469
-127.0.0.1   base + 30..36    metrics: 20 above the address           5470..5476
-127.0.0.1   base + 38, 39    the gateway: metrics, its own port      5478, 5479
-127.0.0.1   base + 41 on     storage nodes that were added: the next two free ports after all others
+cluster/ports.py has the ports. The hosts are:
 
-127.0.0.2   base + 0         reader endpoint, once more              5440
-
-127.0.0.11  base + 0         db instance db1, whatever its role is   5440
-127.0.0.11  base + 20        gRPC, for the cluster                   5460
-127.0.0.11  base + 40        its metrics                             5480
-127.0.0.12                   db2 likewise, and so on
-127.0.0.200 base + 0         the first custom endpoint of the API    5440
-
-127.0.n.1, 127.0.n.11 ...    the n-th clone: its writer and its instances, on the same ports
+127.0.0.1     the cluster endpoint, and every process except the instances
+127.0.0.2     the reader endpoint once more, on the cluster endpoint's port
+127.0.0.11    the instance db1, whatever its role is; db2 has 127.0.0.12, and so on
+127.0.0.200   the first custom endpoint of the API, on the cluster endpoint's port
+127.0.n.*     the same for the n-th clone
 """
 
 import re
@@ -29,6 +16,17 @@ from itertools import islice
 from typing import Final
 
 from cluster.engine import EngineName
+from cluster.ports import (
+    API_PORT,
+    BASE_PORT,
+    CONTROL_METRICS_PORT,
+    CONTROL_PORT,
+    FIRST_FREE_PORT,
+    READER_PORT,
+    STORAGE_METRICS_PORTS,
+    STORAGE_PORTS,
+    metrics_port,
+)
 from launcher.data_directory import DeploymentSpec, ProcessSpec
 from launcher.local_instances import emptiest_zone, next_instance
 from runtime.addresses import PORT_MAX, host_and_port
@@ -36,12 +34,6 @@ from sixfold.errors import CommandFailed
 from volume.ids import MAIN_VOLUME
 from volume.limits import SEGMENT_SIZE_BYTES
 
-BASE_PORT: Final = 5440
-BASE_PORTS: Final = {EngineName.POSTGRES: BASE_PORT, EngineName.MYSQL: 3340}
-"""The default base port, by the engine of `main`. It avoids the engine's usual port, which may be in use."""
-
-BASE_PORT_MAX: Final = PORT_MAX - 40
-STORAGE_NODES: Final = 6
 HOST: Final = "127.0.0.1"
 
 SIZE: Final = re.compile(r"(\d+)\s*(?:([KMGT])(?:i?B)?|B)?", re.IGNORECASE)
@@ -53,14 +45,14 @@ def cluster_spec(
     segment_size: int = SEGMENT_SIZE_BYTES,
     engine: EngineName = EngineName.POSTGRES,
 ) -> DeploymentSpec:
-    def process(number: int, id: str, role: str, az: str) -> ProcessSpec:
-        address, metrics = (f"{HOST}:{base_port + offset + number}" for offset in (10, 30))
+    def process(offset: int, id: str, role: str, az: str) -> ProcessSpec:
+        address, metrics = (f"{HOST}:{base_port + each}" for each in (offset, metrics_port(offset)))
         return ProcessSpec(id, role, az, address, metrics)
 
     processes = (
-        process(0, "control", "control", ""),
-        *(process(n, f"s{n}", "storage", f"az{(n + 1) // 2}") for n in range(1, STORAGE_NODES + 1)),
-        ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + 1}", metrics=""),
+        process(CONTROL_PORT, "control", "control", ""),
+        *(process(at, f"s{n}", "storage", f"az{(n + 1) // 2}") for n, at in enumerate(STORAGE_PORTS, 1)),
+        ProcessSpec("endpoints", "endpoints", "", f"{HOST}:{base_port + READER_PORT}", metrics=""),
     )
     spec = DeploymentSpec("main", segment_size, base_port, f"{HOST}:{base_port}", processes, engine=engine)
     return with_api(with_readers(spec, 0))
@@ -71,7 +63,7 @@ def with_api(spec: DeploymentSpec, address: str | None = None) -> DeploymentSpec
 
     None keeps its address.
     """
-    usual = ProcessSpec("api", "api", "", f"{HOST}:{spec.base_port + 17}", metrics="")
+    usual = ProcessSpec("api", "api", "", f"{HOST}:{spec.base_port + API_PORT}", metrics="")
     before = next(iter(spec.of_role("api")), usual)
     return spec.without(before.id).with_process(replace(before, address=address or before.address))
 
@@ -122,10 +114,11 @@ def moved(spec: DeploymentSpec, base_port: int) -> DeploymentSpec:
 
 
 def machine_ports(base_port: int) -> list[int]:
-    """Return the ports that each of several machines may need from the start. Further ports are the lowest
-    from base + 41 on.
-    """
-    return [base_port + offset for offset in (0, 1, *range(10, 17), *range(30, 37), *range(41, 48))]
+    """Return the ports that each of several machines may need from the start."""
+    control = (CONTROL_PORT, CONTROL_METRICS_PORT)
+    further = range(FIRST_FREE_PORT, FIRST_FREE_PORT + 7)  # the first instances and further storage nodes
+    offsets = (0, READER_PORT, *control, *STORAGE_PORTS, *STORAGE_METRICS_PORTS, *further)
+    return [base_port + offset for offset in sorted(offsets)]
 
 
 def listeners(spec: DeploymentSpec) -> list[tuple[str, str, str]]:

@@ -6,9 +6,10 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
+from cluster.ports import BASE_PORTS, CONTROL_PORT
 from cluster.processes import DesiredState
 from launcher import pids
-from launcher.data_directory import CONTROL_PORTS, MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
+from launcher.data_directory import MACHINE, DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddInstanceRequest
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
@@ -20,7 +21,7 @@ from sixfold.display.output import console
 from sixfold.display.region_status import is_secondary
 from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
-from sixfold.local.layout import BASE_PORTS, machine_ports
+from sixfold.local.layout import machine_ports
 from sixfold.local.readiness import (
     CRASHES_MAX,
     StartDeadline,
@@ -112,7 +113,7 @@ def found(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     base_port = folder.load().base_port
     write_password(folder.password_file, _first_password(folder))
     found_cluster(folder.tls_dir, machine.name, [machine.host])
-    folder.save_control_planes([machine.at(base_port + CONTROL_PORTS[0])])
+    folder.save_control_planes([machine.at(base_port + CONTROL_PORT)])
     return folder.change(lambda spec: replace(spec, machine=machine, endpoint=machine.at(base_port)))
 
 

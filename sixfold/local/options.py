@@ -6,8 +6,8 @@ from typing import Annotated, Final
 import typer
 
 from cluster.engine import EngineName
+from cluster.ports import BASE_PORT_MAX, BASE_PORTS
 from sixfold.api_access import parse_api
-from sixfold.local.layout import BASE_PORT_MAX, BASE_PORTS
 from sixfold.local.settings import Settings
 
 # Headings of option groups in --help.

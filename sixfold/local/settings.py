@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from cluster.engine import EngineName
+from cluster.ports import BASE_PORTS
 from cluster.processes import DesiredState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
@@ -15,7 +16,7 @@ from runtime.installation import module_name
 from sixfold.display.command_hints import command
 from sixfold.engines import CLIENTS, bindir_of, fetch
 from sixfold.errors import CommandFailed
-from sixfold.local.layout import BASE_PORTS, cluster_spec, listeners, moved, with_api, with_readers
+from sixfold.local.layout import cluster_spec, listeners, moved, with_api, with_readers
 from sixfold.local.stop import running
 from sixfold.multi_writer import check_writers, writers_of
 from volume.limits import SEGMENT_SIZE_BYTES

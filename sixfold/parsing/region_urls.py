@@ -5,10 +5,10 @@ from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
 from cluster.engine import EngineName
+from cluster.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
 from cluster.regions import Region
 from runtime.addresses import host_and_port
 from sixfold.errors import CommandFailed
-from sixfold.local.layout import BASE_PORT, BASE_PORTS, cluster_spec
 
 _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")
 _NO_PASSWORD: Final = "remove the password from the URL, and put it in SIXFOLD_PASSWORD"
@@ -30,7 +30,7 @@ def parse_region(name: str, url: str) -> Region:
             parts.port or (BASE_PORTS[EngineName.MYSQL] if parts.scheme == "mysql" else BASE_PORT),
         )
         query = parse_qs(parts.query)
-        control = query.get("control", [str(host_and_port(cluster_spec(port).control.address)[1])])[-1]
+        control = query.get("control", [str(port + CONTROL_PORT)])[-1]
         control = f"{host}:{control}" if control.isdecimal() else control
         host_and_port(control)
     except ValueError:

@@ -6,11 +6,13 @@ A page marks a generated part with the lines `<!-- make docs: NAME -->` and `<!-
 import ast
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
 from backup import envelope
-from cluster.endpoint import GATEWAY_METRICS_PORT, GATEWAY_PORT
+from cluster import ports
+from cluster.ports import CUSTOM_PORTS, GATEWAY_METRICS_PORT, GATEWAY_PORT
 from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.model import WINDOW_S
@@ -22,7 +24,6 @@ from runtime.encryption import encrypted_disk, master_key
 from runtime.objects import keyring
 from runtime.rpc import socket_transport, stream_format
 from runtime.tls import directory as tls_directory
-from sixfold.commands.endpoints import ADDED_PORTS
 from sixfold.local import layout
 from storage_node import compactor, hot_log, manifest, scrub
 from storage_node.layers import layer_file
@@ -64,7 +65,7 @@ _METRIC_TYPES: Final = {
 def port_rows() -> Rows:
     spec = layout.with_readers(layout.cluster_spec(), 1)
     added_node = layout.next_storage(spec, "az1", is_free=lambda _: True)
-    first, *_, last = (spec.base_port + offset for offset in ADDED_PORTS)
+    first, *_, last = (spec.base_port + offset for offset in CUSTOM_PORTS)
     yield "Endpoint or process", "SQL", "Internal", "Metrics"
     yield "cluster endpoint (the writer)", spec.endpoint, "", ""
     yield "reader endpoint", spec.of_role("endpoints")[0].address, "", ""
@@ -82,6 +83,16 @@ def port_rows() -> Rows:
     )
 
 
+def offset_rows() -> Rows:
+    yield "Offset", "Use"
+    yield 0, "The cluster endpoint."
+    for constant, following in pairwise(ast.parse(Path(ports.__file__).read_text()).body):
+        match constant, following:
+            case ast.AnnAssign(ast.Name(name), _, ast.Constant() | ast.Call()), ast.Expr(ast.Constant(use)):
+                offset = getattr(ports, name)
+                yield f"{offset[0]} to {offset[-1]}" if isinstance(offset, range) else offset, use
+
+
 def limit_rows() -> Rows:
     yield "Quantity", "Limit", "What happens at the limit"
     yield "size of a volume, WAL included", _size(limits.VOLUME_BYTES_MAX), "no file can grow"
@@ -93,7 +104,7 @@ def limit_rows() -> Rows:
     yield "size of a protection group", _size(limits.SEGMENT_SIZE_BYTES), "the volume gets another group"
     yield "instances of a cluster, writer included", INSTANCES_MAX, "`add-reader` fails"
     yield "clones on one machine", CLONES_MAX, "`clone` and `restore` fail"
-    yield "custom endpoints", len(ADDED_PORTS), "`endpoints --add` fails"
+    yield "custom endpoints", len(CUSTOM_PORTS), "`endpoints --add` fails"
     yield (
         "free disk space needed to keep history",
         _size(compactor._HISTORY_BYTES),
@@ -185,6 +196,7 @@ def _time(seconds: float) -> str:
 
 TABLES: Final = {
     "ports": lambda: _markdown(port_rows()),
+    "offsets": lambda: _markdown(offset_rows()),
     "limits": lambda: _markdown(limit_rows()),
     "formats": lambda: _markdown(format_rows()),
     "metrics": lambda: _markdown(metric_rows()),

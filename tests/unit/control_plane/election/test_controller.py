@@ -10,11 +10,12 @@ from dataclasses import replace
 import pytest
 
 from clients.etcd_membership import COUNCIL
+from cluster.ports import CONTROL_PORT
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership
 from control_plane.machines.join_rules import change_machine
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.machine_model import CONTROL_PORT, Machine
+from control_plane.state.machine_model import Machine
 from control_plane.state.rules import create_volume
 from launcher.etcd import run_member
 from launcher.etcd_files import EtcdFiles

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster.endpoint import Endpoint
+from cluster.ports import CUSTOM_PORTS
 from launcher.data_directory import DataDirectory
 from sixfold.commands import endpoints
 from sixfold.errors import CommandFailed
@@ -19,7 +20,7 @@ def test_a_known_endpoint_can_be_changed_when_no_address_is_free(
     folder.save(cluster_spec(60_000))
     monkeypatch.setattr(endpoints, "ControlClient", control)
     control.known_endpoints = [
-        Endpoint(f"e{offset}", f"{HOST}:{60_000 + offset}") for offset in endpoints.ADDED_PORTS
+        Endpoint(f"e{offset}", f"{HOST}:{60_000 + offset}") for offset in CUSTOM_PORTS
     ] + [Endpoint("reader", f"{HOST}:60001")]
     with pytest.raises(CommandFailed, match="at most 8 custom"):
         endpoints.endpoints(folder.path, add="new", only=["db1"])

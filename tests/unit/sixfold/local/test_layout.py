@@ -2,18 +2,10 @@ from dataclasses import replace
 
 import pytest
 
+from cluster.ports import BASE_PORT, BASE_PORT_MAX
 from launcher.data_directory import LocalClusterError, ProcessSpec
 from sixfold.errors import CommandFailed
-from sixfold.local.layout import (
-    BASE_PORT,
-    BASE_PORT_MAX,
-    cluster_spec,
-    listeners,
-    moved,
-    next_storage,
-    parse_size,
-    with_readers,
-)
+from sixfold.local.layout import cluster_spec, listeners, moved, next_storage, parse_size, with_readers
 
 
 def test_the_default_ports_are_the_documented_ones() -> None:
