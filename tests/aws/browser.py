@@ -1,4 +1,4 @@
-"""Chromium, as a user of the console works it."""
+"""Drives Chromium as a user of the console does."""
 
 import os
 import shutil
@@ -22,6 +22,8 @@ _REDRAWN = (StaleElementReferenceException, ElementClickInterceptedException)
 
 
 class Browser:
+    """A headless Chromium that can reach only loopback."""
+
     def __init__(self, profile: Path):
         chromium, driver = shutil.which("chromium"), shutil.which("chromedriver")
         if not chromium or not driver:

@@ -44,7 +44,7 @@ def rds(aws: Callable[..., Any]) -> Any:
 
 @pytest.fixture
 def healthy_afterwards(cluster: Cluster, rds: Any) -> Iterator[None]:
-    """For a test that kills or changes something that others share. The next test begins with everything available."""
+    """For a test that kills or changes something shared: wait afterwards until everything is available."""
 
     def is_healthy() -> bool:
         try:

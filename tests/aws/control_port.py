@@ -11,6 +11,8 @@ from volume.errors import VolumeError
 
 
 class ControlPort:
+    """A synchronous client of a test cluster's control plane."""
+
     def __init__(self, cluster):
         self.cluster = cluster
 

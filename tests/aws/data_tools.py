@@ -1,4 +1,4 @@
-"""Calls of the Data API, with less to write."""
+"""Shorthands for calls of the Data API."""
 
 import json
 from contextlib import contextmanager
@@ -29,6 +29,8 @@ def parameters(**values):
 
 @dataclass(frozen=True)
 class Caller:
+    """A Data API client for one cluster and one secret, possibly inside a transaction."""
+
     client: Any
     secrets: Any
     name: str

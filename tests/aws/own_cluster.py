@@ -14,6 +14,8 @@ PASSWORD: Final = "it's a $ecret \\ %s"
 
 
 class OwnCluster:
+    """A cluster that a test has created through the RDS API, with its instances."""
+
     def __init__(self, cluster: Cluster, rds: Any, name: str, instances: list[str]) -> None:
         self.cluster, self.rds, self.name, self.instances = cluster, rds, name, instances
 
@@ -29,7 +31,7 @@ class OwnCluster:
         return next((each["DBInstanceIdentifier"] for each in members if each["IsClusterWriter"]), "")
 
     def reports(self) -> list[dict[str, Any]]:
-        """The command takes a control plane that needs two seconds for down, and then lists no instances."""
+        """The instances in `status`. The command lists none if the control plane needs two seconds, so this retries."""
         found: dict[str, Any] = {}
 
         def is_complete() -> bool:
@@ -56,7 +58,7 @@ class OwnCluster:
         self.until_available()
 
     def choose(self, **settings: str) -> None:
-        """These settings, and no others."""
+        """Set these parameters, and reset all others."""
         group = {"DBClusterParameterGroupName": self.name}
         self.rds.reset_db_cluster_parameter_group(**group, ResetAllParameters=True)
         parameters = [

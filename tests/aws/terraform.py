@@ -39,6 +39,8 @@ async def _download(folder: Path) -> None:
 
 
 class Terraform:
+    """A Terraform working directory whose AWS provider points at a test cluster."""
+
     def __init__(self, cluster: Cluster, folder: Path, text: str) -> None:
         fetch()
         self._folder = folder

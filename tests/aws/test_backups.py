@@ -1,4 +1,4 @@
-"""A cluster of the API that comes back from its backup lets in the same people as before."""
+"""A cluster of the API that is restored from its backup accepts the same logins as before."""
 
 import psycopg
 import pymysql

@@ -1,4 +1,4 @@
-"""The Data API of both engines, judged by boto3, aurora-data-api and drizzle-orm."""
+"""The Data API of both engines, tested with boto3, aurora-data-api and drizzle-orm."""
 
 import asyncio
 import datetime

@@ -1,4 +1,4 @@
-"""Failover, copies, endpoints, backtrack, stop and start: each test looks at the data, not only at the answer."""
+"""Failover, snapshots, endpoints, backtrack, stop and start. Each test checks the data, not only the response."""
 
 from datetime import UTC, datetime, timedelta
 

@@ -30,7 +30,7 @@ def test_nothing_deletes_a_protected_cluster(cluster, rds):
 
     control_port.ask(pb.ChangeClusterRequest(name=NAME, ttl_s=1))
     cluster.until(lambda: time.time() > control_port.find(NAME).expires_s)
-    # When a later end has deleted this one, the control plane has also looked at the protected cluster.
+    # Once a later TTL has deleted this one, the control plane has also checked the protected cluster.
     control_port.ask(pb.MakeClusterRequest(name="unguarded", ttl_s=1))
     cluster.until(lambda: not control_port.find("unguarded"))
     assert not control_port.serving(NAME, 1).deleting

@@ -1,4 +1,4 @@
-"""A person's token at the command line, the API and the console of a real cluster."""
+"""A user's access token at the command line, the API and the console of a real cluster."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Secrets Manager, judged by boto3."""
+"""Secrets Manager, tested with boto3."""
 
 from tests.aws.aws_tools import refused
 

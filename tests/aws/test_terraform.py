@@ -1,4 +1,4 @@
-"""Terraform and AWS's own provider judge the API. Nearly all of the time goes to the provider's waits of 30 s."""
+"""Terraform and AWS's own provider use the API. Nearly all of the time goes to the provider's waits of 30 s."""
 
 import psycopg
 import pymysql

@@ -1,4 +1,4 @@
-"""A cluster as the tests of PostgreSQL's gateway see it, and a client that speaks the bare protocol."""
+"""A cluster for the tests of PostgreSQL's gateway, and a client that speaks the wire protocol directly."""
 
 import asyncio
 import re
@@ -16,7 +16,7 @@ from tests.harness.real_cluster import Cluster
 
 
 class GatewayCluster(Cluster):
-    """Clients use the gateway's own port."""
+    """A PostgreSQL cluster whose clients connect to the gateway's own port."""
 
     @property
     def gateway_port(self):
@@ -36,7 +36,7 @@ class GatewayCluster(Cluster):
             return float(re.search(rf"^sixfold_gateway_{label}.* (\S+)$", page.read().decode(), re.M)[1])
 
     def until_asked(self, pid):
-        """Until the gateway's question was the last thing that this server process has run."""
+        """Wait until the gateway's state query is the last statement that this backend has run."""
         asked = "SELECT 1 FROM pg_stat_activity WHERE pid = %s AND state = 'idle' AND query ~ 'sixfold_session_state'"
         self.until(lambda: self.direct(asked, [pid]))
 
@@ -44,7 +44,7 @@ class GatewayCluster(Cluster):
         return self.status()["writer"]
 
     def crash_engine(self):
-        """All server processes die without a word, and the same instance starts again."""
+        """Kill the writer without notice to its clients, and restart the same instance."""
         started = "SELECT pg_postmaster_start_time()"
         before = self.direct(started)
         writer = self.writer()
@@ -82,6 +82,8 @@ def startup(**more):
 
 
 class RawClient:
+    """A socket that exchanges messages of PostgreSQL's wire protocol."""
+
     def __init__(self, port, first=None):
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=100)
         self.socket.sendall(startup() if first is None else first)

@@ -44,7 +44,7 @@ _HOST: Final = {EngineName.POSTGRES: "SELECT inet_server_addr()", EngineName.MYS
 
 
 class LoadedCluster:
-    """One cluster with its clients. It belongs to one thread."""
+    """One cluster with its clients. Only one thread uses it."""
 
     def __init__(self, control: ControlClient, name: str, engine: EngineName) -> None:
         self.ledger, self.engine = Ledger(), engine
@@ -196,6 +196,8 @@ EVENTS: Final = {
 
 
 class Loop:
+    """Runs a fixed number of events on one or two clusters, and reports the counts."""
+
     def __init__(self, cluster: Cluster, events: int) -> None:
         self._cluster = cluster
         self._events = events

@@ -31,10 +31,10 @@ _numbers: Final = itertools.count(100_000)
 
 @dataclass
 class Ledger:
-    """What the clients of one cluster were told, and what has gone wrong."""
+    """The results that the clients of one cluster received, and the violations found so far."""
 
     event: str = "start"
-    """The one that goes on. It ends when every client has worked again."""
+    """The current event. It ends when every client has completed another round."""
     resting: bool = False
     ended: bool = False
     acknowledged: list[int] = field(default_factory=list)
@@ -62,6 +62,8 @@ class Ledger:
 
 
 class LoopClient(threading.Thread):
+    """A thread with one session that holds one kind of state."""
+
     def __init__(self, ledger: Ledger, driver: type[Driver], state: SessionState, host: str, port: int):
         super().__init__(name=f"{driver.name} with {state.name}", daemon=True)
         self.worked_at_s = 0.0

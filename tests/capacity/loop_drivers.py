@@ -31,6 +31,8 @@ def says_state_is_missing(error: Exception) -> bool:
 
 
 class Psycopg:
+    """A psycopg connection."""
+
     name = "psycopg"
 
     def __init__(self, host: str, port: int) -> None:
@@ -50,6 +52,8 @@ class Psycopg:
 
 
 class Asyncpg:
+    """An asyncpg connection with its own event loop."""
+
     name = "asyncpg"
 
     def __init__(self, host: str, port: int) -> None:
@@ -76,6 +80,8 @@ class Asyncpg:
 
 
 class PyMySql:
+    """A PyMySQL connection."""
+
     name = "PyMySQL"
 
     def __init__(self, host: str, port: int) -> None:

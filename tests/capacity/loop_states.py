@@ -6,6 +6,8 @@ from cluster.engine import EngineName
 
 
 class SessionState(NamedTuple):
+    """One kind of session state, with the statements that store and read it."""
+
     name: str
     can_move: bool
     """True: a planned event must cost the session no error. False: it may end, but never go on without its state."""

@@ -1,4 +1,4 @@
-"""A real cluster pauses, and a client wakes it. test_pause_fully.py has the rest."""
+"""A real cluster auto-pauses, and a client resumes it. test_auto_pause_combined.py has the long tests."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Pausing beside everything else that happens to a cluster, with each engine."""
+"""Auto-pause combined with the other operations of a cluster, with each engine."""
 
 import json
 import os

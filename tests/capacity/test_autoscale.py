@@ -1,4 +1,4 @@
-"""Readers by load on a real cluster of each engine."""
+"""Auto scaling of readers on a real cluster of each engine."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""One cluster and one crash of its writer: which sessions go on, and what the others are told."""
+"""PostgreSQL's gateway when the writer crashes: which sessions survive, and which errors the others get."""
 
 import psycopg
 import pytest

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
 class ComparedCluster(Cluster):
-    """The writer listens at the cluster endpoint, and the gateway at its own port."""
+    """A cluster whose writer listens at the cluster endpoint, and whose gateway listens at its own port."""
 
     @property
     def gateway_port(self):
@@ -42,6 +42,8 @@ class ComparedCluster(Cluster):
 
 
 class ComparedPostgres(ComparedCluster):
+    """The PostgreSQL variant of the compared cluster."""
+
     client_class, schema, cases = traffic.PostgresClient, traffic.POSTGRES_SCHEMA, traffic.POSTGRES_CASES
     options, newest_tls = ("--set", "ssl=on"), "ssl_min_protocol_version=TLSv1.3"
 
@@ -58,6 +60,8 @@ class ComparedPostgres(ComparedCluster):
 
 
 class ComparedMysql(ComparedCluster):
+    """The MySQL variant of the compared cluster."""
+
     client_class, schema, cases = traffic.MysqlClient, traffic.MYSQL_SCHEMA, traffic.MYSQL_CASES
     options, newest_tls = (), "tls_version=TLSv1.3"
 

@@ -1,4 +1,4 @@
-"""What PostgreSQL's gateway takes from one writer to the next, and what it passes through."""
+"""The session state that PostgreSQL's gateway moves to the next writer, and the traffic that it passes through."""
 
 import asyncio
 import os

@@ -66,6 +66,8 @@ _STAYS = [
 
 
 class GatewayCluster(Cluster):
+    """A MySQL cluster whose gateway serves the cluster endpoint."""
+
     def session(self, user="app", password="secret", **more):
         given = {"database": "main", "autocommit": True, "client_flag": CLIENT.MULTI_STATEMENTS, **more}
         return pymysql.connect(host="127.0.0.1", port=self.port, user=user, password=password, **given)
@@ -111,7 +113,7 @@ def has_ended(session):
 
 
 class Statement:
-    """With one parameter and one column. Like MySQL's C library, it sends the parameter's type only once."""
+    """A prepared statement with one parameter and one column. Like MySQL's C library, it sends the type only once."""
 
     def __init__(self, session, text):
         self._session, self._types = session, b"\x01\x01\0"

@@ -26,7 +26,7 @@ class Case(NamedTuple):
 
 
 class PostgresClient:
-    """A request is a query's text, or messages that end with a Sync."""
+    """A wire protocol client of PostgreSQL. A request is a query's text, or messages that end with a Sync."""
 
     goodbye = TERMINATE
 
@@ -74,7 +74,7 @@ def _without_table_oids(description):
 
 
 class MysqlClient:
-    """A request is a query's text, or the payload of a command."""
+    """A wire protocol client of MySQL. A request is a query's text, or the payload of a command."""
 
     goodbye = packet(bytes([Command.QUIT]))
 

@@ -1,6 +1,6 @@
-"""`python -m tests.chaos --minutes 2 --seed 7`: real processes on real interfaces, tormented under load.
+"""`python -m tests.chaos --minutes 2 --seed 7`: injects faults into real processes and network interfaces under load.
 
-Then all is mended, and everything is compared with what the clients were told. Needs root, `ip` and `tc`.
+Then all faults are undone, and the database is compared with the clients' history. Needs root, `ip` and `tc`.
 """
 
 import argparse

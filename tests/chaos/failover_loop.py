@@ -2,7 +2,7 @@
 
 A line a round. Clients work, the writer is killed, paused or cut off from the cluster but not from its clients, alone or with its
 zone. Another instance takes over, the old writer comes back, and everything is compared with what the clients were told.
-Results stay in a file: the same command goes on after the last one, with a new cluster.
+Results stay in a file: the same command continues after the last one, with a new cluster.
 """
 
 import argparse
@@ -44,7 +44,7 @@ def _kill(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
 
 
 def _pause(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
-    """Our processes: the engine's own go on, and would answer."""
+    """Freeze only Sixfold's processes. The engine's processes keep running, and would answer."""
     for name in names:
         cluster.machines[name].send(signal.SIGSTOP)
     return [partial(cluster.machines[name].send, signal.SIGCONT) for name in names]
@@ -67,6 +67,8 @@ FAULTS: Final = [f"{loss}{of}" for of in ("", "-zone") for loss in LOSSES]
 
 @dataclass(frozen=True, slots=True)
 class Round:
+    """The result of one failover."""
+
     fault: str
     silence_s: float
     """For how long no commit was acknowledged."""
@@ -74,6 +76,8 @@ class Round:
 
 
 class Loop:
+    """Runs rounds on one cluster, with one ledger."""
+
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
         self._rng = rng
@@ -87,7 +91,7 @@ class Loop:
         time.sleep(self._rng.uniform(*_LOAD_S))
         epoch, lost_at = cluster.epoch(), time.monotonic()
         undoes = self._lose(fault, cluster.writer())
-        # Usually another instance. But a paused one is killed when its lease ends, and may begin anew before it is replaced.
+        # Usually another instance. But a paused one is killed when its lease ends, and may restart before it is replaced.
         self._until(lambda: cluster.epoch() > epoch, "an instance begins to write")
         self._until_committed(history)
         for undo in undoes:

@@ -14,6 +14,8 @@ from tests.harness.real_cluster import Cluster
 
 @dataclass(frozen=True)
 class MySqlDatabase:
+    """One database of a MySQL cluster, and the ways to query it."""
+
     cluster: Cluster
     printed: str
     """What `sixfold up` has printed."""

@@ -32,10 +32,12 @@ def test_values_and_transactions(mysql, driver: str) -> None:
 
 
 class Base(DeclarativeBase):
-    pass
+    """The base of the ORM models."""
 
 
 class Author(Base):
+    """An ORM model with a unique column and a relationship."""
+
     __tablename__ = "author"
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str] = mapped_column(String(50), unique=True)
@@ -43,6 +45,8 @@ class Author(Base):
 
 
 class Book(Base):
+    """An ORM model with a JSON column and a foreign key."""
+
     __tablename__ = "book"
     id: Mapped[int] = mapped_column(primary_key=True)
     details: Mapped[dict] = mapped_column(JSON)

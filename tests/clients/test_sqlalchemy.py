@@ -15,15 +15,19 @@ from tests.harness.postgres_database import Database
 
 
 class Kind(enum.Enum):
+    """The values of an enum column."""
+
     NOVEL = "novel"
     PLAY = "play"
 
 
 class Base(DeclarativeBase):
-    pass
+    """The base of the ORM models."""
 
 
 class Author(Base):
+    """An ORM model with a unique column and a cascading relationship."""
+
     __tablename__ = "author"
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str] = mapped_column(String(50), unique=True)
@@ -31,6 +35,8 @@ class Author(Base):
 
 
 class Book(Base):
+    """An ORM model with PostgreSQL's own column types."""
+
     __tablename__ = "book"
     id: Mapped[int] = mapped_column(primary_key=True)
     title: Mapped[str]

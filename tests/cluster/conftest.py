@@ -1,4 +1,4 @@
-"""Real clusters on ports of their own, and folders for an engine without a cluster."""
+"""Fixtures: real clusters on their own ports, and directories for an engine without a cluster."""
 
 import asyncio
 import subprocess

@@ -1,4 +1,4 @@
-"""Looks at the fast paths of a real cluster."""
+"""Helpers that drive and observe the fast paths of a real cluster."""
 
 import urllib.request
 from importlib.util import find_spec

@@ -27,6 +27,8 @@ _COPY: Final = "copy"
 
 
 class Forks:
+    """The rounds of the stress test, on one cluster."""
+
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.compared = 0
         """Rows."""
@@ -102,7 +104,7 @@ class Forks:
         self.compared += sum(map(len, expected.tables.values()))
 
     def _check(self, name: str) -> None:
-        """It can write, its readers follow, and nothing is damaged."""
+        """Check that the cluster accepts writes, its readers follow, and no table is corrupt."""
         self._mark(name)
         assert not (found := self._cluster.damage(name) + self._cluster.unequal_readers(name)), (
             f"{name}: {found}"

@@ -1,4 +1,4 @@
-"""What a hostile peer may send to a port, made by dice. It knows the greeting of each of our protocols."""
+"""Generates random malformed input for the ports of a test cluster. It knows the handshake of each protocol."""
 
 import contextlib
 import random
@@ -54,8 +54,8 @@ _ONLY_UNDECODABLE: Final = {
     "SetBackup",
     "Restore",
 }
-"""An empty message is a valid one there, and does what it says: no wonder, and no fault. SetBackup would write to
-whatever place it names."""
+"""These methods accept an empty message and act on it, which is correct. SetBackup would write to
+any location that the message names."""
 
 _UNDECODABLE: Final = b"\xff" * 24
 _NUMBERS: Final = (0, 1, 2, 5, 6, 255, 1 << 20, (1 << 31) - 1)
@@ -64,7 +64,7 @@ _FOREIGN_VOLUME: Final = (1 << 40) + 7
 
 
 def payloads(rng: random.Random) -> Iterator[bytes]:
-    """For any port: noise, beginnings that break off, lengths that cannot be, valid beginnings with noise."""
+    """Input for any port: noise, truncated handshakes, impossible lengths, and valid handshakes followed by noise."""
     for _ in range(4):
         yield rng.randbytes(rng.choice([1, 7, 100, 5_000]))
     for greeting in _GREETINGS:
@@ -88,7 +88,7 @@ def connect(address: tuple[str, int]) -> socket.socket:
 
 
 def send(address: tuple[str, int], data: bytes, rng: random.Random) -> socket.socket | None:
-    """Send it, and then stop sending, break off, or hang: then the connection is returned."""
+    """Send the data, and then half-close, reset, or keep the connection. Returns the connection if it is kept."""
     connection = connect(address)
     with contextlib.suppress(OSError):  # a server may well be gone before the end
         connection.sendall(data)
@@ -110,7 +110,7 @@ def send(address: tuple[str, int], data: bytes, rng: random.Random) -> socket.so
 
 
 def call_every_method(address: str, rng: random.Random, messages: int) -> int:
-    """Garbage for each method of proto/*.proto, served there or not. How many calls were answered."""
+    """Send garbage to each method of proto/*.proto, served there or not. Returns the number of answered calls."""
     with grpc.insecure_channel(address) as channel:
         calls = [
             channel.unary_unary(f"/{service.full_name}/{method.name}").future(data, timeout=5)
@@ -132,7 +132,7 @@ def _garbage(method: MethodDescriptor, rng: random.Random, messages: int) -> Ite
 
 
 def _random_message(message: Message, rng: random.Random) -> Message:
-    """Decodable, and nonsense. Of volumes that are not there: what a valid epoch may do is not the question."""
+    """Fill the message with random values. It names no existing volume, because valid requests may change data."""
     for field in message.DESCRIPTOR.fields:
         if field.name == "volume":
             foreign: Any = _FOREIGN_VOLUME if field.type != FieldDescriptor.TYPE_STRING else "no such volume"

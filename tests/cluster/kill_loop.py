@@ -30,7 +30,7 @@ _ROUNDS_WITHOUT_CHECK: Final = 10
 
 
 def _victims(cluster: Cluster, kind: str, rng: random.Random) -> Callable[[], list[int]]:
-    """Asks the cluster now. The function that it returns chooses process ids, and takes no time."""
+    """Query the cluster now, and return a function that chooses process ids without delay."""
     running, writer = cluster.pids(), cluster.status()["writer"]
     if kind == "all":
         return lambda: list(running.values())
@@ -40,7 +40,7 @@ def _victims(cluster: Cluster, kind: str, rng: random.Random) -> Callable[[], li
 
 
 def run_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str = "all") -> Verdict:
-    """Load, death, resurrection, judgement."""
+    """Start the load, kill processes, wait for the restart, and verify the ledger."""
     before = len(ledger.acknowledged)
     clients = run_clients(ledger, rng, _CLIENTS)
 

@@ -22,6 +22,8 @@ _READ_ONLY = 1290
 
 
 class MultiWriterCluster(Cluster):
+    """A MySQL cluster with three writers, and the ledger of its clients."""
+
     def __init__(self, folder):
         super().__init__(folder, engine=EngineName.MYSQL)
         self.ledger = Ledger(self.connect, several_writers=True)
@@ -63,7 +65,7 @@ class MultiWriterCluster(Cluster):
         load.stop()
 
     def problems(self):
-        """What is wrong on any member. No client may write."""
+        """Return the inconsistencies of all members. No client may write meanwhile."""
         found = []
         for id in MEMBERS:
             self.ledger.connect = connect = partial(self.fresh, id)

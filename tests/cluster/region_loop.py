@@ -43,6 +43,8 @@ def _repeating(step: Callable[[threading.Event], None]) -> Iterator[None]:
 
 
 class Rounds:
+    """The steps of the stress test, with its acknowledged rows and measured times."""
+
     def __init__(self) -> None:
         self.seconds: dict[str, list[float]] = defaultdict(list)
         self.acknowledged: dict[int, float] = {}
@@ -72,7 +74,7 @@ class Rounds:
         self.seconds[command].append(time.monotonic() - began_s)
 
     def measure_lag(self, primary: RealRegion, secondary: RealRegion) -> None:
-        """From the primary's acknowledgement until the follower's reader endpoint shows the row."""
+        """From the primary's acknowledgement until the secondary's reader endpoint shows the row."""
         seen, first = dict[int, float](), next(self._numbers)
 
         def read(ends: threading.Event) -> None:
@@ -120,7 +122,7 @@ class Rounds:
             old.must("delete", "abandoned")
 
     def _come_back(self, old: RealRegion, new: RealRegion, lost: set[int], was_killed: bool) -> None:
-        """A region that starts must never show a lost row. One that ran must not once its instances have their orders."""
+        """A region that starts must never show a lost row. One that ran must not once its instances have their assignment."""
         shown, began_s = set[int](), time.monotonic()
         cut([old, new], is_cut=False)
         if not was_killed:

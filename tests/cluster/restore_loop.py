@@ -20,6 +20,8 @@ from tests.harness.real_cluster import Cluster
 
 
 class TimedLedger(Ledger):
+    """A ledger that also records when each transaction was sent, acknowledged and undone."""
+
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster.connect)
         self.sent_s: dict[int, float] = {}
@@ -32,7 +34,7 @@ class TimedLedger(Ledger):
         super().move(number, source, target)
 
     def compare(self, connect: Connect, time_s: float) -> set[int]:
-        """The database must be what clients had at that time. Returns its transactions."""
+        """Check that the database has what clients saw at that time. Returns its transactions."""
         with connect() as connection:
             seen, half = read_transfers(connection)
         undone = {each for each, when_s in self.undone_s.items() if when_s < time_s}
@@ -81,7 +83,7 @@ def check(cluster: Cluster) -> None:
 def lose_everything(
     cluster: Cluster, ledger: TimedLedger, backup: Path, rng: random.Random, load_s: float
 ) -> str:
-    """One round. Returns a line about it."""
+    """Kill and erase the cluster under load, and restore it. Returns a summary line."""
     with under_load(ledger, rng):
         promised_s = time.time()
         cluster.must("backup", str(backup), "--wait")

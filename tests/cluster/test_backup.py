@@ -1,4 +1,4 @@
-"""`sixfold backup` with real processes and somebody else's S3 server."""
+"""`sixfold backup` with real processes and a third-party S3 server."""
 
 import asyncio
 import json

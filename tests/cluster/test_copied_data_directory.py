@@ -1,4 +1,4 @@
-"""PostgreSQL on a copied data directory: it gives up what belongs to the source, and begins a WAL timeline of its own."""
+"""PostgreSQL on a copied data directory disables what belongs to the source, and starts its own WAL timeline."""
 
 import asyncio
 from pathlib import Path
@@ -50,7 +50,7 @@ async def _subscribe(host: EngineHost) -> asyncio.Event:
 
 
 async def _serve_or_be_killed(host: EngineHost, after_s: float) -> bool:
-    """Does it serve?"""
+    """Start the engine, and kill it unless it serves within `after_s`. Returns whether it serves."""
     host.new_engine()
     serving = asyncio.create_task(_serve(host, _OWNER, _USED))
     await asyncio.wait([serving], timeout=after_s)

@@ -1,4 +1,4 @@
-"""Bits rot on a real disk: the node notices, tells, and takes what it lost from a peer."""
+"""A storage node detects corruption on a real disk, logs it, and repairs it from a peer."""
 
 import random
 

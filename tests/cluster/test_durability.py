@@ -1,4 +1,4 @@
-"""What a user is promised, with real processes killed for real."""
+"""Acknowledged commits survive kill -9 of real processes."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""A writer that is stopped answers nobody once its lease is over, and never again after another one took over."""
+"""A frozen writer answers no client after its lease has expired, or after another instance was promoted."""
 
 import psycopg
 import pytest

@@ -1,4 +1,4 @@
-"""A volume at its largest size, with the border moved from 128 TiB to some MiB."""
+"""A volume at its size limit, which is lowered from 128 TiB to a few MiB."""
 
 import asyncio
 from pathlib import Path

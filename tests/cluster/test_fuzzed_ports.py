@@ -1,4 +1,4 @@
-"""Every port of every process is sent what nobody should send, and everything goes on."""
+"""Every port of every process receives malformed input, and the cluster keeps serving."""
 
 import os
 import random
@@ -53,7 +53,7 @@ def test_malformed_input_crashes_no_process_and_disturbs_no_client(cluster: Clus
 
 
 def _listening(pids: Iterable[int]) -> set[tuple[str, int]]:
-    """Where these processes listen, as the system has it."""
+    """The addresses on which these processes listen, according to the kernel."""
     inodes = {inode for pid in pids for inode in _sockets(pid)}
     found = set()
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):

@@ -1,4 +1,4 @@
-"""Storage nodes die one after the other, and come back."""
+"""Storage nodes are killed one after another, and restarted."""
 
 import threading
 import time
@@ -68,7 +68,7 @@ def test_a_zone_dies_and_comes_back(cluster: Cluster) -> None:
 
 
 class _Insert(threading.Thread):
-    """One row, however long its commit takes."""
+    """A thread that inserts one row, however long the commit takes."""
 
     def __init__(self, connection: psycopg.Connection, row: int) -> None:  # type: ignore[type-arg]
         super().__init__(daemon=True)

@@ -172,7 +172,7 @@ print('synced')
 
 
 def wait_for_its_fsync(waiting: subprocess.Popen[str]) -> None:
-    """Return once the program SYNC has waited for its fsync for a while."""
+    """Return once the program SYNC has been blocked in its fsync for a while."""
     assert waiting.stdout is not None
     assert waiting.stdout.readline() == "syncing\n"
     with pytest.raises(subprocess.TimeoutExpired):

@@ -30,7 +30,7 @@ times = st.integers(-(10**18), 4 * 10**18)
 
 
 class Side:
-    """One of the two folders, with the files that the operations have opened in it."""
+    """One of the two compared directories, with the files that the operations have opened in it."""
 
     def __init__(self, root: Path) -> None:
         self.root = root

@@ -1,4 +1,4 @@
-"""Three writers, as docs/guides/multi-writer.md describes them. The tests share one cluster, and leave it whole."""
+"""Three writers, as docs/guides/multi-writer.md describes them. The tests share one cluster, and leave it healthy."""
 
 import json
 import os

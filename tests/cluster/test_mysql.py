@@ -1,4 +1,4 @@
-"""MySQL on the volume: rights, readers, failover and copies. The tests share one cluster with a reader."""
+"""MySQL on the volume: privileges, readers, failover and clones. The tests share one cluster with a reader."""
 
 import json
 import os

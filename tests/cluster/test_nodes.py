@@ -1,4 +1,4 @@
-"""Storage nodes join, are lost and leave, while clients write; and bits rot while everything runs."""
+"""Storage nodes join, fail, leave and repair corruption while clients write."""
 
 import random
 import urllib.request
@@ -12,7 +12,7 @@ from tests.harness.real_cluster import Cluster, running
 
 _CLIENTS = 3
 _REST_S = 0.03
-"""They are to notice what happens, not to keep the machine busy."""
+"""The clients only have to detect faults, so they need not saturate the machine."""
 
 _ROWS = 20_000
 _ROW_BYTES = 1_000
@@ -49,7 +49,7 @@ def test_the_segments_of_a_lost_node_are_rebuilt_on_a_spare(cluster: Cluster, le
         assert _health(cluster)["s1"] == "gone"
         assert _holders(cluster) == holders - {"s1"} | {spare}
 
-        # A copy like any other: with two more away nothing is written without it.
+        # With two more nodes down, every commit needs the new segment.
         cluster.kill("s3")
         cluster.kill("s5")
         acknowledged = len(ledger.acknowledged)
@@ -126,7 +126,7 @@ def _holders(cluster: Cluster) -> set[str]:
 
 
 def _metrics(cluster: Cluster) -> str:
-    """What the control plane tells Prometheus."""
+    """The control plane's Prometheus metrics."""
     with urllib.request.urlopen(
         f"http://{cluster.folder.load().control.metrics}/metrics", timeout=5
     ) as answer:

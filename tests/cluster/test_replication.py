@@ -1,4 +1,4 @@
-"""A reader follows its writer, or it begins again. A planned failover keeps the cluster well. All tests share a cluster."""
+"""A reader replicates from its writer, or restarts. A switchover keeps the cluster healthy. The tests share a cluster."""
 
 import os
 import re

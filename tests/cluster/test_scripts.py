@@ -1,4 +1,4 @@
-"""`sixfold sql < file`, printed commands and a moved folder, on one real cluster."""
+"""`sixfold sql < file`, printed commands and a moved data directory, on one real cluster."""
 
 import shlex
 import subprocess

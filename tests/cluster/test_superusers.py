@@ -24,7 +24,7 @@ async def host(host_folder: Path) -> AsyncIterator[EngineHost]:
 async def _crash_and_start(
     host: EngineHost, owner: int = 0, timelines_used: int = 0, **settings: str
 ) -> None:
-    """As a writer does it: a start that finds every door closed is followed by another one."""
+    """Restart as a writer does: a start that finds all logins disabled is followed by a second one."""
     await host.kill()
     for last in (False, True):
         engine = host.new_engine(**settings)

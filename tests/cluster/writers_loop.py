@@ -25,7 +25,7 @@ from tests.harness.ledger import until_acknowledged
 
 @contextmanager
 def killed(group, id, rng):
-    """Its engine, its instance, or for as long as the others need to do without it."""
+    """Kill the member's engine or its instance, or keep the instance down until the others have expelled it."""
     how = rng.choice(["mysqld", "instance", "for long"])
     if how == "for long":
         group.kill(id)

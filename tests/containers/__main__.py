@@ -1,4 +1,4 @@
-"""`python -m tests.containers`: torments the cluster that `make compose-up` has started, and judges it by a ledger.
+"""`python -m tests.containers`: injects faults into the cluster of `make compose-up`, and verifies it with a ledger.
 
 Each fault hits the writer's container, then all containers of the writer's zone, if it has several. A line for each tells how long it took
 until the next commit was acknowledged, and whether every row is as the clients were told.
@@ -26,12 +26,14 @@ _HOSTS: Final = ("172.28.1.11", "172.28.2.12", "172.28.3.13")
 _SERVES_S: Final = 120.0
 _LOAD_S: Final = 1.0
 _STEADY_LOAD_S: Final = STEADY_S + 1.0
-"""If a writer is lost sooner than this after its start, the control plane waits before it appoints the next one."""
+"""If a writer is lost sooner than this after its start, the control plane waits before it promotes the next one."""
 
 _FREEZE_TRIES: Final = 10
 
 
 class Container(NamedTuple):
+    """One running container of the Compose project."""
+
     id: str
     service: str
     address: str
@@ -63,6 +65,8 @@ def containers() -> list[Container]:
 
 
 class Fault(NamedTuple):
+    """The functions that begin and end a fault of a container."""
+
     begin: Callable[[Container], object]
     end: Callable[[Container], object]
 
@@ -139,7 +143,7 @@ def all_serve() -> bool:
 
 
 def inject(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool) -> float:
-    """Load, fault, failover, and all is well again. Returns the seconds from the fault to the next commit."""
+    """Inject one fault under load, and wait for recovery. Returns the seconds from the fault to the next commit."""
     with connect() as connection:
         (row,) = connection.execute("SELECT host(inet_server_addr())").fetchall()
     running = containers()
@@ -151,7 +155,7 @@ def inject(ledger: Ledger, fault: Fault, rng: random.Random, *, whole_zone: bool
     began_s = time.monotonic()
     for each in hit:
         fault.begin(each)
-    # The clients of a frozen server hear nothing until it goes on.
+    # The clients of a frozen server get no answer until it resumes.
     after = Load(ledger, rng)
     until_acknowledged(ledger, 1)
     took_s = time.monotonic() - began_s

@@ -1,4 +1,4 @@
-"""Copies, the past and new readers of the cluster in containers, with the command line on the host."""
+"""Tests clones, point-in-time queries and new readers of the cluster in containers, with the command line on the host."""
 
 import os
 import subprocess

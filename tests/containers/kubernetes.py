@@ -29,6 +29,8 @@ _BIN = _KUBERNETES.shared / "bin"
 
 
 class Server:
+    """A Kubernetes API server on loopback, and kubectl for it."""
+
     def __init__(self, folder: Path, address: str) -> None:
         self.folder, self.address, self.token = folder, address, secrets.token_hex()
         self.authority = folder / "apiserver.crt"

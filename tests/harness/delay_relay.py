@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 
 
 class DelayRelay:
-    """`ports`: for each port to listen on, the port that it leads to."""
+    """A thread that relays TCP connections with a delay. `ports` maps each listening port to its target port."""
 
     def __init__(self, ports: Mapping[int, int], one_way_s: float) -> None:
         self.is_cut = False

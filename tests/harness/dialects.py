@@ -1,4 +1,4 @@
-"""Lets one proof run with either engine: chooses the dialect, and compares what two servers have."""
+"""Lets one stress test run with either engine: chooses the dialect, and compares the contents of two servers."""
 
 import argparse
 import time
@@ -43,7 +43,7 @@ def add_engine_option(parser: argparse.ArgumentParser) -> None:
 
 
 class Contents(NamedTuple):
-    """All that a database holds."""
+    """All rows of a database, and its replication position."""
 
     tables: dict[str, list[tuple[Any, ...]]]
     """Rows in the order of their first column."""
@@ -72,7 +72,7 @@ def differences(expected: Contents, found: Contents) -> list[str]:
 
 
 def damage(connect: Connect) -> list[str]:
-    """What the engine's own checker finds."""
+    """The corruption that the engine's own checker finds."""
     with connect() as connection:
         return dialect_of(connection).check(connection)
 
@@ -91,5 +91,5 @@ def _compare(writer: Connect, reader: Connect) -> list[str]:
     try:
         with reader() as reading, writer() as writing:
             return differences(contents(writing), contents(reading))
-    except ERRORS as error:  # a reader may begin again on a new view, or lack a new table
+    except ERRORS as error:  # a reader may restart on a new read snapshot, or lack a new table
         return [f"no answer: {error}"]

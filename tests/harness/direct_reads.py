@@ -11,6 +11,8 @@ from volume_client.segment_calls import NO_EPOCH
 
 
 class DirectReads:
+    """A client with one read stream to each storage node that it has asked."""
+
     def __init__(
         self, transport: Transport, volume: VolumeId, epoch: Epoch = NO_EPOCH, *, timeline_epoch: Epoch
     ) -> None:

@@ -23,7 +23,7 @@ LEASE_S = 2.0
 
 
 class EngineHost:
-    """Its engine is killed when the `async with` block ends."""
+    """A stand-in for the instance around one engine. The engine is killed when the `async with` block ends."""
 
     def __init__(
         self, folder: Path, port: int = 0, addresses: tuple[str, ...] = ("127.0.0.11", "127.0.0.1")

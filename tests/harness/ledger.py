@@ -1,8 +1,7 @@
-"""Clients that remember what they were told, and the comparison of it with what is there.
+"""Clients that record the outcome of each transaction, and the comparison of that record with the database.
 
-Transfers between accounts, a row each in `ledger`. A transaction is refused (it must not be there),
-acknowledged (it must be there, for ever), or in doubt: there or not, but whole, and decided once somebody
-has looked.
+Each transfer between accounts adds a row to `ledger`. A transaction is refused (it must be absent), acknowledged
+(it must be present for ever), or in doubt: present or absent, but atomic, and final after the first verification.
 """
 
 import random
@@ -24,11 +23,13 @@ _DEADLINE_S: Final = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
+    """The differences between the ledger and the database. It is true if there are none."""
+
     rows: int
     lost: list[int]
     """Acknowledged, or seen before, and not there."""
     ghosts: list[int]
-    """Refused, never asked for, or missing at an earlier look, and there."""
+    """Refused, never asked for, or missing at an earlier verification, but present."""
     half: list[str]
     """Balances that the rows do not explain."""
 
@@ -38,6 +39,8 @@ class Verdict:
 
 
 class Ledger:
+    """The outcome of every transfer, as the clients saw it. It is thread-safe."""
+
     def __init__(self, connect: Connect, *, several_writers: bool = False) -> None:
         """`several_writers`: a transfer may lose a conflict, and a server may be outside its group."""
         self.connect = connect
@@ -70,7 +73,7 @@ class Ledger:
             return number
 
     def known(self) -> set[int]:
-        """What has to be there, as of now."""
+        """The transactions that must be present now."""
         with self._lock:
             return set(self.acknowledged)
 
@@ -85,13 +88,13 @@ class Ledger:
             self.conflicts += 1
 
     def verify(self) -> Verdict:
-        """Compare what is there with what was told. No client may run meanwhile."""
+        """Compare the database with the recorded outcomes. No client may run meanwhile."""
         with self.connect() as connection:
             seen, half = read_transfers(connection)
         lost = sorted((self.acknowledged | self.shown) - seen)
         ghosts = sorted(seen - self.acknowledged - self.in_doubt)
         self.doubts += len(self.in_doubt)
-        # From now on it is known what became of those in doubt, and it may not change.
+        # The transactions in doubt are now decided, and their outcome must not change.
         self.acknowledged |= seen & self.in_doubt
         self.refused |= self.in_doubt - seen
         self.in_doubt.clear()
@@ -99,7 +102,7 @@ class Ledger:
 
 
 def read_transfers(connection: Connection) -> tuple[set[int], list[str]]:
-    """The transactions that are there, and the balances that they do not explain."""
+    """Return the transactions in the database, and the balances that they do not explain."""
     with connection.transaction():
         balances = dict(connection.execute("SELECT id, balance FROM account").fetchall())
         rows = connection.execute("SELECT id, source, target, amount FROM ledger").fetchall()
@@ -118,7 +121,7 @@ def read_transfers(connection: Connection) -> tuple[set[int], list[str]]:
 
 
 class Client(threading.Thread):
-    """One connection's transfers, until its connection breaks or `stop` is called."""
+    """A thread that transfers money on one connection, until the connection breaks or `stop` is called."""
 
     def __init__(self, ledger: Ledger, rng: random.Random, rest_s: float = 0.0) -> None:
         """`rest_s`: between two transfers."""

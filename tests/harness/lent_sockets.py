@@ -22,7 +22,7 @@ _INVERTED: Final = bytes(reversed(range(256)))
 
 
 class Link(NamedTuple):
-    """How a connection behaves."""
+    """The behaviour of a test connection: TLS, socket type and fault."""
 
     has_tls: bool = False
     kind: int = socket.SOCK_SEQPACKET
@@ -38,7 +38,7 @@ class Link(NamedTuple):
 
 
 class Wire:
-    """A connection. C gets its `channel`; for a twin it is a twin_io.Channel."""
+    """A socket pair. The C loop gets its `channel`; for a twin it is a twin_io.Channel."""
 
     def __init__(self, stack: ExitStack, link: Link, on_call: Callable[[str, bytes], None]) -> None:
         self.near, self.far = map(stack.enter_context, socket.socketpair(socket.AF_UNIX, link.kind))

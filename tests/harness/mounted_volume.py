@@ -52,7 +52,10 @@ signal when the thread that started this program ends, and that is the server's.
 
 
 class MountedVolume:
-    """Do not map its files into the memory of the test's process: a page fault would hold the GIL that the server needs."""
+    """A mounted volume on in-process storage.
+
+    Do not map its files into the test's process: a page fault would hold the GIL that the server needs.
+    """
 
     def __init__(self, folder: Path, cache_bytes: int = 64 * MIB, *, write_back: bool = False) -> None:
         self.folder = folder / "mounted"

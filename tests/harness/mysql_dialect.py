@@ -1,4 +1,4 @@
-"""What the proofs do their own way with MySQL. postgres_dialect.py has the same names, and explains them."""
+"""The MySQL-specific parts of the stress tests. postgres_dialect.py has the same names, and explains them."""
 
 import ssl
 from collections.abc import Iterator, Sequence
@@ -34,12 +34,14 @@ _ANY_CERTIFICATE.check_hostname, _ANY_CERTIFICATE.verify_mode = False, ssl.CERT_
 
 
 class _Rows(Cursor):
+    """A cursor that returns its rows as a list, as psycopg does."""
+
     def fetchall(self) -> list[tuple[Any, ...]]:
         return list(super().fetchall())
 
 
 class Connection(pymysql.Connection):
-    """PyMySQL's connection, with the methods of psycopg's that the proofs use."""
+    """PyMySQL's connection, with the methods of psycopg's that the stress tests use."""
 
     def execute(self, statement: str, values: Sequence[Any] | None = None) -> Cursor:
         cursor = self.cursor(_Rows)

@@ -1,4 +1,4 @@
-"""Where the database is, and its own client programs."""
+"""The address of a PostgreSQL database, and PostgreSQL's own client programs."""
 
 import os
 import subprocess
@@ -12,6 +12,8 @@ _TIMEOUT_S: Final = 60
 
 @dataclass(frozen=True, slots=True)
 class Database:
+    """One PostgreSQL database that client programs run against."""
+
     host: str
     port: int
     user: str = "sixfold"

@@ -1,4 +1,4 @@
-"""What the proofs do their own way with PostgreSQL. mysql_dialect.py has the same names."""
+"""The PostgreSQL-specific parts of the stress tests. mysql_dialect.py has the same names."""
 
 import os
 import subprocess
@@ -15,7 +15,7 @@ PROCESSES: Final = {"postmaster": postmaster, "backend": backends}
 CHECKER: Final = "pg_amcheck"
 CHECK_IS_QUICK: Final = False
 READERS: Final = 0
-"""How many a loop has unless it is told."""
+"""The default number of readers in a stress test."""
 LITTLE_MEMORY: Final = "shared_buffers=32MB"
 BEGIN_SERIALIZABLE: Final = ("BEGIN ISOLATION LEVEL SERIALIZABLE",)
 OR_UPDATE: Final = "ON CONFLICT (id) DO UPDATE SET"

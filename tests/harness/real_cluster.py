@@ -1,4 +1,4 @@
-"""A cluster of real processes on loopback, as a user has it: the command line starts, breaks and mends it."""
+"""A deployment of real processes on loopback. The command line starts it, injects faults, and repairs it."""
 
 import os
 import signal
@@ -35,6 +35,8 @@ _PORTS: Final = 42
 
 
 class Cluster:
+    """A deployment in its own data directory and port range, driven through the command line."""
+
     def __init__(
         self, folder: Path, deadline_s: float = _DEADLINE_S, engine: EngineName = EngineName.POSTGRES
     ) -> None:
@@ -103,10 +105,10 @@ class Cluster:
             os.kill(pid, signal.SIGKILL)
         self.until(lambda: all(map(has_ended, pids)))
 
-    # Looking
+    # Status
 
     def status(self) -> dict[str, Any]:
-        """What `sixfold status --json` prints, without a process for each look."""
+        """The output of `sixfold status --json`, without starting a process."""
         return status_object(status_of(self.folder))
 
     def pids(self) -> dict[str, int]:
@@ -116,7 +118,7 @@ class Cluster:
         return self.folder.load()
 
     def logs(self) -> dict[str, str]:
-        """What each process has written, by its name: its events, and what it printed besides."""
+        """The event log and the standard error of each process, by its name."""
         found = {}
         for process in self.spec().processes:
             files = (self.folder.log_file(process.id), self.folder.stderr_file(process.id))
@@ -152,7 +154,7 @@ class Cluster:
         return True
 
     def damage(self, cluster: str = MAIN_VOLUME) -> list[str]:
-        """What the engine's own checker finds on the writer."""
+        """The corruption that the engine's own checker finds on the writer."""
         return damage(self.writer_of(cluster))
 
     def unequal_readers(self, cluster: str = MAIN_VOLUME) -> list[str]:

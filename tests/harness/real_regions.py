@@ -50,6 +50,8 @@ class Rows:
 
 
 class RealRegion(Cluster):
+    """One region of a global database. Other regions reach it through a relay that delays and can be cut."""
+
     def __init__(self, folder: Path, one_way_s: float, engine: EngineName) -> None:
         folder.mkdir()
         super().__init__(folder, engine=engine)

@@ -1,4 +1,4 @@
-"""Somebody else's S3 server (moto) on loopback, with faults. Its keys are dummies."""
+"""A third-party S3 server (moto) on loopback, with injectable faults. Its keys are dummies."""
 
 import logging
 import ssl
@@ -22,6 +22,8 @@ _EMPTY_PAGE = (
 
 
 class S3Server:
+    """The server, with one attribute for each fault."""
+
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         from moto.moto_server.werkzeug_app import create_backend_app
 

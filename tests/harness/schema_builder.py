@@ -13,6 +13,8 @@ _REST_S: Final = 1.0
 
 
 class SchemaBuilder:
+    """Rebuilds three tables in turn, and remembers which ones must be complete."""
+
     def __init__(self) -> None:
         self.built = 0
         self._finished: set[str] = set()
@@ -44,7 +46,7 @@ class SchemaBuilder:
                 raise
 
     def wrong_tables(self, connection: Connection) -> list[str]:
-        """The engine's own checker judges the indexes."""
+        """The finished tables with wrong rows. The engine's own checker covers the indexes."""
         return [
             f"{table} lacks rows, or has others"
             for table in sorted(self._finished)

@@ -25,6 +25,8 @@ async def _echo(stream):
 
 
 class World:
+    """Creates TLS identities, servers and clients, and records the connections that the servers refuse."""
+
     def __init__(self, folder, stack):
         self.folder, self.stack, self.refusals = folder, stack, []
 

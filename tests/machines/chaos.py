@@ -1,6 +1,6 @@
 """`python -m tests.machines.chaos --minutes 5`: whole machines are killed, cut off and paused under load.
 
-Three machines with TLS and etcd; clients and checkers are those of tests/chaos. Needs root, `ip` and `tc`.
+Three machines with TLS and etcd; clients and checkers are those of tests/harness/chaos. Needs root, `ip` and `tc`.
 """
 
 import argparse
@@ -38,7 +38,7 @@ def killed(cluster: ThreeMachines, victims: list[Host]) -> AbstractContextManage
 
 @contextmanager
 def without_power(cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
-    """Nobody is told that their connections have ended."""
+    """The machines vanish, and their peers get no TCP reset."""
     undoes = [host.cut() for host in victims]
     with cluster.down(victims):
         yield
@@ -75,7 +75,7 @@ def paused(_cluster: ThreeMachines, victims: list[Host]) -> Iterator[None]:
 LOSSES: Final[list[Loss]] = [killed, without_power, cut_off, cut_off_but_for_clients, paused]
 
 
-# Stories
+# Faults
 
 
 def _lose(m: FaultInjector, victims: list[Host]) -> bool:

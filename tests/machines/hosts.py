@@ -5,7 +5,7 @@
         b.must("join", a.address, "--az", "az2", env={"SIXFOLD_TOKEN": token})
         ledger = Ledger(partial(connect, [a, b, c], password))
 
-The test itself stands outside, and reaches every host that is not cut off. All hosts use the usual ports.
+The test runs outside the namespaces, and reaches every host that is not cut off. All hosts use the usual ports.
 """
 
 import json
@@ -41,6 +41,8 @@ needs_root: Final = pytest.mark.skipif(
 
 
 class Host:
+    """A simulated machine: a network namespace with a host name and a home directory."""
+
     def __init__(self, name: str, network: Network, home: Path) -> None:
         self.name = name
         self.address = str(network.address(name))
@@ -107,14 +109,14 @@ class Host:
         self._send(signal.SIGCONT)
 
     def cut(self) -> Undo:
-        """No frame reaches or leaves the host. With `kill` afterwards, it is a loss of power. Returns what mends it."""
+        """No frame reaches or leaves the host. With `kill` afterwards, it is a loss of power. Returns the undo function."""
         undoing = ExitStack()
         for direction in (TO_HOST, FROM_HOST):
             undoing.callback(self._network.lose(self.name, direction))
         return undoing.close
 
     def cut_from(self, others: Sequence["Host"]) -> Undo:
-        """These hosts and this one do not hear each other; clients reach all. Returns what mends it."""
+        """These hosts and this one do not hear each other; clients reach all. Returns the undo function."""
         undoing = ExitStack()
         undoing.callback(self._network.cut([each.name for each in others], self.name))
         for each in others:

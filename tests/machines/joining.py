@@ -1,4 +1,4 @@
-"""Makes a cluster of hosts with the README's commands."""
+"""Builds a deployment on several hosts with the documented commands."""
 
 from collections.abc import Sequence
 
@@ -7,7 +7,7 @@ from tests.machines.hosts import Host
 
 
 def create_deployment(first: Host, *options: str) -> str:
-    """Returns the password."""
+    """Start a deployment on its first host. Returns the password."""
     first.must("up", "--detach", "--listen", first.address, "--az", "az1", *options)
     return (first.folder / "password").read_text().strip()
 

@@ -1,4 +1,4 @@
-"""What the cluster's authority does for real engines, and for regions that have different authorities."""
+"""Real engines use certificates of the deployment's CA, and regions with different CAs trust each other."""
 
 import json
 import ssl

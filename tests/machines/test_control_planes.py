@@ -19,7 +19,7 @@ pytestmark = [needs_root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 class FourHosts:
-    """The machines m1, m2 and m3, and a spare host."""
+    """The machines m1, m2 and m3, a spare host, and a client that writes."""
 
     def __init__(self, made):
         self.hosts = {f"m{number}": host for number, host in enumerate(made, 1)}

@@ -1,4 +1,4 @@
-"""A person's token over TLS, and the audit log after the leading control plane's machine has died."""
+"""A user's access token over TLS, and the audit log after the machine of the leading control plane is lost."""
 
 import json
 

@@ -25,6 +25,8 @@ _MACHINES: Final = 3
 
 
 class ThreeMachines(BaseCluster):
+    """A deployment on three hosts, with one zone, one instance and one control plane on each."""
+
     SETTING = "Three machines with TLS and etcd, each in a network namespace of its own"
     TARGET = "chaos-machines"
 
@@ -79,7 +81,7 @@ class ThreeMachines(BaseCluster):
         port = host_and_port(status["endpoint"])[1]
         self._sql |= {host.name: (host.address, port) for host in self.hosts}
 
-    # Looking
+    # Status
 
     def writer_candidates(self) -> list[str]:
         """The cluster endpoint of each machine, as in the line that `sixfold status` prints."""

@@ -50,6 +50,8 @@ _LOGS: Final = ROOT / "build" / "upgrade-logs"
 
 
 class OldCluster(Processes):
+    """A cluster of the old release whose processes can be replaced one by one."""
+
     def __init__(self, prefix: str, undoing: ExitStack) -> None:
         super().__init__(prefix, undoing, EngineName.POSTGRES, _NODES, INSTANCES, _ENDPOINTS)
         code, packed = self.path / "release", str(self.path / "release.tar")
@@ -116,6 +118,8 @@ class OldCluster(Processes):
 
 
 class Upgrade:
+    """The steps of a rolling upgrade, and the write outage that each one caused."""
+
     def __init__(self, cluster: OldCluster, probe: WriteProbe) -> None:
         self._cluster = cluster
         self._probe = probe
@@ -124,7 +128,7 @@ class Upgrade:
         self.surprises: list[str] = []
 
     def roll(self, title: str, order: list[str], options: Callable[[str], list[str]]) -> None:
-        """Replace each process. The writer first hands over, to an instance that is replaced already if there is one."""
+        """Replace each process. The writer first switches over, if possible to an instance that is already replaced."""
         cluster, done = self._cluster, []
         for name in order:
             if name == cluster.writer():

@@ -13,6 +13,8 @@ _EVERY_S: Final = 0.02
 
 
 class WriteProbe:
+    """A thread that inserts rows and measures the gaps between their commits."""
+
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
         self._numbers = count(1)

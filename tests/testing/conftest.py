@@ -1,3 +1,5 @@
+"""Runs programs that create temporary clusters, and finds their leftovers."""
+
 import os
 import subprocess
 import sys
@@ -12,7 +14,7 @@ _ROOT: Final = Path(__file__).parents[2]
 
 
 class Programs:
-    """Starts Python programs with a temporary folder of their own, and finds what they leave there."""
+    """Starts Python programs with their own temporary directory, and finds what they leave there."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

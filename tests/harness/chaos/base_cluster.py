@@ -1,4 +1,4 @@
-"""What clients and checkers need of a cluster, however its processes are run: connections, and its status."""
+"""The interface that clients and checkers need of a cluster, however its processes run: connections and status."""
 
 import socket
 from abc import ABC, abstractmethod
@@ -21,11 +21,13 @@ _POLL_S: Final = 0.3
 _COPIES: Final = 6
 _CONNECT_S: Final = 3
 _SILENCE_S: Final = 10
-"""A machine that is cut off for so long is not waited for."""
+"""A client closes its connection to a machine that has been unreachable for this long."""
 STATEMENT_S_MAX: Final = 12.0
 
 
 class BaseCluster(ABC):
+    """A cluster under a chaos test. Subclasses start its processes and supply their addresses."""
+
     SETTING: str
     """For the report: what the cluster consists of."""
     TARGET: str
@@ -50,13 +52,13 @@ class BaseCluster(ABC):
 
     @abstractmethod
     def exits(self) -> list[Exit]:
-        """Of processes that should not have ended."""
+        """The unexpected exits of processes."""
 
     @abstractmethod
     def keep_logs(self, logs: Path) -> None: ...
 
     def bugs(self) -> list[str]:
-        """What the processes' logs show that must never happen."""
+        """The entries in the processes' logs that must never appear."""
         return []
 
     # Clients
@@ -66,7 +68,7 @@ class BaseCluster(ABC):
         return self.instances
 
     def connect(self, name: str = "", *, reads: bool = False) -> Connection:
-        """To whichever instance writes, or to the named one if it believes to. `reads`: it must be a reader instead."""
+        """Connect to the writer, or to the named instance if it acts as one. `reads`: it must be a reader instead."""
         reasons = []
         for each in [name] if name else self.writer_candidates():
             try:
@@ -86,10 +88,10 @@ class BaseCluster(ABC):
             closing.pop_all()
         return connection
 
-    # Looking
+    # Status
 
     def status(self) -> dict[str, Any] | None:
-        """As the control plane has it; None if it does not answer."""
+        """The control plane's status; None if it does not answer."""
         found: dict[str, Any] | None = self._ask(lambda client: json_object(client.status()))
         return found
 
@@ -110,7 +112,7 @@ class BaseCluster(ABC):
         return told[0] if told is not None else None
 
     def scrub(self, node: str, *, start: bool) -> dict[str, Any]:
-        """How far it is; empty if nobody says."""
+        """The progress of the node's scrub; empty if there is no answer."""
         told = self._ask(
             lambda client: client.ask(ScrubRequest(start=start, node=[node]), ScrubReply, 8.0).node
         )
@@ -125,11 +127,11 @@ class BaseCluster(ABC):
                 return None
 
     def is_healthy(self) -> bool:
-        """All nodes are well, every group has six copies, and none is being replaced."""
+        """All nodes are healthy, every group has six segments, and none is being replaced."""
         return (status := self.status()) is not None and not health_problems(status)
 
     def is_converged(self) -> bool:
-        """All copies of a group are alike besides."""
+        """The cluster is healthy, and all segments of each group have the same SCL."""
         return (
             (status := self.status()) is not None and not health_problems(status) and copies_are_alike(status)
         )
@@ -147,7 +149,7 @@ def _end_after_silence(connection: Connection) -> None:
 
 
 def health_problems(status: dict[str, Any]) -> list[str]:
-    """What keeps the cluster from being well, in words."""
+    """Describe why the cluster is not healthy."""
     groups = Counter(each["group"] for each in status["segments"])
     return [
         *(

@@ -1,4 +1,4 @@
-"""When all is mended: is everything there that was promised, and nothing else?"""
+"""The checks after all faults are undone: every acknowledged commit is present, and nothing else."""
 
 import time
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ _SHOWN_MAX: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What one checker has to say."""
+    """The result of one checker."""
 
     checker: str
     violations: list[str]
@@ -45,7 +45,7 @@ def wait_until_served(cluster: BaseCluster) -> Finding:
 
 
 def wait_until_converged(cluster: BaseCluster) -> Finding:
-    """Six copies of each group, all alike, and nothing is being replaced."""
+    """Wait until each group has six segments with the same SCL, and none is being replaced."""
     begin = time.monotonic()
     if cluster.until(cluster.is_converged, CONVERGED_S_MAX):
         return Finding("six copies", [], f"after {time.monotonic() - begin:.1f} s")
@@ -59,7 +59,7 @@ def wait_until_converged(cluster: BaseCluster) -> Finding:
 
 
 def scrub_all(cluster: BaseCluster) -> Finding:
-    """Whatever a first scrub finds, the second one finds mended."""
+    """Scrub every node twice. The second scrub must find nothing."""
     first = {name: scrub(cluster, name) for name in cluster.nodes}
     whole = cluster.until(cluster.is_converged, CONVERGED_S_MAX)
     second = {name: scrub(cluster, name) for name in cluster.nodes}
@@ -94,7 +94,7 @@ def check_readers(cluster: BaseCluster) -> Finding:
 def check_client_results(
     cluster: BaseCluster, ledger: Ledger, history: History, clients: Sequence[Client]
 ) -> list[Finding]:
-    """What the clients were told. None of them may run any more."""
+    """Check the results that the clients received. All clients must have stopped."""
     findings = [_clients_finding(clients)]
     with cluster.connect() as connection:
         read_all_keys(connection, history)

@@ -1,4 +1,4 @@
-"""Clients that never give up: their connections break, their statements take too long, and they come again."""
+"""Clients that reconnect and continue when their connections break or their statements time out."""
 
 import os
 import random
@@ -22,11 +22,11 @@ _FAILURES_MAX: Final = 3
 
 
 class Declined(Exception):
-    """The client itself, or the data, did not want it: not done, and nobody's failure."""
+    """The client rolled back, or a comparison failed. The transaction had no effect, and that is no error."""
 
 
 class Watchdog(threading.Thread):
-    """Hangs up connections whose transaction takes too long: the machine may be silent for ever."""
+    """A thread that closes connections whose transaction takes too long, because a machine may never answer."""
 
     def __init__(self) -> None:
         super().__init__(daemon=True)
@@ -66,7 +66,7 @@ def _hang_up(connection: Connection) -> None:
 
 
 class Gate:
-    """Closed, it keeps clients from beginning anything new."""
+    """A barrier that keeps clients from starting transactions while it is closed."""
 
     def __init__(self) -> None:
         self.rests: list[Span] = []
@@ -77,7 +77,7 @@ class Gate:
 
     @contextmanager
     def closed(self) -> Iterator[None]:
-        """The block begins when every client has its last answer."""
+        """Close the gate. The block begins when no transaction is in flight."""
         begin = time.monotonic()
         with self._changed:
             self._closed_by += 1
@@ -104,7 +104,7 @@ class Gate:
 
 
 class Attempt:
-    """A transaction on its way: until `committing` is set, an error means that it is not done."""
+    """A transaction in flight. Until `committing` is set, an error means that it has not committed."""
 
     def __init__(self) -> None:
         self.begin = time.monotonic()
@@ -114,7 +114,7 @@ class Attempt:
 
 
 class Client(threading.Thread):
-    """One connection, and another one whenever it breaks. What it does is the subclass's `transact`."""
+    """A thread that runs its subclass's `transact` in a loop, and reconnects when its connection breaks."""
 
     workload = ""
 
@@ -135,7 +135,7 @@ class Client(threading.Thread):
         raise NotImplementedError
 
     def settle(self, attempt: Attempt) -> None:
-        """It is known what became of the last one, or that it never will be."""
+        """Record the outcome of the last transaction, which may be unknown."""
         raise NotImplementedError
 
     def end(self) -> None:
@@ -164,7 +164,7 @@ class Client(threading.Thread):
             connection.close()
 
     def connect(self) -> Connection:
-        """Mostly to whichever instance writes; now and then to a certain one, which may still believe to."""
+        """Usually connect to the current writer; sometimes to a random instance, which may be a deposed writer."""
         certain = self.rng.random() < _CERTAIN_ONE
         return self.cluster.connect(self.rng.choice(self.cluster.instances) if certain else "")
 

@@ -1,7 +1,4 @@
-"""What goes wrong, by dice: processes, disks, and the network between real interfaces.
-
-How stories are played, and what they may do to each other: mischief.py.
-"""
+"""The random faults of processes, disks and the network. injector.py schedules them, and says how they may overlap."""
 
 import os
 import random
@@ -56,11 +53,11 @@ def writer_dies(m: FaultInjector) -> bool:
 
 
 def writer_dies_half_heard(m: FaultInjector) -> bool:
-    """What it wrote last is on one node, or two, and they are down when the next one opens: it cannot know."""
+    """The writer's last records reach only one or two nodes, which are down while the next writer recovers."""
     writer = m.cluster.writer()
     heard = m.rng.sample(list(ZONES), m.rng.choice((1, 2)))
     m.about(writer, "by", *heard)
-    # Nobody tells the others either.
+    # Gossip must not reach the other nodes either.
     undoes = [m.cluster.network.cut([writer, *heard], name) for name in ZONES if name not in heard]
     m.wait(m.rng.uniform(0.5, 2.0))
     for name in (writer, *heard):
@@ -79,12 +76,12 @@ def control_dies(m: FaultInjector) -> bool:
 
 
 def node_stays_away(m: FaultInjector) -> bool:
-    """For longer than the control plane's patience: the spare node takes its place."""
+    """The node is down for longer than the replacement timeout, so the spare node takes its place."""
     return m.keep_down([m.some_node()], m.rng.uniform(*_AWAY_S))
 
 
 def node_is_drained(m: FaultInjector) -> bool:
-    """Its segments move to the spare node, as far as there is time, and then it may have some again."""
+    """The node's segments move to the spare node for a while, and then the drain is undone."""
     name = m.some_node()
     m.about(name)
     if m.cluster.drain(name) is None:
@@ -95,7 +92,7 @@ def node_is_drained(m: FaultInjector) -> bool:
 
 
 def writer_is_replaced_while_it_lives(m: FaultInjector) -> bool:
-    """The control plane lets another instance write. The writer may be paused then, or hear of nobody but its clients."""
+    """The control plane promotes another instance. The writer may be frozen, or reach only its clients."""
     writer, hindrance = m.cluster.writer(), m.rng.choice(("", "paused", "cut off"))
     undoes = []
     if hindrance == "paused":
@@ -116,7 +113,7 @@ def reader_dies(m: FaultInjector) -> bool:
 
 
 def engine_dies(m: FaultInjector) -> bool:
-    """Its first process or another one, and the instance lives on."""
+    """Kill the engine's main process or another one, but not the instance."""
     name, kind = m.rng.choice(list(INSTANCES)), m.rng.choice(list(m.cluster.dialect.PROCESSES.values()))
     m.about(name, kind.__name__)
     instance = m.machine(name).pid
@@ -143,7 +140,7 @@ def control_is_paused(m: FaultInjector) -> bool:
 
 
 def host_hears_nothing(m: FaultInjector) -> bool:
-    """Or is not heard."""
+    """Drop all frames to the host, or all frames from it."""
     name = m.rng.choice([*ZONES, CONTROL, *INSTANCES])
     direction = m.rng.choice((TO_HOST, FROM_HOST))
     m.about(name, direction)
@@ -201,7 +198,7 @@ def disk_is_full(m: FaultInjector) -> bool:
 
 
 def bytes_rot(m: FaultInjector) -> bool:
-    """In one layer or hot log of a node that runs, or is down meanwhile. A scrub finds what nobody has read."""
+    """Corrupt one layer or hot log of a running or stopped node. A scrub finds corruption that no read has hit."""
     name, is_down = m.some_node(), m.rng.random() < 0.5
     if not _is_healthy(m):
         return False
@@ -245,7 +242,7 @@ def disk_is_emptied(m: FaultInjector) -> bool:
 
 
 def cluster_is_backtracked(m: FaultInjector) -> bool:
-    """To when the clients began to rest: what they were told stays, and what was written after it is gone."""
+    """Backtrack to a time when the clients were idle: their commits stay, and a later row disappears."""
     with m.gate.closed():
         quiet_us = time.time_ns() // 1000
         try:
@@ -256,7 +253,7 @@ def cluster_is_backtracked(m: FaultInjector) -> bool:
             return False
         if not m.cluster.backtrack(quiet_us):
             return False
-        # Until then the clients would go on with what is given up.
+        # Until then the clients would write to the abandoned history.
         assert m.cluster.until(lambda: _is_gone(m, quiet_us), _BACK_S_MAX), "a backtrack does not end"
     return True
 
@@ -270,7 +267,7 @@ def _is_gone(m: FaultInjector, row: int) -> bool:
 
 
 def cluster_is_cloned(m: FaultInjector) -> bool:
-    """A copy has all that was acknowledged before it was asked for, and is gone afterwards."""
+    """A clone has every commit that was acknowledged before the request. It is deleted afterwards."""
     with m.copying:
         if m.is_over:
             return False
@@ -286,7 +283,7 @@ def cluster_is_cloned(m: FaultInjector) -> bool:
 
 
 def _check_clone(m: FaultInjector, known: set[int]) -> bool:
-    """Try to compare the copy with what has to be there. False: it does not answer."""
+    """Compare the clone with the acknowledged commits. Returns False if it does not answer."""
     try:
         with m.cluster.connect(COPY) as connection:
             seen, half = read_transfers(connection)
@@ -300,7 +297,7 @@ def _check_clone(m: FaultInjector, known: set[int]) -> bool:
 
 
 def _is_healthy(m: FaultInjector) -> bool:
-    """While the clients go on. What keeps it from that goes into the story."""
+    """Wait for a healthy cluster while the clients run. The reason for a failure goes into the fault's record."""
     if m.damaged:
         m.about(f"{m.damaged} is not known to be mended")
     elif not m.cluster.until(m.cluster.is_healthy, _HEALTHY_S_MAX):
@@ -312,7 +309,7 @@ def _is_healthy(m: FaultInjector) -> bool:
 
 
 def _is_converged(m: FaultInjector) -> bool:
-    """While the clients rest."""
+    """Wait until all segments have caught up, while the clients are idle."""
     if m.cluster.until(m.cluster.is_converged, _ALIKE_S_MAX):
         return True
     m.about("the copies do not become alike")
@@ -328,10 +325,10 @@ def _flip(rng: random.Random, file: str, offset: int) -> None:
 
 
 def _scrub_until_repaired(m: FaultInjector, name: str, after_s: float) -> None:
-    """After a while, and until the node has looked at all it has and has nothing left to mend."""
+    """After a delay, scrub the node until it has checked all its data and has nothing left to repair."""
     m.wait(after_s)
     while not m.is_over:
-        # One may have been under way: the second one began after the damage for sure.
+        # A scrub may have been running already. The second one certainly began after the corruption.
         scrubbed = all(scrub(m.cluster, name) is not None for _ in range(2))
         if scrubbed and m.cluster.until(m.cluster.is_healthy, _CONVERGED_S_MAX):
             m.damaged = ""
@@ -339,7 +336,7 @@ def _scrub_until_repaired(m: FaultInjector, name: str, after_s: float) -> None:
 
 
 def scrub(cluster: BaseCluster, name: str) -> list[str] | None:
-    """What it found; None if it did not come to its end."""
+    """Scrub the node and return the findings; None if the scrub does not finish in time."""
     number = cluster.scrub(name, start=True).get("number", 0)
 
     def finished_report() -> dict[str, Any] | None:
@@ -354,7 +351,7 @@ def scrub(cluster: BaseCluster, name: str) -> list[str] | None:
 
 
 ALONE: Final = (bytes_rot, disk_is_emptied, cluster_is_backtracked)
-"""Clients rest during these."""
+"""The clients are idle during these faults."""
 
 FAULTS: Final[list[tuple[Fault, float]]] = [
     (node_dies, 4),

@@ -1,6 +1,6 @@
 """Delay: what a host sends is caught at its port of the bridge, and put into the bridge a while later.
 
-The kernel's own delay (netem) is not in every kernel, so it is done here. While it goes on, a filter drops
+The kernel's own delay (netem) is not in every kernel, so it is done here. Meanwhile a filter drops
 everything that comes in at the port. A packet socket still sees it, for sockets come before filters. What it
 sees goes out again, in order, by a second port of the bridge, which does not learn addresses.
 """
@@ -22,7 +22,7 @@ _POLL_S: Final = 0.05
 
 
 class FrameDelay:
-    """From `start` to `stop`, what comes in at one port leaves at the other `delay_s` later."""
+    """A thread that forwards the frames of one bridge port to another `delay_s` later, from `start` to `stop`."""
 
     def __init__(self, port: str, way_out: str, delay_s: float) -> None:
         self._delay_s = delay_s

@@ -1,4 +1,4 @@
-"""What the clients asked for and what they were told."""
+"""The clients' requests and their outcomes."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from tests.harness.dialects import dialect_of
 
 
 def outcome_of(error: Exception, *, committing: bool) -> Outcome:
-    """What became of a transaction that ended with this error."""
+    """The outcome of a transaction that ended with this error."""
     return Outcome.UNKNOWN if committing and dialect_of(error).leaves_doubt(error) else Outcome.FAILED
 
 
@@ -19,6 +19,8 @@ Span = tuple[float, float]
 
 @dataclass(frozen=True, slots=True)
 class Sample:
+    """The timing and the outcome of one transaction."""
+
     workload: str
     begin: float
     end: float
@@ -28,7 +30,7 @@ class Sample:
 
 @dataclass(slots=True)
 class History:
-    """Filled by many threads: each only ever appends."""
+    """All transactions of a run. Many threads fill it, and they only append."""
 
     samples: list[Sample] = field(default_factory=list)
     transactions: list[Transaction] = field(default_factory=list)
@@ -37,6 +39,8 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Figures:
+    """The counts of outcomes, and the latencies of the successful transactions."""
+
     ok: int
     failed: int
     unknown: int
@@ -66,7 +70,7 @@ def quantile(ascending: list[float], share: float) -> float:
 def longest_silence_s(
     samples: Iterable[Sample], begin: float, end: float, rests: Iterable[Span] = ()
 ) -> float:
-    """The longest time without a commit of any workload, but for when the clients were to rest."""
+    """The longest time without a commit of any workload, except while the clients were kept idle."""
     moments = [begin, end, *(each.end for each in samples if each.outcome is Outcome.OK)]
     events = [(moment, moment) for moment in moments if begin <= moment <= end]
     events = sorted([*events, *rests])

@@ -1,9 +1,8 @@
-"""Who torments the cluster: plays stories one after the other and at once, and mends everything at the end.
+"""Injects random faults, in sequence and concurrently, and undoes all of them at the end.
 
-Each fault is a story with an end: what it breaks it mends after a while, or at once when all is to be mended.
-Stories overlap. Nothing here asks whether the cluster can stand it: without a quorum commits just wait; what was
-acknowledged must still be there. The exception is damage: a damaged copy is a lost copy, so a copy is damaged
-only while all six are there and alike, and no other before that one is mended.
+Each fault undoes itself after a while, or at once when the run ends. Faults overlap, and may cost the quorum: commits
+then wait, and acknowledged ones must survive. Corruption is the exception, because a corrupt segment is a lost one.
+A segment is corrupted only while all six have the same SCL, and no other before that one is repaired.
 """
 
 import random
@@ -21,7 +20,7 @@ from tests.harness.chaos.network import Undo
 from tests.harness.ledger import Ledger
 
 Fault = Callable[["FaultInjector"], bool]
-"""Tells whether it did anything."""
+"""A fault returns whether it had any effect."""
 
 Faults = Sequence[tuple[Fault, float]]
 """With the weight of each."""
@@ -35,6 +34,8 @@ _REPAIR_S_MAX: Final = 120.0
 
 @dataclass(slots=True)
 class FaultRecord:
+    """The kind, the times and the targets of one injected fault."""
+
     kind: str
     begin: float
     end: float = 0.0
@@ -43,18 +44,20 @@ class FaultRecord:
 
 
 class FaultInjector:
+    """Runs each fault in its own thread, and offers the faults their building blocks."""
+
     def __init__(self, cluster: Cluster, gate: Gate, ledger: Ledger, rng: random.Random) -> None:
         self.cluster = cluster
         self.gate = gate
         self.ledger = ledger
         self.violations: list[str] = []
-        """What a story has found that no checker could see at the end."""
+        """Violations that a fault has found, and that no checker could see at the end."""
         self._rng = rng
         self.records: list[FaultRecord] = []
         self.damaged = ""
-        """The node that has a copy which is not known to be mended."""
+        """The node with a corrupt segment that is not known to be repaired."""
         self.copying = threading.Lock()
-        """There is one copy of the cluster at a time."""
+        """Only one clone exists at a time."""
         self.needs_restart: set[str] = set()
         """Nodes whose disk was full. The fault that makes room starts them again; the end of the run does so at the latest."""
         self._repairing = threading.Event()
@@ -69,7 +72,7 @@ class FaultInjector:
         seconds: float,
         report: Callable[[FaultRecord], None],
     ) -> None:
-        """Faults by their weight, one after the other, some at the same time, for so long. `alone`: those that nothing else goes on beside."""
+        """Inject faults by their weight for `seconds`, some of them concurrently. No fault overlaps those in `alone`."""
         end = time.monotonic() + seconds
         kinds, weights = zip(*faults, strict=True)
         while time.monotonic() < end:
@@ -88,7 +91,7 @@ class FaultInjector:
                 raise self._failures[0]
 
     def repair_all(self) -> None:
-        """The end of all faults. Each story mends what it broke."""
+        """End all faults. Each one undoes its own effects."""
         self._repairing.set()
         self._wait_for_faults(_REPAIR_S_MAX)
         for name in self.needs_restart:
@@ -115,7 +118,7 @@ class FaultInjector:
             if thread is not threading.current_thread():
                 thread.join(max(0.0, deadline - time.monotonic()))
 
-    # For the stories
+    # Building blocks of faults
 
     @property
     def is_over(self) -> bool:
@@ -123,7 +126,7 @@ class FaultInjector:
 
     @property
     def rng(self) -> random.Random:
-        """This thread's story's own: what others throw makes no difference to it."""
+        """The random generator of this thread's fault, which other faults do not affect."""
         rng: random.Random = self._own.rng
         return rng
 
@@ -131,7 +134,7 @@ class FaultInjector:
         return self.cluster.machines[name]
 
     def about(self, *names: str) -> None:
-        """What this thread's story is about."""
+        """Record the targets of this thread's fault."""
         self._own.record.about = " ".join(names)
 
     def some_node(self) -> str:
@@ -142,7 +145,7 @@ class FaultInjector:
         return [name for name, az in ZONES.items() if az == zone]
 
     def wait(self, seconds: float) -> None:
-        """Less, if all is to be mended."""
+        """Sleep for `seconds`, or until the run ends."""
         self._repairing.wait(seconds)
 
     def for_a_while(self) -> None:

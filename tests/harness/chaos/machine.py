@@ -1,4 +1,4 @@
-"""One machine of the cluster: a namespace, a disk, and a process that is started again when it ends."""
+"""One machine of the cluster: a namespace, a disk, and a process that is restarted when it exits."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ _END_S_MAX: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """A process ended by itself."""
+    """The exit of a process that the test did not kill."""
 
     at: float
     name: str
@@ -30,6 +30,8 @@ class Exit:
 
 
 class Machine:
+    """One supervised process in its network namespace, with its data directory."""
+
     def __init__(self, name: str, zone: str, namespace: str, folder: Path, words: list[str]) -> None:
         self.name = name
         self.zone = zone
@@ -51,7 +53,7 @@ class Machine:
             return self._process is not None and self._process.poll() is None
 
     def supervise(self) -> None:
-        """Start it if it should run and does not; note how it ended."""
+        """Record an exit of the process, and restart it unless it is kept down."""
         with self._lock:
             if self._process is not None and (status := self._process.poll()) is not None:
                 self.exits.append(Exit(time.monotonic(), self.name, status, self._last_output()))
@@ -83,7 +85,7 @@ class Machine:
             return self._process.pid if self._process is not None else None
 
     def keep_down(self) -> None:
-        """kill -9, and not started again before as many `let_up`."""
+        """Kill the process. It restarts only after as many calls of `allow_start`."""
         with self._lock:
             self._kept_down += 1
             self._kill()
@@ -129,7 +131,7 @@ class Machine:
         (self.folder / _FILLER).unlink(missing_ok=True)
 
     def empty_disk(self) -> None:
-        """What the process left behind is gone. It must be down."""
+        """Delete all files of the process, which must be down."""
         assert not self.runs
         for each in self.folder.iterdir():
             if each.is_dir():
@@ -138,7 +140,7 @@ class Machine:
                 each.unlink()
 
     def data_files(self) -> list[list[Path]]:
-        """Layers and hot logs that hold something, those kinds that there are."""
+        """One list of non-empty layers and one of non-empty hot logs, without empty lists."""
         layers, logs = self.folder.glob("segments/*/*.layer"), self.folder.glob("hot/*.log")
         kinds = ([each for each in sorted(files) if _size(each)] for files in (layers, logs))
         return [files for files in kinds if files]

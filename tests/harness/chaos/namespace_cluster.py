@@ -1,4 +1,4 @@
-"""The cluster that is tormented: seven storage nodes in three zones, a control plane, and three db instances.
+"""The cluster under test: seven storage nodes in three zones, a control plane, and three db instances.
 
 The control plane decides which instance writes. Clients find it by asking one instance after the other.
 """
@@ -29,7 +29,7 @@ from volume.ids import MAIN_VOLUME
 ZONES: Final = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3", "s7": "az3"}
 INSTANCES: Final = {"db1": "az1", "db2": "az2", "db3": "az3"}
 COPY: Final = "copy"
-"""A cluster that begins as the first one was, and its instance. There is one now and then."""
+"""The name of the clone that some faults create, and of its instance."""
 REPLACE_AFTER_S: Final = 5
 _SEGMENT_BYTES: Final = 32 << 20
 """The database has several groups."""
@@ -39,6 +39,8 @@ _POLL_S: Final = 0.1
 
 
 class Cluster(Processes):
+    """The cluster of `make chaos` and `make failovers`, with each process in its own network namespace."""
+
     SETTING = "Seven storage nodes in three zones, a control plane and three db instances, each in a network namespace of its own"
     TARGET = "chaos"
 
@@ -72,7 +74,7 @@ class Cluster(Processes):
         return [*words, "--metrics", self.at(name, METRICS_PORT)]
 
     def backtrack(self, time_us: int) -> bool:
-        """Let the cluster go on as it was at that time. False: it does not."""
+        """Backtrack the cluster to that time. Returns whether it happened."""
         before = self._backtracks()
         self._request(
             lambda client: client.change(control_pb2.BacktrackRequest(time_us=time_us))
@@ -80,7 +82,7 @@ class Cluster(Processes):
         return self._backtracks() > before
 
     def _backtracks(self) -> int:
-        """How many volumes the cluster has left behind. Waits for the control plane."""
+        """The number of volumes that backtracks have left behind. Waits for the control plane."""
         while True:
             found = self._ask(lambda client: sum(each.past_of == MAIN_VOLUME for each in client.clusters()))
             if found is not None:
@@ -88,7 +90,7 @@ class Cluster(Processes):
             time.sleep(_POLL_S)
 
     def clone(self) -> bool:
-        """Let COPY begin as the cluster is now."""
+        """Create the clone COPY from the cluster's current state."""
         addresses = self.at(COPY, INSTANCE_PORT), self.at(COPY, SQL_PORT)
         instance = Instance(COPY, self.machines[COPY].zone, *addresses, cluster=COPY)
         return self._request(
@@ -107,7 +109,7 @@ class Cluster(Processes):
         )
 
     def delete_clone(self) -> bool:
-        """Is it gone?"""
+        """Delete the clone. Returns whether it is gone."""
         found = self._ask(lambda client: [each.volume.name for each in client.clusters()])
         return found is not None and (
             COPY not in found
@@ -124,7 +126,7 @@ class Cluster(Processes):
         return left
 
     def _request(self, order: Callable[[ControlClient], object]) -> bool:
-        """False: the control plane does not do it, or nobody says."""
+        """Returns False if the control plane refuses or does not answer."""
 
         def give(client: ControlClient) -> bool:
             order(client)

@@ -28,7 +28,7 @@ _COMMAND_S_MAX: Final = 20.0
 
 
 class CommandFailed(Exception):
-    pass
+    """A command of the test's setup has failed."""
 
 
 def command(*words: str) -> str:
@@ -39,7 +39,7 @@ def command(*words: str) -> str:
 
 
 def undo_later(undoing: ExitStack, *words: str) -> None:
-    """Said before what is to be undone is made, which may be broken off: it may find nothing to undo."""
+    """Register the undo command before the step that it undoes. That step may be interrupted, so a failure is ignored."""
 
     def undo() -> None:
         try:
@@ -51,7 +51,7 @@ def undo_later(undoing: ExitStack, *words: str) -> None:
 
 
 class Network:
-    """Everything it makes is named after `prefix` and is undone by the `undoing` stack."""
+    """A bridge with one namespace for each host. Its names begin with `prefix`, and the `undoing` stack removes it."""
 
     def __init__(self, prefix: str, names: Sequence[str], undoing: ExitStack) -> None:
         self._prefix = prefix

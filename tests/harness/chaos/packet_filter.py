@@ -16,7 +16,7 @@ _LOAD_WORD, _LOAD_HALF, _JUMP_EQUAL, _JUMP_AT_LEAST, _RETURN = 0x20, 0x28, 0x15,
 _TYPE_OFFSET, _SOURCE_OFFSET = 12, 26
 _IPV4: Final = 0x0800
 _RANDOM: Final = 0xFFFFF038
-"""Not a place in the frame: a word by dice."""
+"""This offset yields a random word instead of a part of the frame."""
 
 
 def drop_all() -> str:
@@ -24,7 +24,7 @@ def drop_all() -> str:
 
 
 def drop_some(probability: float) -> str:
-    """Each frame for itself, by the kernel's dice."""
+    """Drop each frame independently with this probability."""
     threshold = min(int(probability * 2**32), 2**32 - 1)
     return _bytecode(
         [
@@ -37,7 +37,7 @@ def drop_some(probability: float) -> str:
 
 
 def drop_from(sources: Collection[IPv4Address]) -> str:
-    """What these hosts have sent."""
+    """Drop the frames that these hosts have sent."""
     program: list[Instruction] = [
         (_LOAD_HALF, 0, 0, _TYPE_OFFSET),
         (_JUMP_EQUAL, 0, len(sources) + 1, _IPV4),

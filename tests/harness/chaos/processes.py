@@ -1,4 +1,4 @@
-"""A cluster whose processes the test runs itself, as Compose does: each on a host of its own, started again when it ends."""
+"""A cluster whose processes the test runs itself, as Compose does: each on its own host, restarted when it exits."""
 
 import secrets
 import shutil
@@ -21,7 +21,7 @@ _POLL_S: Final = 0.1
 
 
 class Processes(BaseCluster):
-    """Everything of it is undone by the `undoing` stack: it may break off anywhere."""
+    """A cluster of supervised processes. The `undoing` stack removes all of it, so a run may stop at any point."""
 
     def __init__(
         self,

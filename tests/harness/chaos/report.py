@@ -1,4 +1,4 @@
-"""chaos.md: what was asked of the cluster, what was done to it, and what came of it."""
+"""Writes chaos.md: the workloads, the faults and the results of a run."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -18,6 +18,8 @@ _ERRORS_SHOWN: Final = 12
 
 @dataclass(frozen=True, slots=True)
 class Run:
+    """All results of one chaos run."""
+
     seed: int
     begin: float
     """All times are of time.monotonic()."""

@@ -21,7 +21,7 @@ from tests.harness.dialects import add_engine_option
 
 _ROOT: Final = Path(__file__).parents[3]
 _AFTERWARDS_S: Final = 3.0
-"""The load runs this long on the mended cluster, so that the checkers also see commits after the last fault."""
+"""The load runs this long on the repaired cluster, so that the checkers also see commits after the last fault."""
 
 
 def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Namespace:

@@ -1,4 +1,4 @@
-"""What every run begins and ends with: a cluster that serves, and clients that use it."""
+"""The setup and teardown of every run: a cluster that serves, and clients that use it."""
 
 import os
 import random
@@ -79,7 +79,7 @@ def _missing() -> str:
 
 
 def _stop(number: int, frame: object) -> NoReturn:
-    """Once: what was made is taken down, whatever else is asked meanwhile."""
+    """Handle only the first signal, so that the teardown completes."""
     _ignore_signals()
     raise KeyboardInterrupt
 
@@ -90,7 +90,7 @@ def _ignore_signals() -> None:
 
 
 def start(cluster: BaseCluster) -> Ledger:
-    """Return when everything is well and the tables are there."""
+    """Start the cluster, wait until it is healthy, and create the tables."""
     cluster.start()
     served = cluster.until(lambda: _answers(cluster), _UP_S_MAX)
     if not served or not cluster.until(lambda: is_complete(cluster), _UP_S_MAX):
@@ -111,9 +111,9 @@ def _answers(cluster: BaseCluster) -> bool:
 
 
 def is_complete(cluster: BaseCluster) -> bool:
-    """Every storage node is well, every group has its six copies, one instance writes and the others read.
+    """Every storage node is healthy, every group has its six copies, one instance writes and the others read.
 
-    A new group gets its last copies late if nodes were away when it was made. Until then a lost zone may be one too many."""
+    A new group gets its last copies late if nodes were unreachable at its creation. Until then a lost zone may be one too many."""
     if (status := cluster.status()) is None:
         return False
     nodes, instances = status["nodes"], status["instances"]
@@ -123,7 +123,7 @@ def is_complete(cluster: BaseCluster) -> bool:
 
 
 class Load:
-    """Clients of all kinds, until `end`."""
+    """Clients of all workloads, which run until `end`."""
 
     def __init__(
         self, cluster: BaseCluster, history: History, gate: Gate, ledger: Ledger, rng: random.Random
@@ -139,7 +139,7 @@ class Load:
             client.start()
 
     def end(self) -> None:
-        """Return when every client has its last answer. One that waits for too long stays behind."""
+        """Stop the clients, and wait for their last answers. A client that hangs is left running."""
         for client in self.clients:
             client.end()
         deadline = time.monotonic() + _CLIENT_END_S_MAX

@@ -1,4 +1,4 @@
-"""What the clients do, and what they write down for the checkers.
+"""The workloads of the clients, and the histories that they record for the checkers.
 
 bank        transfers, with the ledger of tests/harness/ledger.py
 lists       transactions at SERIALIZABLE that append to lists and read them
@@ -9,7 +9,7 @@ readers     the newest rows of the ledger, on any reader: what it shows may neve
 later       what is written before a backtrack to a moment before it
 ballast     written once, at the beginning: pages that must stay as they are, in more than one group
 
-Lists and registers are given up after a while for new ones, so that their histories stay short enough to be judged.
+Lists and registers are given up after a while for new ones, so that their histories stay short enough to be checked.
 """
 
 import hashlib
@@ -78,6 +78,8 @@ def keys_are_new(since: float) -> bool:
 
 
 class BankClient(Client):
+    """Transfers money between accounts, and records each transfer in the ledger."""
+
     workload = "bank"
     ledger: Ledger
     _number = 0
@@ -107,6 +109,8 @@ class BankClient(Client):
 
 
 class LedgerReader(Client):
+    """Reads the newest transfers on a reader. They must never disappear afterwards."""
+
     workload = "readers"
 
     def connect(self) -> Connection:
@@ -122,6 +126,8 @@ class LedgerReader(Client):
 
 
 class ListClient(Client):
+    """Runs serializable transactions that append to lists and read them."""
+
     workload = "lists"
     _operations: tuple[Append | Read, ...] = ()
 
@@ -163,6 +169,8 @@ def read_list(connection: Connection, key: int) -> Read:
 
 
 class RegisterClient(Client):
+    """Reads, writes, and compares and sets single registers."""
+
     workload = "registers"
     _operation: tuple[int, str, int | None, int | None] = (0, "read", None, None)
     _last: tuple[int, int | None] = (0, None)
@@ -207,6 +215,8 @@ class RegisterClient(Client):
 
 
 class ChurnClient(Client):
+    """Overwrites rows continually, so that storage nodes write layers."""
+
     workload = "churn"
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
@@ -227,6 +237,8 @@ class ChurnClient(Client):
 
 
 class SchemaClient(Client):
+    """Rebuilds tables and indexes continually."""
+
     workload = "schema"
     builder: Final = SchemaBuilder()
 
@@ -240,7 +252,7 @@ class SchemaClient(Client):
 
 
 class RegisterReader(RegisterClient):
-    """It never waits for a commit: a writer that was replaced and does not know would have it read what is old."""
+    """Only reads registers, so it never waits for a commit. A deposed writer would give it stale values."""
 
     def transact(self, connection: Connection, attempt: Attempt) -> None:
         key = some_key(self)
@@ -253,7 +265,7 @@ def read_register(connection: Connection, key: int) -> int | None:
 
 
 def read_all_keys(connection: Connection, history: History) -> None:
-    """Read every list and register once more, when nothing else goes on: what is lost shows here at the latest."""
+    """Read every list and register once more after the load, so that every lost write shows."""
     lists = sorted({each.key for one in history.transactions for each in one.operations})
     for key in lists:
         begin = time.monotonic()

@@ -40,6 +40,8 @@ def check(pages: Pages, usable: Sequence[Run] = ()) -> list[str]:
 
 
 class _Checker:
+    """The state of one check: the pages and inodes seen so far, and the problems found."""
+
     def __init__(self, pages: Pages, usable: Sequence[Run]) -> None:
         self._filler = filler_bits(usable)
         self.problems: list[str] = []

@@ -22,18 +22,24 @@ _SHOWN_MAX: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class Append:
+    """An operation that appends a value to a list."""
+
     key: int
     value: int
 
 
 @dataclass(frozen=True, slots=True)
 class Read:
+    """An operation that reads a whole list."""
+
     key: int
     values: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
+    """The operations of one transaction, with its times and its outcome."""
+
     id: int
     begin: float
     end: float

@@ -18,6 +18,8 @@ _STATES_MAX: Final = 2_000_000
 
 @dataclass(frozen=True, slots=True)
 class Operation:
+    """One read, write or compare-and-set of a register, with its times and its outcome."""
+
     key: int
     kind: str
     """"read", "write" or "cas"."""
