@@ -215,9 +215,11 @@ async def test_a_recovery_does_not_wait_for_the_retry_interval(host_folder: Path
 @pytest.mark.parametrize(
     ("mark", "how", "expected"),
     [
-        pytest.param("db/2", {"parts": True}, (True, "of_the_source"), id="switchover"),
-        pytest.param("db/2", {"parts": True, "loses_commits": True}, (False, "of_the_source"), id="promote"),
-        pytest.param("own/1", {"parts": False}, (False, None), id="leave"),
+        pytest.param("db/2", {"diverges": True}, (True, "of_the_source"), id="switchover"),
+        pytest.param(
+            "db/2", {"diverges": True, "loses_commits": True}, (False, "of_the_source"), id="promote"
+        ),
+        pytest.param("own/1", {"diverges": False}, (False, None), id="leave"),
     ],
 )
 async def test_a_region_keeps_its_subscription_only_in_a_switchover(host_folder, mark, how, expected) -> None:
@@ -225,7 +227,7 @@ async def test_a_region_keeps_its_subscription_only_in_a_switchover(host_folder,
         await host.start()
         await _subscribe(host)
         await host.kill()
-        await host.new_engine().shipping.set_mark("db/1", parts=False)
+        await host.new_engine().shipping.set_mark("db/1", diverges=False)
         await host.engine.start_secondary(Upstream("127.0.0.12:" + str(host.port)), "second")
         await host.engine.ready()
         for _ in range(2):
@@ -234,7 +236,7 @@ async def test_a_region_keeps_its_subscription_only_in_a_switchover(host_folder,
             await _serve(host, 0, 0)
             assert await host.sql("SELECT subenabled, subslotname FROM pg_subscription") == [expected]
             archives = "SELECT reset_val = 'upload' FROM pg_settings WHERE name = 'archive_command'"
-            assert await host.sql(archives) == [(how["parts"],)]
+            assert await host.sql(archives) == [(how["diverges"],)]
 
 
 @pytest.mark.long

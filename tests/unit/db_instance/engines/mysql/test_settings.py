@@ -74,5 +74,5 @@ def test_the_last_commit_of_a_binary_log_is_a_whole_one() -> None:
 
 
 def test_a_position_of_another_engine_is_refused() -> None:
-    with pytest.raises(EngineError, match="no set of MySQL's GTIDs"):
+    with pytest.raises(EngineError, match="not a MySQL GTID set"):
         gtids.is_within("1234", f"{A}:1")

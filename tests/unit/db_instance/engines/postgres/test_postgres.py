@@ -23,14 +23,14 @@ async def test_a_server_that_ends_right_after_its_start_may_be_started_again(tmp
         starting = asyncio.create_task(host.engine.ready())
         await asyncio.sleep(0.1)
         host.engine.kill()
-        with pytest.raises(EngineKilled, match="right after its start"):
+        with pytest.raises(EngineKilled, match="right after it started"):
             await starting
 
 
 async def test_a_server_without_a_lease_is_killed_even_if_its_processes_cannot_end_yet(
     tmp_path: Path,
 ) -> None:
-    with pytest.raises(EngineKilled, match="right after its start"):
+    with pytest.raises(EngineKilled, match="right after it started"):
         await _host(tmp_path).engine.ready()
 
 
