@@ -9,13 +9,13 @@ from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from proto import machines_pb2 as pb
-from tests.harness.small_storage import PassingClock
+from tests.harness.small_storage import SkippingClock
 from tests.harness.waiting import wait_until_async
 from tests.unit.control_plane.machines.machine_states import first, joined
 from volume.errors import InvalidRequest
 
 
-class HurriedClock(PassingClock):
+class HurriedClock(SkippingClock):
     async def sleep(self, seconds):
         self.let_pass(seconds)
         await asyncio.sleep(0)
