@@ -1,6 +1,6 @@
 """Failovers, pauses and scalings under load, through the gateway. A PostgreSQL and a MySQL cluster run side by side.
 
-No acknowledged row may be lost, no statement done twice, and no session may go on without its state. A planned event may cost
+No acknowledged row may be lost, no statement done twice, and no session may continue without its state. A planned event may cost
 no error to a session that can move. A cluster pauses only while it is idle, so for a pause the clients rest with their sessions
 open. In another event they come back just when the pause is due. A reader that scaling adds stays through the following
 events, until its next turn.
@@ -118,7 +118,7 @@ class LoadedCluster:
             self._until(lambda: bool((new := self._added()) and new.serves), "an added reader serves")
 
     def _let_leave(self, reader: clusters_pb2.Instance) -> None:
-        """Its session must go on, and new sessions must go elsewhere."""
+        """Its session must continue, and new sessions must go elsewhere."""
         if reader.writes:
             self.fail_over()
             self._until_all_serve()

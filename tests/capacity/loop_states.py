@@ -10,7 +10,7 @@ class SessionState(NamedTuple):
 
     name: str
     can_move: bool
-    """True: a planned event must cost the session no error. False: it may end, but never go on without its state."""
+    """True: a planned event must cost the session no error. False: it may end, but never continue without its state."""
     store: tuple[str, ...]
     """Statements with {0} for the number."""
     read: str

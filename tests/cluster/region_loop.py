@@ -1,7 +1,7 @@
 """Two regions, 150 ms apart, change roles again and again under load: python -m tests.cluster.region_loop [--rounds 20]
 
 Each round measures the lag, switches over, loses the new primary, promotes the other region, and lets the lost one come
-back. In turn the primary is cut off while it goes on writing, or killed. The promotion begins once `status` shows the loss.
+back. In turn the primary is cut off while it keeps writing, or killed. The promotion begins once `status` shows the loss.
 Times are those of whole commands.
 """
 

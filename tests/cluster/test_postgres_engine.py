@@ -140,7 +140,7 @@ async def test_the_engine_ends_before_its_lease(host: EngineHost) -> None:
 
 
 async def test_frozen_processes_are_killed_when_the_lease_expires(host: EngineHost) -> None:
-    """As if somebody had paused the whole machine, and let it go on later."""
+    """This simulates a machine that is suspended and resumed later."""
     await host.start()
     processes = _descendants(os.getpid())
     host.renewing.cancel()

@@ -1,7 +1,7 @@
 """`python -m tests.cluster.writers_loop --rounds 20`: three writers under load, and their faults. Needs root.
 
 In each round one member is killed, one is cut off, one is paused, and then every process is killed at once. The others
-must go on, and each member must come back by itself. After each fault all members are compared with each other, and with
+must continue, and each member must come back by itself. After each fault all members are compared with each other, and with
 what the clients were told.
 """
 

@@ -11,6 +11,7 @@ import pymysql
 
 from cluster.engine import EngineName
 from tests.harness import mysql_dialect, postgres_dialect
+from tests.harness.waiting import becomes_true
 
 Connection = postgres_dialect.Connection | mysql_dialect.Connection
 Connect = Callable[[], Connection]
@@ -81,8 +82,9 @@ def unequal_readers(writer: Connect, readers: Mapping[str, Connect], within_s: f
     """Wait until each reader is undamaged and has what the writer has. Returns what is still wrong. No client may write."""
     deadline, lines = time.monotonic() + within_s, []
     for name, reader in readers.items():
-        while (found := _compare(writer, reader)) and time.monotonic() < deadline:
-            time.sleep(_AGAIN_S)
+        left_s = deadline - time.monotonic()
+        is_equal = becomes_true(lambda it=reader: not _compare(writer, it), left_s, _AGAIN_S)
+        found = [] if is_equal else _compare(writer, reader) or ["it caught up too late"]
         lines += [f"{name}: {line}" for line in found or damage(reader)]
     return lines
 

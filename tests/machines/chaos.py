@@ -133,7 +133,7 @@ def leader_and_writer_are_lost(m: FaultInjector) -> bool:
             return len(m.ledger.acknowledged) >= wanted and cluster.leader() is not victim
 
         if not cluster.until(has_recovered, _RECOVERS_S_MAX):
-            m.violations.append(f"{victim.name} {loss.__name__}: the others do not go on")
+            m.violations.append(f"{victim.name} {loss.__name__}: the others do not recover")
     return True
 
 

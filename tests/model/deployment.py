@@ -6,7 +6,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from cluster.engine import EngineName
 from launcher import pids
 from tests.harness.dialects import ERRORS, Connect
 from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import WaitTimeout, wait_until
 from tests.model.ledger import Ledger, Rows, Violation
 from tests.model.plan import Interrupt
 
@@ -31,14 +31,21 @@ class NotYet(Exception):
 
 def eventually(kind: str, attempt: Callable[[], T]) -> T:
     """Repeat the attempt until it raises neither NotYet nor a driver's error."""
-    deadline = time.monotonic() + DEADLINE_S
-    while True:
+    errors: list[Exception] = []
+
+    def result() -> list[T]:
         try:
-            return attempt()
+            return [attempt()]
         except (NotYet, *ERRORS) as error:
-            if time.monotonic() > deadline:
-                raise Violation(kind, f"after {DEADLINE_S:g} s: {error}") from error
-        time.sleep(0.1)
+            errors[:] = [error]
+            return []
+
+    try:
+        return wait_until(result, kind, DEADLINE_S)[0]
+    except WaitTimeout:
+        if not errors:  # a wait inside the attempt has timed out
+            raise
+        raise Violation(kind, f"after {DEADLINE_S:g} s: {errors[0]}") from errors[0]
 
 
 def rows_at(connect: Connect) -> Rows:
@@ -48,11 +55,15 @@ def rows_at(connect: Connect) -> Rows:
 
 def _wait_for_first_socket(command: subprocess.Popen[str]) -> None:
     """An interrupt's delay counts from here, because the time for Python's imports depends on the machine's load."""
-    while command.poll() is None:
+
+    def has_socket() -> bool:
         with suppress(OSError):  # it has closed a file meanwhile
-            if any(os.readlink(it).startswith("socket:") for it in Path(f"/proc/{command.pid}/fd").iterdir()):
-                return
-        time.sleep(0.005)
+            return any(
+                os.readlink(it).startswith("socket:") for it in Path(f"/proc/{command.pid}/fd").iterdir()
+            )
+        return False
+
+    wait_until(lambda: command.poll() is not None or has_socket(), "the command's socket", interval_s=0.005)
 
 
 class Deployment(Cluster):

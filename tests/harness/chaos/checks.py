@@ -14,6 +14,7 @@ from tests.harness.chaos.workloads import BALLAST_ROWS, SchemaClient, ballast, c
 from tests.harness.checkers import list_append, register
 from tests.harness.dialects import ERRORS, Connection, damage, unequal_readers
 from tests.harness.ledger import ACCOUNTS, Ledger
+from tests.harness.waiting import becomes_true
 
 SERVES_S_MAX: Final = 90.0
 CONVERGED_S_MAX: Final = 60.0
@@ -31,17 +32,20 @@ class Finding:
 
 def wait_until_served(cluster: BaseCluster) -> Finding:
     """A new connection commits a write."""
-    begin, told = time.monotonic(), ""
-    while time.monotonic() < begin + SERVES_S_MAX:
+    begin, errors = time.monotonic(), []
+
+    def commits() -> bool:
         try:
             with cluster.connect() as connection:
                 connection.execute("INSERT INTO later VALUES (%s)", (time.time_ns(),))
-            waited_s = time.monotonic() - begin
-            return Finding("serves again", [], f"after {waited_s:.1f} s")
         except ERRORS as error:
-            told = f"{type(error).__name__}: {' '.join(str(error).split())}"
-            time.sleep(0.2)
-    return Finding("serves again", [f"not within {SERVES_S_MAX:.0f} s: {told}"])
+            errors.append(f"{type(error).__name__}: {' '.join(str(error).split())}")
+            return False
+        return True
+
+    if becomes_true(commits, SERVES_S_MAX, 0.2):
+        return Finding("serves again", [], f"after {time.monotonic() - begin:.1f} s")
+    return Finding("serves again", [f"not within {SERVES_S_MAX:.0f} s: {errors[-1]}"])
 
 
 def wait_until_converged(cluster: BaseCluster) -> Finding:
@@ -66,7 +70,9 @@ def scrub_all(cluster: BaseCluster) -> Finding:
     problems = [f"{name}: {', '.join(found)}" for name, found in second.items() if found]
     problems += [f"{name} does not come to an end of it" for name, found in second.items() if found is None]
     problems += [] if whole else ["afterwards the copies are not whole"]
-    return Finding("scrub", problems, f"{sum(len(found or ()) for found in first.values())} found and mended")
+    return Finding(
+        "scrub", problems, f"{sum(len(found or ()) for found in first.values())} found and repaired"
+    )
 
 
 def check_all(

@@ -299,7 +299,7 @@ def _check_clone(m: FaultInjector, known: set[int]) -> bool:
 def _is_healthy(m: FaultInjector) -> bool:
     """Wait for a healthy cluster while the clients run. The reason for a failure goes into the fault's record."""
     if m.damaged:
-        m.about(f"{m.damaged} is not known to be mended")
+        m.about(f"{m.damaged} is not known to be repaired")
     elif not m.cluster.until(m.cluster.is_healthy, _HEALTHY_S_MAX):
         status = m.cluster.status()
         m.about("; ".join(health_problems(status)) if status else "the control plane does not answer")

@@ -4,7 +4,6 @@ The control plane decides which instance writes. Clients find it by asking one i
 """
 
 import signal
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -24,6 +23,7 @@ from tests.harness.chaos.processes import (
     SQL_PORT,
     Processes,
 )
+from tests.harness.waiting import wait_until
 from volume.ids import MAIN_VOLUME
 
 ZONES: Final = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3", "s7": "az3"}
@@ -35,7 +35,6 @@ _SEGMENT_BYTES: Final = 32 << 20
 """The database has several groups."""
 _DISK: Final = "3g"
 """With less than 1 GiB free a storage node says that it lacks room."""
-_POLL_S: Final = 0.1
 
 
 class Cluster(Processes):
@@ -83,11 +82,8 @@ class Cluster(Processes):
 
     def _backtracks(self) -> int:
         """The number of volumes that backtracks have left behind. Waits for the control plane."""
-        while True:
-            found = self._ask(lambda client: sum(each.past_of == MAIN_VOLUME for each in client.clusters()))
-            if found is not None:
-                return int(found)
-            time.sleep(_POLL_S)
+        clusters = wait_until(lambda: self._ask(lambda client: client.clusters()), "the control plane")
+        return sum(each.past_of == MAIN_VOLUME for each in clusters)
 
     def clone(self) -> bool:
         """Create the clone COPY from the cluster's current state."""

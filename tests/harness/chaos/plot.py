@@ -63,4 +63,4 @@ def _draw_faults(axes: Any, run: Run) -> None:
         axes.barh(kinds.index(record.kind), width, left=record.begin - run.begin, height=0.6, color="tab:red")
     axes.axvline(run.faults_end - run.begin, color="black", linewidth=1)
     axes.set_yticks(range(len(kinds)), [kind.replace("_", " ") for kind in kinds])
-    axes.set_xlabel("seconds; at the line all is mended; grey above: the clients rest")
+    axes.set_xlabel("seconds; all faults end at the line; grey above: the clients are idle")

@@ -72,12 +72,12 @@ def _run_faults(
     injector.run(faults, alone, 60 * minutes, lambda record: _print_fault(record, begin))
     faults_end = time.monotonic()
     injector.repair_all()
-    print(f"{time.monotonic() - begin:6.1f}  all is mended", flush=True)
+    print(f"{time.monotonic() - begin:6.1f}  all faults are undone", flush=True)
     serves = wait_until_served(cluster)
     time.sleep(_AFTERWARDS_S)
     load.end()
     end = time.monotonic()
-    findings = [serves, Finding("stories", injector.violations), Finding("logs", cluster.bugs())]
+    findings = [serves, Finding("faults", injector.violations), Finding("logs", cluster.bugs())]
     if not serves.violations:
         findings += [wait_until_converged(cluster), scrub_all(cluster)]
         findings += check_all(cluster, ledger, history, load.clients)

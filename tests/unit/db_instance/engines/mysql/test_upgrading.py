@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineUpgrade
-from control_plane.state.rules import NAME
+from cluster.volume_names import USER_NAME
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import MysqlBinaries, MysqlVersion
 from db_instance.engines.mysql.data import MysqlData
@@ -52,4 +52,4 @@ async def test_an_earlier_series_is_refused():
 
 @pytest.mark.parametrize("volume", ["main@db2", "x" * 63])
 def test_every_volume_gets_a_valid_snapshot_name(volume):
-    assert NAME.fullmatch(snapshot_name(volume, EngineUpgrade("8.4.2", "9.6.0"), 0))
+    assert USER_NAME.fullmatch(snapshot_name(volume, EngineUpgrade("8.4.2", "9.6.0"), 0))
