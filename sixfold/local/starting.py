@@ -1,33 +1,21 @@
 """Starts the processes of a data directory, and waits until they are ready."""
 
-import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
+from launcher.data_directory import CONTROL_LOCK, DataDirectory, Stage
 from launcher.etcd_files import EtcdFiles
-from proto import status_pb2 as pb
 from runtime.aws_signature import KEY_FILE, ensure_access_key
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
-from sixfold.display.region_status import is_secondary
-from sixfold.engines import CLIENTS
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
-from sixfold.local.readiness import (
-    StartDeadline,
-    did_not_start,
-    problem_of,
-    status_or_none,
-    until_others_serve,
-)
 from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import (
     Settings,
@@ -36,17 +24,14 @@ from sixfold.local.settings import (
     check_engines,
     check_ports,
     engine_for,
-    is_taken,
     new_spec,
     newer_mysql,
     prepare,
 )
+from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
 from sixfold.local.stop import kill_moved, running, stop
 from sixfold.multi_writer import check_tables, writers_of
 from sixfold.options import check_no_conflict, control_address
-
-READY_S_MAX: Final = 180.0
-SQL_CONNECT_S_MAX: Final = 2
 
 
 class StartResult(NamedTuple):
@@ -77,7 +62,7 @@ def check_exists(folder: DataDirectory) -> None:
 
 
 def start(folder: DataDirectory, settings: Settings) -> StartResult:
-    return _start_alone(folder, settings, _wait_until_ready)
+    return _start_alone(folder, settings, wait_for_startup)
 
 
 def start_processes(folder: DataDirectory, settings: Settings) -> None:
@@ -86,11 +71,11 @@ def start_processes(folder: DataDirectory, settings: Settings) -> None:
     """
     if _already_runs(folder) and not changes(folder.load(), settings):
         settings = Settings()
-    _start_alone(folder, settings, _wait_for_control)
+    _start_alone(folder, settings, wait_for_control_plane)
 
 
-_Wait = Callable[[DataDirectory, pids.Child | None], str | None]
-"""A function that waits for startup. It may return what is still missing."""
+_Wait = Callable[[DataDirectory, pids.Child | None], str]
+"""A function that waits for startup. It returns what is still missing."""
 
 
 def _start_alone(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
@@ -113,8 +98,8 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
     founds = settings.listen is not None and not before.machine
-    if (founds or before.machine) and wait is _wait_until_ready:
-        wait = partial(machine_up.wait_for_machine, readers=settings.readers)
+    if (founds or before.machine) and wait is wait_for_startup:
+        wait = partial(wait_for_startup, readers=settings.readers)
     if _already_runs(folder) and not founds:
         writers = settings.writers and writers_of(before)
         same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
@@ -122,7 +107,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
             raise CommandFailed(
                 "the deployment is already running: to change its settings, run `sixfold down` first"
             )
-        return StartResult(False, wait(folder, None) or "")
+        return StartResult(False, wait(folder, None))
     check_engines(folder, settings)
     check_api(folder, settings)
     new_mysql = newer_mysql(folder, settings)
@@ -146,7 +131,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     rollback = OptionRollback(folder, settings, upgrades_mysql=bool(new_mysql))
     with rollback.on_failure():
         missing = _launch(folder, settings, wait, rollback, founds=founds)
-        if missing and rollback.has_changes and machine_up.has_broken_process(folder):
+        if missing and rollback.has_changes and has_crash_loop(folder):
             raise CommandFailed(missing)
     return StartResult(True, missing)
 
@@ -154,10 +139,11 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
 def _check_tables_with_one_writer(folder: DataDirectory, settings: Settings) -> None:
     """Start the deployment, ask MySQL about its tables, and stop it again. Raises CommandFailed."""
 
-    def wait_and_check(folder: DataDirectory, control: pids.Child | None) -> None:
-        _wait_until_ready(folder, control)
+    def wait_and_check(folder: DataDirectory, control: pids.Child | None) -> str:
+        wait_for_startup(folder, control)
         with ControlClient(control_address(folder.path)) as client:
             check_tables(client)
+        return ""
 
     console.out(
         "Starting with one writer to check the tables. A multi-writer cluster cannot go back to one writer."
@@ -186,7 +172,7 @@ def _launch(
     control = pids.start(folder, spec.ids[0], words)
     rollback.has_started = True
     try:
-        return wait(folder, control) or ""
+        return wait(folder, control)
     except CommandFailed:
         rollback.before_stop()
         if not ran_before:
@@ -206,70 +192,3 @@ def _already_runs(folder: DataDirectory) -> bool:
     if alive is not None and alive.paused and not folder.load().machine:
         raise CommandFailed("the control plane is frozen: resume it with `sixfold resume control`")
     return alive is not None
-
-
-def _wait_for_control(folder: DataDirectory, control: pids.Child | None) -> None:
-    first, give_up_at = folder.load().ids[0], time.monotonic() + READY_S_MAX
-    with ControlClient(control_address(folder.path)) as client:
-        while status_or_none(client) is None:
-            if (control is not None and control.poll() is not None) or time.monotonic() >= give_up_at:
-                raise did_not_start(folder, first, "it is not responding")
-            client.wait_for_change()
-
-
-def _check_restored(folder: DataDirectory, found: pb.ClusterStatus) -> None:
-    if not found.HasField("volume") and found.restore.state != "preparing":
-        why = found.restore.problem or "it was interrupted"
-        raise CommandFailed(
-            f"{folder.path} has no cluster, because its restore did not finish: {why}. Repeat `sixfold"
-            " restore --from`, or delete the directory"
-        )
-
-
-def _wait_until_ready(folder: DataDirectory, control: pids.Child | None) -> None:
-    """Wait until all processes are ready and the writer accepts connections. Raises CommandFailed if a
-    process does not start.
-
-    `control` is the control plane's process, if it was just started.
-    """
-    spec = folder.load()
-    deadline = StartDeadline(READY_S_MAX)
-    with ControlClient(control_address(folder.path)) as client, console.status("starting") as spinner:
-        while True:
-            if control is not None and control.poll() is not None:
-                raise did_not_start(folder, spec.control.id, f"exited with status {control.returncode}")
-            problems = {spec.control.id: "starting"}
-            if (found := status_or_none(client)) is not None:
-                deadline.watch(found.instances)
-                if spec.awaits_restore:
-                    _check_restored(folder, found)
-                CLIENTS[spec.engine].preload()  # this slow import overlaps the start of the other processes
-                # The database works without the API server, whose crashes `warnings` reports.
-                started = (each for each in found.processes if each.wanted != DesiredState.STOPPED)
-                needed = (each for each in started if each.role != "api" or not each.crashes)
-                problems = {each.id: problem_of(folder, each, found) for each in needed}
-            # a secondary's primary may be unreachable
-            may_be_silent = found and (found.idle or is_secondary(found))
-            if not any(problems.values()) and not may_be_silent:
-                spinner.update("waiting for the database to accept connections")
-                problems = {spec.instances[0].id: _sql_problem(spec, found)}
-            waits_for = [f"{id} {problem}" for id, problem in problems.items() if problem]
-            if not waits_for:
-                if control is not None:
-                    spinner.update("waiting for the other clusters")
-                    until_others_serve(folder, client)
-                return
-            spinner.update(f"waiting for {', '.join(waits_for)}")
-            if deadline.has_passed:
-                why = f"not ready after {READY_S_MAX:.0f} s ({', '.join(waits_for)})"
-                raise did_not_start(folder, waits_for[0].split()[0], why)
-            client.wait_for_change()
-
-
-def _sql_problem(spec: DeploymentSpec, found: pb.ClusterStatus | None) -> str:
-    """Return why the writer does not respond yet, or "" if it does."""
-    if found and found.capacity.HasField("pause_after_s"):  # a connection would resume the cluster
-        answers = is_taken(spec.endpoint)
-    else:
-        answers = CLIENTS[spec.engine].answers(spec.endpoint, SQL_CONNECT_S_MAX)
-    return "" if answers else f"not responding at {spec.endpoint}"

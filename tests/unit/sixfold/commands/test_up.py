@@ -14,7 +14,7 @@ from launcher.command_lines import machine_command_line
 from launcher.data_directory import MACHINE, DataDirectory, Stage
 from proto.status_pb2 import ClusterStatus, Process
 from sixfold.errors import CommandFailed
-from sixfold.local import machine_up
+from sixfold.local import machine_up, startup_wait
 from sixfold.local.launch import run, what_next
 from sixfold.local.layout import cluster_spec, next_storage
 from sixfold.local.readiness import last_lines, readiness_problem
@@ -133,7 +133,7 @@ def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, mon
     prepare(folder, Settings(base_port=base_port))
     machine_up.found(folder, Settings(listen="127.0.0.1"))
     folder.change(lambda spec: spec.with_machine(stage=Stage.MEMBER))
-    monkeypatch.setattr(machine_up, "ALONE_S_MAX", 0)
+    monkeypatch.setattr(startup_wait, "ALONE_S_MAX", 0)
     monkeypatch.setattr(machine_up, "own_address", str)  # it refuses loopback
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     with idle_process(*machine_command_line(folder)[-4:]) as pid:
