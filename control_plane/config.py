@@ -51,21 +51,8 @@ def parse(words: Sequence[str] | None = None) -> Config:
     parser.add_argument("--dir", type=Path, required=True, help="directory of the metadata")
     parser.add_argument("--listen", default="127.0.0.1:5450", type=address_argument, metavar="HOST:PORT")
     parser.add_argument("--metrics", default="127.0.0.1:5470", type=address_argument, metavar="HOST:PORT")
-    parser.add_argument(
-        "--local-cluster", type=Path, metavar="DIR", help="run the processes of DIR/cluster.json"
-    )
-    parser.add_argument(
-        "--node", type=_node, action="append", default=[], dest="nodes", metavar="ID,AZ,HOST:PORT"
-    )
-    parser.add_argument(
-        "--instance",
-        dest="instances",
-        type=_instance,
-        action="append",
-        default=[],
-        metavar="ID,AZ,HOST:PORT,HOST:PORT",
-        help="a db instance: where it listens for the cluster, and where its engine does",
-    )
+    _add_machine_options(parser)
+    _add_external_processes(parser)
     parser.add_argument(
         "--engine",
         type=EngineName,
@@ -84,15 +71,22 @@ def parse(words: Sequence[str] | None = None) -> Config:
         " rebuilt elsewhere (default %(default)s)",
     )
     parser.add_argument(
-        "--reader-endpoint",
-        type=address_argument,
-        metavar="HOST:PORT",
-        help="listen address of the reader endpoint",
-    )
-    parser.add_argument(
         AWAITS_RESTORE,
         action="store_true",
         help="do not create an empty cluster `main`: a restore creates it",
+    )
+    add_tls_option(parser)
+    add_deployment_option(parser)
+    add_encryption_option(parser)
+    config = Config(**vars(parser.parse_args(words)))
+    if config.machine and (config.local_cluster or not config.tls):
+        parser.error("--machine needs --tls, and excludes --local-cluster")
+    return config
+
+
+def _add_machine_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--local-cluster", type=Path, metavar="DIR", help="run the processes of DIR/cluster.json"
     )
     parser.add_argument(
         "--machine", type=Path, metavar="DIR", help="the data directory of the machine that runs it"
@@ -104,13 +98,27 @@ def parse(words: Sequence[str] | None = None) -> Config:
         metavar="NAME,AZ",
         help="while the deployment has no machines: adopt the processes in that directory's cluster.json",
     )
-    add_tls_option(parser)
-    add_deployment_option(parser)
-    add_encryption_option(parser)
-    config = Config(**vars(parser.parse_args(words)))
-    if config.machine and (config.local_cluster or not config.tls):
-        parser.error("--machine needs --tls, and excludes --local-cluster")
-    return config
+
+
+def _add_external_processes(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--node", type=_node, action="append", default=[], dest="nodes", metavar="ID,AZ,HOST:PORT"
+    )
+    parser.add_argument(
+        "--instance",
+        dest="instances",
+        type=_instance,
+        action="append",
+        default=[],
+        metavar="ID,AZ,HOST:PORT,HOST:PORT",
+        help="a db instance: where it listens for the cluster, and where its engine does",
+    )
+    parser.add_argument(
+        "--reader-endpoint",
+        type=address_argument,
+        metavar="HOST:PORT",
+        help="listen address of the reader endpoint",
+    )
 
 
 def instance_of(process: ProcessSpec) -> Instance:

@@ -35,29 +35,34 @@ _NEW_SECRETS: Final = (
 )
 
 
+Name = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[MACHINE_OR_REGION]", help="Another machine, or a region that is permanently lost."
+    ),
+]
+Lost = Annotated[
+    bool,
+    typer.Option(
+        "--lost",
+        help="The machine is permanently lost: remove it without draining, even if it is the last"
+        " of its zone.",
+    ),
+]
+StandIns = Annotated[
+    bool,
+    typer.Option(
+        "--stand-ins",
+        help="Allow removing the last machine of a zone. Other machines then run temporary storage"
+        " nodes for that zone.",
+    ),
+]
+
+
 def leave(
-    name: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[MACHINE_OR_REGION]", help="Another machine, or a region that is permanently lost."
-        ),
-    ] = None,
-    lost: Annotated[
-        bool,
-        typer.Option(
-            "--lost",
-            help="The machine is permanently lost: remove it without draining, even if it is the last"
-            " of its zone.",
-        ),
-    ] = False,
-    stand_ins: Annotated[
-        bool,
-        typer.Option(
-            "--stand-ins",
-            help="Allow removing the last machine of a zone. Other machines then run temporary storage"
-            " nodes for that zone.",
-        ),
-    ] = False,
+    name: Name = None,
+    lost: Lost = False,
+    stand_ins: StandIns = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
 ) -> None:

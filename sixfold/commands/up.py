@@ -79,75 +79,83 @@ def _local_cache_mib(text: str) -> int:
     return size // MIB
 
 
+Readers = Annotated[int, typer.Option(min=0, max=15, help="Minimum number of readers.")]
+Writers = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=MEMBERS_MAX,
+        help="MySQL only: run 3 or more writers, each on its own volume. It is saved.",
+    ),
+]
+Existing = Annotated[
+    bool,
+    typer.Option("--existing", help="Fail if the data directory has no deployment, instead of creating one."),
+]
+SegmentSize = Annotated[
+    int | None,
+    typer.Option(
+        parser=_segment_size,
+        metavar="SIZE",
+        help="Size of a protection group. Default: 10GiB.",
+        rich_help_panel=_STORAGE_PANEL,
+    ),
+]
+Locale = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME",
+        help="Collation of a new PostgreSQL cluster: a language such as sv-SE, or C for byte order."
+        " Default: language-neutral.",
+        rich_help_panel=ENGINE_PANEL,
+    ),
+]
+LocalCache = Annotated[
+    int | None,
+    typer.Option(
+        parser=_local_cache_mib,
+        metavar="SIZE",
+        help=f"Size of each instance's page cache on local disk, or off. It is saved. Default: {LOCAL_CACHE_BYTES // GIB}GiB.",
+        rich_help_panel=_STORAGE_PANEL,
+    ),
+]
+Listen = Annotated[
+    str | None,
+    typer.Option(
+        metavar="ADDRESS",
+        help="This machine's address or host name, which lets other machines join. It is saved.",
+        rich_help_panel=NETWORK_PANEL,
+    ),
+]
+Zone = Annotated[
+    str | None,
+    typer.Option(
+        "--az",
+        parser=parse_zone,
+        metavar="AZ",
+        help="With --listen: this machine's availability zone. Default: az1.",
+        rich_help_panel=NETWORK_PANEL,
+    ),
+]
+
+
 def up(
     dir: Dir = DEFAULT_DIR,
     engine: EngineOption = None,
-    readers: Annotated[int, typer.Option(min=0, max=15, help="Minimum number of readers.")] = 0,
-    writers: Annotated[
-        int | None,
-        typer.Option(
-            min=1,
-            max=MEMBERS_MAX,
-            help="MySQL only: run 3 or more writers, each on its own volume. It is saved.",
-        ),
-    ] = None,
+    readers: Readers = 0,
+    writers: Writers = None,
     detach: Detach = False,
-    existing: Annotated[
-        bool,
-        typer.Option(
-            "--existing", help="Fail if the data directory has no deployment, instead of creating one."
-        ),
-    ] = False,
-    segment_size: Annotated[
-        int | None,
-        typer.Option(
-            parser=_segment_size,
-            metavar="SIZE",
-            help="Size of a protection group. Default: 10GiB.",
-            rich_help_panel=_STORAGE_PANEL,
-        ),
-    ] = None,
+    existing: Existing = False,
+    segment_size: SegmentSize = None,
     set: Set = None,
     postgres: Postgres = None,
     mysql: MySql = None,
-    locale: Annotated[
-        str | None,
-        typer.Option(
-            metavar="NAME",
-            help="Collation of a new PostgreSQL cluster: a language such as sv-SE, or C for byte order."
-            " Default: language-neutral.",
-            rich_help_panel=ENGINE_PANEL,
-        ),
-    ] = None,
-    local_cache: Annotated[
-        int | None,
-        typer.Option(
-            parser=_local_cache_mib,
-            metavar="SIZE",
-            help=f"Size of each instance's page cache on local disk, or off. It is saved. Default: {LOCAL_CACHE_BYTES // GIB}GiB.",
-            rich_help_panel=_STORAGE_PANEL,
-        ),
-    ] = None,
+    locale: Locale = None,
+    local_cache: LocalCache = None,
     base_port: BasePort = None,
     api: Api = None,
-    listen: Annotated[
-        str | None,
-        typer.Option(
-            metavar="ADDRESS",
-            help="This machine's address or host name, which lets other machines join. It is saved.",
-            rich_help_panel=NETWORK_PANEL,
-        ),
-    ] = None,
-    az: Annotated[
-        str | None,
-        typer.Option(
-            "--az",
-            parser=parse_zone,
-            metavar="AZ",
-            help="With --listen: this machine's availability zone. Default: az1.",
-            rich_help_panel=NETWORK_PANEL,
-        ),
-    ] = None,
+    listen: Listen = None,
+    az: Zone = None,
     master_key_file: MasterKeyFile = None,
     master_key_command: MasterKeyCommand = None,
     gateway: Gateway = None,
