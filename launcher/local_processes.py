@@ -9,7 +9,6 @@ import os
 import random
 import shutil
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass
 from signal import SIGKILL, Signals
 from typing import Final
@@ -29,6 +28,7 @@ from launcher.nursery import ForkServer
 from runtime import engine_lock, linux
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
+from runtime.loops import Signal, poll_until
 from volume.errors import InvalidRequest, VolumeBusy
 
 events = get_logger("control.processes")
@@ -87,7 +87,7 @@ class ProcessSupervisor:
         self._spec_version: tuple[int, int] | None = None
         self.ending = False
         """True while all processes are being stopped."""
-        self._news = asyncio.Event()
+        self._news = Signal()
 
     def spec(self) -> DeploymentSpec:
         """The content of cluster.json. The file is only read again if it was replaced."""
@@ -133,10 +133,7 @@ class ProcessSupervisor:
         restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
         begins = self._fork_server is not None and not self._fork_server.is_ready()
         look_s = until_tick(RESTING_TICK_S if self._rests() else _LOOK_S)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_BEGIN_S if begins else min([look_s, *restarts])):
-                await self._news.wait()
-        self._news.clear()
+        await self._news.wait(_BEGIN_S if begins else min([look_s, *restarts]))
 
     def _rests(self) -> bool:
         """Are rare polls enough? The exit of a process is noticed at once in any case."""
@@ -173,7 +170,7 @@ class ProcessSupervisor:
         for id in ids:
             self._forget_crashes(id)
         self.step()
-        await self._until(lambda: not plan_processes(self._facts_of(ids)), SETTLE_S_MAX)
+        await poll_until(lambda: not plan_processes(self._facts_of(ids)), LOOK_EVERY_S, SETTLE_S_MAX)
 
     def _forget_crashes(self, id: str) -> None:
         self._watch(id).crashes = 0
@@ -330,24 +327,16 @@ class ProcessSupervisor:
         for id in ids:
             if (alive := self._find(id, self._watch(id))) is not None:
                 pids.terminate(alive)
-        if await self._until(lambda: self._all_dead(ids), END_S_MAX):
+        if await poll_until(lambda: self._all_dead(ids), LOOK_EVERY_S, END_S_MAX):
             return
         for facts in self._facts_of(ids):
             if facts.pid is not None:
                 events.warning("process.killed", id=facts.id, pid=facts.pid, reason="did not exit in time")
                 pids.send(facts.pid, SIGKILL)
-        await self._until(lambda: self._all_dead(ids), SETTLE_S_MAX)
+        await poll_until(lambda: self._all_dead(ids), LOOK_EVERY_S, SETTLE_S_MAX)
 
     def _all_dead(self, ids: list[str]) -> bool:
         return all(facts.pid is None for facts in self._facts_of(ids))
-
-    async def _until(self, done: Callable[[], bool], deadline_s: float) -> bool:
-        give_up_at = self._clock.monotonic() + deadline_s
-        while not done():
-            if self._clock.monotonic() >= give_up_at:
-                return False
-            await self._clock.sleep(LOOK_EVERY_S)
-        return True
 
 
 def _exit_of(child: pids.Child | None) -> str:

@@ -10,9 +10,10 @@ from cluster.processes import plan_processes
 from launcher.assignment import must_end
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
 from launcher.engine_fetches import EngineFetches
-from launcher.local_processes import SETTLE_S_MAX, ProcessSupervisor
+from launcher.local_processes import LOOK_EVERY_S, SETTLE_S_MAX, ProcessSupervisor
 from launcher.nursery import ForkServer
 from runtime.clock import RealClock
+from runtime.loops import poll_until
 
 _LAST_WORDS_S: Final = 5.0
 """When the whole deployment stops: how long the leader has to notify all machines and the operator."""
@@ -52,7 +53,7 @@ class MachineProcesses(ProcessSupervisor):
             self._forget_crashes(process.id)
         self.change(assign)
         self.step()
-        await self._until(lambda: not plan_processes(self.facts()), SETTLE_S_MAX / 10)
+        await poll_until(lambda: not plan_processes(self.facts()), LOOK_EVERY_S, SETTLE_S_MAX / 10)
         self._note_changes()
 
     async def stop_in_order(self, *, with_all_machines: bool) -> None:
@@ -64,7 +65,9 @@ class MachineProcesses(ProcessSupervisor):
         await self._end([each for each in ours if each.role == "instance"])
         await self._end([each for each in ours if each.role not in ("control", "etcd")])
         if with_all_machines:
-            await self._until(lambda: self._all_dead([each.id for each in control]), _LAST_WORDS_S)
+            await poll_until(
+                lambda: self._all_dead([each.id for each in control]), LOOK_EVERY_S, _LAST_WORDS_S
+            )
         await self._end(control)
         await self._end(ours)
 

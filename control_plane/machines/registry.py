@@ -28,7 +28,7 @@ from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
-from runtime.loops import Signal
+from runtime.loops import Signal, poll_until
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
@@ -266,9 +266,4 @@ class MachineRegistry:
     async def _until(self, done: Callable[[], bool], deadline_s: float) -> bool:
         """Send the machines their assignments, and wait until `done`. Returns False on a timeout."""
         self.wake()
-        give_up_s = self._clock.monotonic() + deadline_s
-        while not done():
-            if self._clock.monotonic() >= give_up_s:
-                return False
-            await self._clock.sleep(_LOOK_S)
-        return True
+        return await poll_until(done, _LOOK_S, deadline_s)
