@@ -12,15 +12,16 @@ from clients.as_json import json_object
 from clients.backup import BACKUP
 from clients.control import CONTROL
 from clients.regions import REGIONS
-from cluster.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.backup.restore_rpc import restore_status
 from control_plane.backup.rpc import BackupHandlers
 from control_plane.capacity.rpc import CapacityHandlers
+from control_plane.clusters.controller import ClusterController
+from control_plane.clusters.legacy_rpc import LegacyHandlers
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.machines.address_conflicts import AddressConflicts
-from control_plane.machines.interface import Machines, start_instance, start_node
+from control_plane.machines.interface import Machines, start_node
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import is_open_to_all
 from control_plane.probes.deployment_clock import DeploymentClock
@@ -30,7 +31,7 @@ from control_plane.regions.rpc import RegionHandlers
 from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import refuse_idle, why_idle
 from control_plane.state.machine_model import LOOPBACK
-from control_plane.state.model import Instance, Node, NodeId, PlacedVolume, segments_by_node
+from control_plane.state.model import Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.state import State
 from control_plane.status.cluster_status import StatusSources, describe
 from control_plane.status.machine_status import add_machines, add_metadata
@@ -42,7 +43,6 @@ from runtime.rpc.transport import Handlers
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
-from volume.limits import TIER_LAST
 from volume.typed_json import as_object
 
 STATUS_LOOK_S: Final = 0.3
@@ -50,7 +50,7 @@ STATUS_LOOK_S: Final = 0.3
 
 
 class ControlServer:
-    """The RPC handlers for volumes, nodes, instances, endpoints, processes and status."""
+    """The RPC handlers for volumes, nodes, writers, routes, processes and status."""
 
     def __init__(
         self,
@@ -85,8 +85,10 @@ class ControlServer:
         self._deployment = deployment
         self._conflicts = conflicts
 
-    def handlers(self) -> Handlers:
-        own = CONTROL.handlers_of(self, VolumeHandlers(self._metadata, self._observer, self._clusters))
+    def handlers(self, controller: ClusterController) -> Handlers:
+        shared = self._metadata, self._observer, self._clusters
+        legacy = LegacyHandlers(*shared, controller, self._machines, self._volumes.clock)
+        own = CONTROL.handlers_of(self, VolumeHandlers(*shared), legacy)
         backup = BACKUP.handlers_of(self._backup) if self._backup else Handlers()
         regions = REGIONS.handlers_of(self._regions) if self._regions else Handlers()
         return own | backup | regions
@@ -160,45 +162,6 @@ class ControlServer:
                 f"cannot add {added.id} in {added.az}: {id} in {az} is listening at {added.address}"
             )
 
-    async def add_instance(self, request: pb.AddInstanceRequest) -> pb.AddInstanceReply:
-        added = Instance(
-            request.instance,
-            request.az,
-            request.address,
-            request.sql,
-            request.tier,
-            request.cluster or MAIN_VOLUME,
-            engine=(await self._metadata.state()).engine_of(request.cluster or MAIN_VOLUME),
-        )
-        if added.tier > TIER_LAST:
-            raise InvalidRequest(f"cannot add {added.id} in tier {added.tier}: the highest is {TIER_LAST}")
-        self._clusters.refuse_group(await self._metadata.state(), added.cluster)
-        if not (added.id or added.address or added.sql):
-            async with self._clusters.awake(added.cluster, "a new instance"):
-                added = await uninterrupted(
-                    start_instance(self._metadata, self._machines, added.cluster, added.az, added.tier)
-                )
-        elif added.id and added.az and added.address and added.sql:
-            if any((it.id, it.machine) == (added.id, LOOPBACK) for it in self._metadata.known.instances):
-                added = replace(added, machine=LOOPBACK)
-            await self._metadata.change(rules.put_nodes, [], [added])
-        else:
-            raise InvalidRequest("cannot add an instance without a name, a zone and two addresses")
-        self._clusters.wake()
-        return pb.AddInstanceReply(instance=added.id, az=added.az, sql=added.sql)
-
-    async def remove_instance(self, request: pb.RemoveInstanceRequest) -> None:
-        """Remove an instance. A retry completes a removal that was interrupted."""
-        id = request.instance
-        found = next((each for each in (await self._metadata.state()).instances if each.id == id), None)
-        if found is not None:
-            refuse_idle(await self._metadata.state(), found.cluster)
-            async with self._clusters.awake(found.cluster, f"the removal of {id}"):
-                await self._clusters.failover_of(found.cluster).forget(id)
-        elif not self._machines.has("instance", id):
-            raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
-        await self._machines.remove(id)
-
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
         refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
         async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a failover"):
@@ -247,21 +210,6 @@ class ControlServer:
         for route in await directory.routes():
             reply.cluster.add(**as_object(route))
         return reply
-
-    async def set_endpoint(self, request: pb.SetEndpointRequest) -> None:
-        wanted, directory = request.endpoint, self._clusters.directory
-        if wanted.name in (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT):
-            raise InvalidRequest("the cluster endpoint cannot be changed")
-        if request.remove:
-            await directory.remove(wanted.name)
-            return
-        known = {each.id for each in (await self._metadata.state()).instances}
-        if unknown := {*wanted.only, *wanted.besides} - known:
-            raise InvalidRequest(f"endpoint {wanted.name}: no instance is named {', '.join(sorted(unknown))}")
-        members = tuple(wanted.only), tuple(wanted.besides)
-        await directory.put(
-            Endpoint(wanted.name, wanted.address, *members, spread=spread_called(wanted.spread))
-        )
 
     async def drain(self, request: pb.DrainRequest) -> pb.DrainReply:
         node = NodeId(request.node)

@@ -132,7 +132,7 @@ class Components:
             capacity=capacity,
             deployment=_deployment_id(self._config),
             conflicts=self._conflicts,
-        ).handlers()
+        ).handlers(self._controller)
 
     async def _add_regions(self) -> RegionHandlers:
         edge = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)

@@ -78,19 +78,26 @@ class ClusterController:
                 await self._metadata.change(rule)
             await self.settle(name)
 
-    async def drop(self, id: str) -> None:
-        """Remove an instance. If it is the writer, switch over first."""
+    async def drop(self, id: str, *, only_reader: bool = False) -> None:
+        """Remove an instance. If it is the writer, switch over first.
+
+        `only_reader` refuses the writer instead, and accepts a reader that is managed externally.
+        """
         name = (await self._metadata.state()).instance(id).cluster
         async with self._clusters.turn(name):
             state = await self._metadata.state()
-            self._check_droppable(state, name, id)
-            if [each.writer for each in state.appointments(name)[:1]] == [id] and state.profile(name).runs:
-                await self._hand_over(state, name)
-            await self._metadata.change(lambda now: cluster_specs.change_instance(now, id, leaving=True))
+            self._clusters.refuse_group(state, name)
+            if not only_reader:
+                self._check_droppable(state, name, id)
+                is_writer = [each.writer for each in state.appointments(name)[:1]] == [id]
+                if is_writer and state.profile(name).runs:
+                    await self._hand_over(state, name)
+            await self._metadata.change(
+                lambda now: cluster_specs.begin_removal(now, id, only_reader=only_reader)
+            )
             await self.settle(name)
 
     def _check_droppable(self, state: State, name: str, id: str) -> None:
-        self._clusters.refuse_group(state, name)
         if not state.instance(id).machine:
             raise InvalidRequest(
                 f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"

@@ -18,6 +18,8 @@ class EndpointHandlers:
 
     async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:
         told, cluster = request.endpoint, request.cluster
+        check_custom(told.name)
+        rules.check_name(told.name, "cannot add an endpoint")
         spec = Endpoint(
             told.name, "", tuple(told.only), tuple(told.besides), cluster, spread_called(told.spread)
         )

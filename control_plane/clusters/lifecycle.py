@@ -30,7 +30,7 @@ from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
 from control_plane.state.model import WriterTerm
 from control_plane.state.retention import is_pending
 from control_plane.state.rules import check_free, rename
-from control_plane.state.state import Rule, State
+from control_plane.state.state import Rule, State, unchanged
 from control_plane.volumes.forks import Forks, landed_at
 from control_plane.volumes.restore_rules import give_name
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
@@ -75,7 +75,7 @@ class Clusters:
 
     async def run(self) -> None:
         """Start and stop the clusters' controllers, and delete expired earlier volumes, until cancelled."""
-        await self._delete_unfinished()
+        await self.delete_unfinished()
         try:
             while True:
                 await self.follow()
@@ -178,14 +178,16 @@ class Clusters:
 
         Returns the name of its instance.
         """
-        async with self._making(name, "create") as fork:
+        async with self._making(name, "cannot create a cluster") as fork:
             await self.forks.make_empty(fork, engine)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
-    async def snapshot(self, source: str, name: str, finish: Rule) -> RestorePoint:
+    async def snapshot(
+        self, source: str, name: str, bound: Bound | None, finish: Rule = unchanged
+    ) -> RestorePoint:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
         async with self._making(name, f"cannot copy {source}") as fork:
-            restore_point = await self.forks.fork(source, fork)
+            restore_point = await self.forks.fork(source, fork, bound)
             await self._metadata.change(lambda state: finish(rename(state, fork, name)))
             return restore_point
 
@@ -195,6 +197,7 @@ class Clusters:
 
         After an error, the volume is deleted.
         """
+        rules.check_name(name, action)
         async with self.turn(name):
             for taken in (name, volume_names.creating(name)):
                 check_free(await self._metadata.state(), taken, action)
@@ -301,8 +304,8 @@ class Clusters:
         events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
         return restore_point, writer_term, until_s
 
-    async def _delete_unfinished(self) -> None:
-        """Delete the forks of clones and backtracks that were interrupted when a control plane stopped."""
+    async def delete_unfinished(self) -> None:
+        """Delete the forks of clones, snapshots and backtracks that were interrupted when a control plane stopped."""
         for record in (await self._metadata.state()).records.values():
             if record.phase is Phase.CREATING:
                 await self._metadata.change(rules.delete_volume, record.volume.name)

@@ -20,7 +20,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state import cluster_specs, rules
 from control_plane.state.api_records import put_api_records
-from control_plane.state.model import ApiRecord
+from control_plane.state.model import ApiRecord, Instance
 from control_plane.state.state import State
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
@@ -58,11 +58,10 @@ class ClusterHandlers:
 
     async def make_cluster(self, request: pb.MakeClusterRequest) -> pb.MakeClusterReply:
         name, source, state = request.name, request.source, await self._metadata.state()
-        rules.check_name(name, f"cannot copy {source}" if source else "cannot create a cluster")
         cluster_specs.check_ttl(request.ttl_s)
         check_capacity(capacity := capacity_from(request.capacity))
         engine = _engine_for(state, request)
-        inherited = state.profile(source).options if source else NO_OPTIONS
+        inherited = state.profile(rules.cluster_of(state.record(source))).options if source else NO_OPTIONS
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
         options = _first_options(engine, inherited, request.options)
@@ -73,7 +72,9 @@ class ClusterHandlers:
             state = cluster_specs.set_end(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
             state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
-            state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
+            # Inherited IAM tokens must not prevent a copy in a deployment that has no gateway.
+            if request.options.tokens or not capacity_rules.why_no_gateway(state, name):
+                state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
             return with_records(state, request.record)
 
         start = ClusterStartOptions(request.with_writer, request.port, finish)
@@ -87,9 +88,10 @@ class ClusterHandlers:
 
     async def make_snapshot(self, request: pb.MakeSnapshotRequest) -> pb.MakeClusterReply:
         source = request.source or MAIN_VOLUME
-        rules.check_name(request.name, f"cannot copy {source}")
         restore_point = await uninterrupted(
-            self._clusters.snapshot(source, request.name, lambda state: with_records(state, request.record))
+            self._clusters.snapshot(
+                source, request.name, None, lambda state: with_records(state, request.record)
+            )
         )
         return pb.MakeClusterReply(landed=moment_of(restore_point))
 
@@ -137,16 +139,17 @@ class ClusterHandlers:
     async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
         await uninterrupted(self._make_instance(request))
 
-    async def _make_instance(self, request: pb.MakeInstanceRequest) -> None:
+    async def _make_instance(self, request: pb.MakeInstanceRequest) -> Instance:
         name, tier = request.cluster or MAIN_VOLUME, request.tier if request.HasField("tier") else TIER_USUAL
         async with self._clusters.awake(name, "a new instance"), self._clusters.turn(name):
             self._clusters.refuse_group(await self._metadata.state(), name)
-            await start_instance(
+            added = await start_instance(
                 *(self._metadata, self._machines, name, request.az, tier),
                 id=request.name,
                 finish=lambda state: with_records(state, request.record),
             )
         self._clusters.wake()
+        return added
 
     async def change_instance(self, request: pb.ChangeInstanceRequest) -> None:
         id = request.name

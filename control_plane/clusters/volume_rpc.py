@@ -3,7 +3,6 @@
 import math
 from collections.abc import Iterable
 
-from cluster.engine import engine_called
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
@@ -13,43 +12,19 @@ from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoi
 from control_plane.state.model import PlacedVolume, SegmentReport
 from control_plane.state.regions import refuse_backtrack
 from control_plane.state.retention import VdlSample, forkable_from, time_of
-from control_plane.state.rules import check_name
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
-from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, Lsn
 from volume.quorum import WRITE_QUORUM
 
 
 class VolumeHandlers:
-    """The RPC handlers for forks, backtracks, retention windows, and creating and deleting clusters."""
+    """The RPC handlers for restore points, backtracks, retention windows, and listing and deleting clusters."""
 
     def __init__(self, metadata: Metadata, observer: NodePoller, clusters: Clusters) -> None:
         self._metadata = metadata
         self._observer = observer
         self._clusters = clusters
-
-    async def fork_volume(self, request: pb.ForkVolumeRequest) -> pb.ForkVolumeReply:
-        """Fork a volume.
-
-        This completes even if the caller disconnects, who then finds the fork in the list.
-        """
-        restore_point = await uninterrupted(self._clusters.forks.fork(*_checked(request)))
-        return pb.ForkVolumeReply(landed=moment_of(restore_point))
-
-    async def create_cluster(self, request: pb.CreateClusterRequest) -> pb.CreateClusterReply:
-        fork, engine = request.fork, engine_called(request.engine) if request.engine else None
-        if engine and not fork.volume and bound_of(fork.at) is None:
-            check_name(fork.name, "create")
-            instance = await uninterrupted(self._clusters.create_empty(fork.name, engine))
-            return pb.CreateClusterReply(instance=instance)
-        source, name, bound = _checked(fork)
-        if engine not in (None, found := (await self._metadata.state()).volume(source).engine):
-            raise InvalidRequest(
-                f"cannot copy {source}: a copy must have the engine of its source, which is {found.label}"
-            )
-        restore_point, instance = await uninterrupted(self._clusters.create(source, name, bound))
-        return pb.CreateClusterReply(landed=moment_of(restore_point), instance=instance)
 
     async def find_point(self, request: pb.FindPointRequest) -> pb.FindPointReply:
         restore_point = await self._clusters.forks.find(request.volume or MAIN_VOLUME, bound_of(request.at))
@@ -93,13 +68,6 @@ class VolumeHandlers:
                 self._clusters.backtrack(name, request.time_us)
             )
         return pb.BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
-
-
-def _checked(request: pb.ForkVolumeRequest) -> tuple[str, str, Bound | None]:
-    """Validate a fork request, and return its source, name and bound."""
-    source = request.volume or MAIN_VOLUME
-    check_name(request.name, f"cannot copy {source}")
-    return source, request.name, bound_of(request.at)
 
 
 def bound_of(at: pb.Moment) -> Bound | None:

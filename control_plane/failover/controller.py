@@ -264,14 +264,6 @@ class FailoverController:
             events.info("writer.not_prepared", writer=writer, reason=str(error))
             return None
 
-    async def forget(self, id: str) -> None:
-        """Remove an instance from the cluster. Raises InvalidRequest for the writer."""
-        history = (await self._metadata.state()).appointments(self._cluster)
-        if history and history[0].writer == id:
-            raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
-        await self._metadata.change(rules.remove_instance, id)
-        self._news.set()
-
     async def _tell(self, history: Sequence[WriterTerm], instances: Sequence[Instance], state: State) -> None:
         newest, database = history[0], state.database(self._cluster)
         writer = next((each for each in instances if each.id == newest.writer), None)

@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.endpoint import BUILT_IN_ENDPOINTS, CUSTOM_ENDPOINTS_MAX, SAME_PORT_READER_ENDPOINT, Endpoint
-from control_plane.machines.placement_rules import advertised_machine, free_ports
-from control_plane.state.rules import check_name, put_endpoints
+from control_plane.machines.placement_rules import advertised_machine, endpoint_at, free_ports, port_of
+from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
@@ -24,9 +24,11 @@ def check_custom(name: str) -> None:
 
 
 def put_custom(state: State, spec: Endpoint) -> State:
-    """Add or change a custom endpoint. An existing one keeps its address."""
-    check_custom(spec.name)
-    check_name(spec.name, "cannot add an endpoint")
+    """Add or change a custom endpoint.
+
+    Without an address, an existing one keeps its own, and a new one gets a free one. On several machines, only
+    the port of a given address is used.
+    """
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == spec.cluster}
     known = {each.id for each in state.instances_of(spec.cluster)}
     for each in state.endpoints:
@@ -35,6 +37,10 @@ def put_custom(state: State, spec: Endpoint) -> State:
     if unknown := {*spec.only, *spec.besides} - known:
         raise InvalidRequest(
             f"endpoint {spec.name}: {spec.cluster} has no instance {', '.join(sorted(unknown))}"
+        )
+    if spec.address:
+        return put_endpoints(
+            state, [endpoint_at(state, spec, port_of(spec.address)) if state.machines else spec]
         )
     if not (address := addresses.get(spec.name)):
         address = _free_port(state, addresses) if state.machines else _free_address(addresses)

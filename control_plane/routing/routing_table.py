@@ -16,12 +16,9 @@ from cluster.endpoint import (
 from cluster.phase import PAUSED_PHASES
 from cluster.ports import GATEWAY_PORT
 from cluster.regions import GlobalTopology
-from control_plane.machines.placement_rules import endpoint_at, port_of
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
-from control_plane.state import rules
 from control_plane.state.cluster_specs import why_idle
-from control_plane.state.rules import put_endpoints
 from control_plane.state.state import State
 from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
@@ -115,20 +112,6 @@ class RoutingTable:
             if (each.cluster, each.name) == (cluster, WRITER_ENDPOINT):
                 return each.address
         return next((each.sql for each in self._targets.get(cluster, ()) if each.writes), "")
-
-    async def put(self, endpoint: Endpoint) -> None:
-        """Add or replace an endpoint. On several machines, only the port of its address is used."""
-
-        def rule(state: State) -> State:
-            row = endpoint_at(state, endpoint, port_of(endpoint.address)) if state.machines else endpoint
-            return put_endpoints(state, [row])
-
-        await self._metadata.change(rule)
-        self.note_change()
-
-    async def remove(self, name: str) -> None:
-        await self._metadata.change(rules.remove_endpoint, name)
-        self.note_change()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:
         """Return once `version` is not `known_version` any more, or after `longest_s`."""

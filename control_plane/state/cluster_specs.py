@@ -154,6 +154,12 @@ def change_instance(state: State, id: str, **fields: Any) -> State:
     return put_nodes(state, (), [replace(state.instance(id), **fields)])
 
 
+def begin_removal(state: State, id: str, *, only_reader: bool) -> State:
+    if only_reader and id in (each.writer for each in state.appointments(state.instance(id).cluster)[:1]):
+        raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
+    return change_instance(state, id, leaving=True)
+
+
 def restart_instance(state: State, id: str) -> State:
     instance = state.instance(id)
     check_runs(state, instance.cluster)

@@ -8,6 +8,7 @@ import random
 from pathlib import Path
 from typing import Final
 
+from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -127,6 +128,11 @@ class SmallStorage:
             no_machines(),
             lambda: None,
         )
-        await host.serve(_CONTROL, server.handlers())
+        await host.serve(
+            _CONTROL,
+            server.handlers(
+                ClusterController(self._metadata, clusters, no_machines(), self._observer.deployment_clock)
+            ),
+        )
         await self._poller.look(1.0)
         await self._volumes.create_main(self._group_bytes)

@@ -10,6 +10,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
+from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -90,13 +91,15 @@ class Control:
         clusters = Clusters(
             rpc_clients, metadata, observer, Forks(metadata, rpc_clients, volumes), no_machines(), clock
         )
-        if self.instances:
-            self.process.spawn(clusters.run)
+        self.process.spawn(clusters.run if self.instances else clusters.delete_unfinished)
         own = own_facts("control", ADDRESS)
         server = ControlServer(
             own, "simulated", metadata, volumes, observer, rpc_clients, clusters, no_machines(), lambda: None
         )
-        await host.serve(ADDRESS, server.handlers())
+        await host.serve(
+            ADDRESS,
+            server.handlers(ClusterController(metadata, clusters, no_machines(), observer.deployment_clock)),
+        )
         self.process.spawn(supervisor.run)
         self.start_more(host, rpc_clients, observer, volumes)
         self.serves = True

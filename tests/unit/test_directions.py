@@ -52,6 +52,7 @@ PROTO_EDGES: Final = {
     "control_plane/rpc.py",
     "control_plane/clusters/volume_rpc.py",
     "control_plane/clusters/endpoint_rpc.py",
+    "control_plane/clusters/legacy_rpc.py",
     "control_plane/capacity/rpc.py",
     "control_plane/clusters/rpc.py",
     "control_plane/clusters/report.py",

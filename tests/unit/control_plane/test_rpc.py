@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from clients.storage import STORAGE
+from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -74,7 +75,10 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     edge = ControlServer(
         own, "main", metadata, volumes, observer, rpc_clients, clusters, no_machines(), lambda: None
     )
-    server = await transport.serve("127.0.0.1:0", edge.handlers())
+    server = await transport.serve(
+        "127.0.0.1:0",
+        edge.handlers(ClusterController(metadata, clusters, no_machines(), observer.deployment_clock)),
+    )
     yield Control(transport, server.address, metadata)
     await volumes.close()
     await observer.close()

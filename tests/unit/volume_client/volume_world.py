@@ -8,6 +8,8 @@ from typing import Final
 
 import pytest
 
+from control_plane.clusters.controller import ClusterController
+from control_plane.clusters.legacy_rpc import LegacyHandlers
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -72,6 +74,9 @@ class World:
         self.clusters = Clusters(
             self.rpc_clients, self.metadata, observer, self.forks, no_machines(), SimClock()
         )
+        self.controller = ClusterController(
+            self.metadata, self.clusters, self.clusters._machines, observer.deployment_clock
+        )
         edge = ControlServer(
             own,
             "w",
@@ -83,7 +88,7 @@ class World:
             no_machines(),
             lambda: None,
         )
-        await host.serve(CONTROL, edge.handlers())
+        await host.serve(CONTROL, edge.handlers(self.controller))
         await observer.look(1.0)
         await self.volumes.create_main(SEGMENT_BYTES)
         await self.metadata.change(rules.put_nodes, everybody, [])
@@ -116,6 +121,12 @@ class World:
     def control_of(self, instance: str, volume: str = "main") -> tuple[VolumeControl, Host]:
         host = self.network.host(instance, Process(instance))
         return VolumeControl(host, CONTROL, instance, volume), host
+
+    def handlers(self) -> LegacyHandlers:
+        """The handlers of the `Clusters` service, and of the older methods for the same operations."""
+        return LegacyHandlers(
+            self.metadata, self.observer, self.clusters, self.controller, self.clusters._machines, SimClock()
+        )
 
     async def open(
         self, instance: str, volume: str = "main", cache_bytes: int = 1 << 20, *, alone: bool = True

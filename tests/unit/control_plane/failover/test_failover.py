@@ -291,8 +291,6 @@ async def test_an_operator_chooses(cluster: Cluster) -> None:
     await cluster.until(lambda: cluster.failover.instance_watch.seen["db2"].failure != "")
     with pytest.raises(VolumeBusy, match="db2 is not responding"):
         await cluster.failover.hand_over("db2")
-    with pytest.raises(InvalidRequest, match="`sixfold failover` first"):
-        await cluster.failover.forget("db3")
 
 
 async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_meanwhile(

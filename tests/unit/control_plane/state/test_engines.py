@@ -28,7 +28,7 @@ async def _create(world, name, source="", engine=""):
     report = pb.ReportMachineRequest(machine="m", az="az1", host="h", process=running)
     await world.clusters._machines.report_machine(report)
     request = pb.CreateClusterRequest(fork=pb.ForkVolumeRequest(volume=source, name=name), engine=engine)
-    await VolumeHandlers(world.metadata, world.observer, world.clusters).create_cluster(request)
+    await world.handlers().create_cluster(request)
     return {
         each.instance: each.engine for each in (await world.clusters._machines.report_machine(report)).wanted
     }
