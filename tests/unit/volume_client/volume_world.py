@@ -11,6 +11,7 @@ import pytest
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.legacy_rpc import LegacyHandlers
 from control_plane.clusters.lifecycle import Clusters
+from control_plane.machines.containers import ContainerMachines
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
@@ -22,7 +23,6 @@ from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from storage_node.node import StorageNode
 from storage_node.server import StorageService
-from tests.harness.machines import no_machines
 from tests.harness.waiting import wait_until_async
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
@@ -71,12 +71,9 @@ class World:
         self.volumes = Volumes(self.metadata, self.rpc_clients, observer, SimClock())
         self.forks = Forks(self.metadata, self.rpc_clients, self.volumes)
         own = own_facts("control", CONTROL)
-        self.clusters = Clusters(
-            self.rpc_clients, self.metadata, observer, self.forks, no_machines(), SimClock()
-        )
-        self.controller = ClusterController(
-            self.metadata, self.clusters, self.clusters._machines, observer.deployment_clock
-        )
+        machines = ContainerMachines(self.metadata, SimClock())
+        self.clusters = Clusters(self.rpc_clients, self.metadata, observer, self.forks, machines, SimClock())
+        self.controller = ClusterController(self.metadata, self.clusters, machines, observer.deployment_clock)
         edge = ControlServer(
             own,
             "w",
@@ -85,7 +82,7 @@ class World:
             observer,
             self.rpc_clients,
             self.clusters,
-            no_machines(),
+            machines,
             lambda: None,
         )
         await host.serve(CONTROL, edge.handlers(self.controller))
