@@ -4,10 +4,12 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Final, NamedTuple
 
-from clients.regions import progress_from
+from clients.capacity import capacity_from, capacity_message
+from clients.regions import progress_from, region_state_from, region_state_message
 from clients.service import Service
+from cluster.assignment import Assignment
 from cluster.engine import Database, Login, LoginRules
-from cluster.parameters import Admin, ClusterParameters
+from cluster.parameters import Admin, ClusterParameters, Sibling
 from cluster.regions import Progress
 from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
@@ -85,6 +87,61 @@ async def ask_login(transport: Transport, instance: str, user: str, timeout_s: f
 def login_from(message: pb.Login) -> Login:
     """Convert a message. An instance that reports no login has the default one."""
     return Login(message.user, message.database) if message.user else Login()
+
+
+def assignment_message(instance: str, assignment: Assignment) -> pb.AttendRequest:
+    """Convert the assignment of an instance to a request, which can be sent many times."""
+    database = assignment.database
+    return pb.AttendRequest(
+        instance=instance,
+        term=assignment.term,
+        writer=assignment.writer,
+        writer_address=assignment.writer_address,
+        writer_sql=assignment.writer_sql,
+        alone=assignment.alone,
+        renews=assignment.renews,
+        writer_serves=assignment.writer_serves,
+        group=group_message(assignment.group) if assignment.group else None,
+        options=options_message(assignment.parameters),
+        restarts=assignment.restarts,
+        sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
+        reached_at=assignment.reached_at,
+        capacity=capacity_message(assignment.capacity),
+        database=pb.Database(
+            volume=database.volume,
+            owner=database.owner,
+            timelines_used=database.histories_used,
+            before=database.before,
+            standing=region_state_message(database.standing),
+        ),
+    )
+
+
+def assignment_from(request: pb.AttendRequest) -> Assignment:
+    """Convert a request, except for `writer_serves`: a change of that alone is no new assignment for a role."""
+    assigned = request.database
+    region_state = region_state_from(assigned.standing)
+    return Assignment(
+        request.term,
+        request.writer,
+        request.writer_address,
+        request.writer_sql,
+        request.alone,
+        request.renews,
+        Database(
+            VolumeId(assigned.volume),
+            assigned.owner,
+            assigned.timelines_used,
+            tuple(assigned.before),
+            region_state,
+        ),
+        group_from(request.group) if request.HasField("group") else None,
+        options_from(request.options),
+        request.restarts,
+        tuple(Sibling(each.name, each.host) for each in request.sibling),
+        tuple(request.reached_at),
+        capacity_from(request.capacity),
+    )
 
 
 def options_message(options: ClusterParameters) -> pb.Options:

@@ -1,12 +1,8 @@
-"""The role and configuration that the control plane assigns to an instance."""
+"""What an assignment means for an instance: its role, and the parameters of its engine."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
-from cluster.capacity import NO_CAPACITY, Capacity
-from cluster.engine import NO_DATABASE, Database
-from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
-from cluster.writer_group import GroupAssignment
+from cluster.assignment import Assignment
 from db_instance.engines.engine import DesiredParameters
 
 
@@ -19,43 +15,17 @@ class Role(StrEnum):
     READER = "reader"
 
 
-@dataclass(frozen=True, slots=True)
-class Assignment:
-    """The desired state of an instance. It names the cluster's writer; every other instance is a reader."""
-
-    term: int = 0
-    """The writer term. It increases with each new writer."""
-    writer: str = ""
-    """The name of the writer; empty before the first assignment."""
-    writer_address: str = ""
-    """The writer's RPC address."""
-    writer_sql: str = ""
-    """Where the writer's engine listens."""
-    alone: bool = False
-    """True if no engine of an older writer is running any more. The new writer then need not wait for the old lease
-    to expire."""
-    renews: str = ""
-    """The reader whose turn it is to restart on a new read snapshot."""
-    database: Database = NO_DATABASE
-    group: GroupAssignment | None = None
-    """Set in a multi-writer cluster. `writer` is then the instance itself."""
-    parameters: ClusterParameters = NO_OPTIONS
-    restarts: int = 0
-    """A counter. The engine restarts when it increases."""
-    siblings: tuple[Sibling, ...] = ()
-    reached_at: tuple[str, ...] = ()
-    capacity: Capacity = NO_CAPACITY
-
-    def desired_parameters(self, instance: str) -> DesiredParameters:
-        # In a multi-writer cluster only one member creates accounts, because the same statement on two would
-        # conflict.
-        maker = self.group.peers[0].id if self.group and self.group.peers else self.writer
-        return DesiredParameters(
-            self.parameters,
-            instance,
-            self.writer,
-            self.siblings,
-            self.reached_at,
-            makes_accounts=maker == instance,
-            awaits_accounts=not self.database.standing.follows,
-        )
+def desired_parameters(assignment: Assignment, instance: str) -> DesiredParameters:
+    # In a multi-writer cluster only one member creates accounts, because the same statement on two would
+    # conflict.
+    group = assignment.group
+    maker = group.peers[0].id if group and group.peers else assignment.writer
+    return DesiredParameters(
+        assignment.parameters,
+        instance,
+        assignment.writer,
+        assignment.siblings,
+        assignment.reached_at,
+        makes_accounts=maker == instance,
+        awaits_accounts=not assignment.database.standing.follows,
+    )

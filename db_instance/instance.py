@@ -16,7 +16,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from db_instance.assignment import Assignment, Role
+from cluster.assignment import Assignment
+from db_instance.assignment import Role, desired_parameters
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, EngineKind
@@ -116,7 +117,7 @@ class DbInstance:
             return
         if assignment.term >= self.assignment.term and assignment != self.assignment:
             self.assignment = assignment
-            self.parameter_applier.take(assignment.desired_parameters(self.config.id), assignment.restarts)
+            self.parameter_applier.take(desired_parameters(assignment, self.config.id), assignment.restarts)
             self.capacity_controller.take(assignment.capacity)
             self._assigned.set()
 

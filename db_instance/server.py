@@ -4,14 +4,9 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from clients.capacity import capacity_from
-from clients.instance import INSTANCE, group_from, options_from
-from clients.regions import region_state_from
-from cluster.engine import Database
-from cluster.parameters import Sibling
+from clients.instance import INSTANCE, assignment_from
 from cluster.regions import Progress
 from cluster.writer_group import MemberState
-from db_instance.assignment import Assignment
 from db_instance.engines.engine import (
     AdmitsGateways,
     ChecksTables,
@@ -30,7 +25,6 @@ from proto import regions_pb2
 from runtime.cgroups import usable_cpus
 from runtime.rpc.transport import Handlers
 from volume.errors import InvalidRequest, VolumeBusy
-from volume.ids import VolumeId
 from volume.limits import PAGE_SIZE_BYTES
 from volume.typed_json import as_object
 from volume_client.local.cache import LocalCache
@@ -63,39 +57,12 @@ class InstanceService:
         known_version, wait_s = request.known_version, request.wait_ms / 1000
         request.known_version = request.wait_ms = 0
         if request != self._last_assignment:
-            self._apply_assignment(request)
+            self._instance.take(assignment_from(request))
             self._last_assignment = request
         if request.writer_serves and isinstance(self._instance.current_role, Reader):
             self._instance.current_role.note_writer_serves()
         await self._instance.until_changed(known_version, wait_s)
         return self._report()
-
-    def _apply_assignment(self, request: pb.AttendRequest) -> None:
-        assigned = request.database
-        database = Database(
-            VolumeId(assigned.volume),
-            assigned.owner,
-            assigned.timelines_used,
-            tuple(assigned.before),
-            region_state_from(assigned.standing),
-        )
-        self._instance.take(
-            Assignment(
-                request.term,
-                request.writer,
-                request.writer_address,
-                request.writer_sql,
-                request.alone,
-                request.renews,
-                database,
-                group_from(request.group) if request.HasField("group") else None,
-                options_from(request.options),
-                request.restarts,
-                tuple(Sibling(each.name, each.host) for each in request.sibling),
-                tuple(request.reached_at),
-                capacity_from(request.capacity),
-            )
-        )
 
     async def get_read_point(self, request: pb.GetReadPointRequest) -> pb.ReadPoint:
         role = self._instance.current_role

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from cluster.assignment import Assignment
 from cluster.writer_group import MemberState, majority_of
-from db_instance.assignment import Assignment
 from db_instance.engines.engine import Engine, EngineError, GroupView, MemberEngine
 from db_instance.roles.role import InstanceContext, events
 from db_instance.roles.writer import Writer

@@ -10,7 +10,8 @@ import asyncio
 from typing import Final
 
 from clients.instance import WriterState, ask_writer, request_checkpoint
-from db_instance.assignment import Assignment, Role
+from cluster.assignment import Assignment
+from db_instance.assignment import Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, NotYet, Upstream
 from db_instance.load_skipping import SKIP_S_MAX, LoadSkipping, WriterRate
 from db_instance.local_overlay import LocalOverlay

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from clients.access import AccessClient
-from db_instance.assignment import Assignment, Role
+from cluster.assignment import Assignment
+from db_instance.assignment import Role
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import (

@@ -12,8 +12,9 @@ import asyncio
 from functools import partial
 from typing import Any, Final
 
+from cluster.assignment import Assignment
 from cluster.engine import EngineUpgrade, Login
-from db_instance.assignment import Assignment, Role
+from db_instance.assignment import Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
 from db_instance.roles.region import RegionReplication
 from db_instance.roles.role import InstanceContext, InstanceRole, events

@@ -1,0 +1,38 @@
+"""The role and configuration that the control plane assigns to an instance."""
+
+from dataclasses import dataclass
+
+from cluster.capacity import NO_CAPACITY, Capacity
+from cluster.engine import NO_DATABASE, Database
+from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.writer_group import GroupAssignment
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    """The desired state of an instance. It names the cluster's writer; every other instance is a reader."""
+
+    term: int = 0
+    """The writer term. It increases with each new writer."""
+    writer: str = ""
+    """The name of the writer; empty before the first assignment."""
+    writer_address: str = ""
+    """The writer's RPC address."""
+    writer_sql: str = ""
+    """Where the writer's engine listens."""
+    alone: bool = False
+    """True if no engine of an older writer is running any more. The new writer then need not wait for the old lease
+    to expire."""
+    renews: str = ""
+    """The reader whose turn it is to restart on a new read snapshot."""
+    database: Database = NO_DATABASE
+    group: GroupAssignment | None = None
+    """Set in a multi-writer cluster. `writer` is then the instance itself."""
+    parameters: ClusterParameters = NO_OPTIONS
+    restarts: int = 0
+    """A counter. The engine restarts when it increases."""
+    siblings: tuple[Sibling, ...] = ()
+    reached_at: tuple[str, ...] = ()
+    capacity: Capacity = NO_CAPACITY
+    writer_serves: bool = False
+    """The writer serves clients, so readers must receive its changes."""
