@@ -1,4 +1,6 @@
-"""`python -m tests.simulation --seed N`: one run again, with its trace; `--forever`: new seeds until stopped."""
+"""Runs the main simulation: `--seed N` replays one seed with its trace, and `--forever` runs new seeds until
+stopped.
+"""
 
 import argparse
 import multiprocessing
@@ -38,7 +40,10 @@ def _new_seeds() -> Iterator[int]:
 
 
 def _many(seeds: Iterator[int], seconds: float) -> int:
-    """On every core, each process for a few seeds only: what a killed writer's greenlets held is never freed."""
+    """Run seeds on every core.
+
+    Each worker runs only a few, because the greenlets of killed writers leak memory.
+    """
     started = time.perf_counter()
     failed = count = 0
     context = multiprocessing.get_context("spawn")

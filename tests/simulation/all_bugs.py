@@ -1,4 +1,4 @@
-"""`make sim-bugs`: hunts the deliberate bugs of all simulations."""
+"""`make sim-bugs`: checks that the simulations detect all injected bugs."""
 
 import sys
 from typing import Final
@@ -12,7 +12,7 @@ ALL_BUGS: Final = {
     **dict.fromkeys(failover_bugs.FAILOVER_BUGS, failover_bugs.simulate),
     **dict.fromkeys(archive_bugs.ARCHIVE_BUGS, archive_bugs.simulate),
 }
-"""Each with the simulation that must find it."""
+"""Each bug, with the simulation that must detect it."""
 
 if __name__ == "__main__":
     sys.exit(hunt_all(ALL_BUGS, "python -m tests.simulation.all_bugs"))

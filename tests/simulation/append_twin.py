@@ -22,6 +22,8 @@ _RESERVED: Final = slice(6, 8)
 
 
 class AppendTwin:
+    """The state machine of one run of the append fast path."""
+
     def __init__(
         self,
         writers: Sequence[GrantedWriter],
@@ -50,7 +52,9 @@ class AppendTwin:
         self._sync_times: list[float] = []
 
     def begin(self, message: bytes) -> bool:
-        """False if the first writer's message does not fit the grant. Then there is no run."""
+        """Start the run. Returns False, without starting, if the first writer's message does not fit the
+        grant.
+        """
         if not self._accept(0, message):
             return False
         self._sync()
@@ -81,7 +85,7 @@ class AppendTwin:
                 self.goes_on &= channel.send(acks)
 
     def _accept(self, index: int, message: bytes) -> bool:
-        """Take all frames of an AppendRequest, or none."""
+        """Accept all frames of an AppendRequest, or none."""
         if (head := _REQUEST_HEAD.match(message)) is None:
             return False
         _, _, vdl, read_floor, size = map(number_of, head.groups())
@@ -103,7 +107,7 @@ class AppendTwin:
         return True
 
     def _ordinary_frames(self, index: int, data: bytes) -> list[tuple[FrameHeader, bytes]]:
-        """The frames, if each is sound and continues the chain of a granted segment."""
+        """Return the frames, if each is valid and continues the chain of a granted segment."""
         writer, scls = self._writers[index], dict(self._scls[index])
         try:
             frames = split_frames(data)

@@ -1,4 +1,4 @@
-"""What goes wrong in archives.py besides the faults of forks.py: the object store, and uploaders."""
+"""The faults that backups.py adds to those of forks.py: faults of the object store and of uploaders."""
 
 import asyncio
 from collections.abc import Sequence
@@ -35,7 +35,7 @@ async def second_uploader_comes_or_dies(m: FaultInjector) -> None:
 
 
 async def second_uploader_is_paused(m: FaultInjector) -> None:
-    """It stops within a round."""
+    """The second uploader freezes in the middle of a round."""
     await m.world.stores["main"].until_asked()
     if (process := m.world.second) is not None and not process.paused:
         process.pause()
@@ -53,6 +53,8 @@ async def uploader_dies_at_work(m: FaultInjector) -> None:
 
 
 class BackupFaultInjector(ForkFaultInjector):
+    """The fault injector of the backup simulation."""
+
     def faults(self) -> Sequence[tuple[Fault, float]]:
         return (
             *super().faults(),

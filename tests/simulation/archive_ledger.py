@@ -1,4 +1,4 @@
-"""The judge of archives.py: every commit that a writer has made, and which volume each cluster used at which time."""
+"""The model of backups.py: every commit of every writer, and the volume that each cluster used at each time."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -15,7 +15,7 @@ class Entry:
     lsn: Lsn
     time_us: int
     pages: Mapping[PageNumber, int] = field(repr=False)
-    """All pages after it that are not empty."""
+    """All non-empty pages after this commit."""
     parent: "Entry | None" = field(repr=False)
 
     def history(self) -> Iterator["Entry"]:
@@ -26,13 +26,15 @@ class Entry:
 
 
 class CommitLedger:
+    """The record of all commits, against which restores are checked."""
+
     def __init__(self) -> None:
         self.entries = [Entry(0, VolumeId(1), LSN_ZERO, 0, {}, None)]
         self.durable: dict[VolumeId, Entry] = {}
         """The newest commit that a volume must keep: it was acknowledged, read, or restored."""
         self.origins: dict[VolumeId, Entry] = {}
         self.used: dict[str, list[tuple[int, VolumeId]]] = {}
-        """By cluster: its volumes, and after which time each one counts."""
+        """By cluster: its volumes, each with the time from which the cluster used it."""
 
     def identify(self, what: str, pages: Mapping[PageNumber, int]) -> Entry:
         entry = self.entries[max(pages.values(), default=0)]
@@ -47,7 +49,7 @@ class CommitLedger:
         return found
 
     def note_durable(self, volume: VolumeId, entry: Entry) -> None:
-        """All durable commits of a volume are one history."""
+        """Record a durable commit. All durable commits of a volume must form one history."""
         older, newer = sorted((self.durable.get(volume, entry), entry), key=lambda each: each.number)
         assert older in newer.history(), f"{older} counted as durable, and {newer} does not follow it"
         self.durable[volume] = newer
@@ -56,7 +58,7 @@ class CommitLedger:
         return [volume for since_us, volume in self.used[cluster] if since_us < time_us][-1]
 
     def judge(self, cluster: str, time_us: int, found: Entry) -> None:
-        """A restore to that time has found this commit."""
+        """Check the commit that a restore to this time has produced."""
         volume = self.volume_at(cluster, time_us)
         self.note_durable(volume, found)
         wanted = next(each for each in self.durable[volume].history() if each.time_us <= time_us)

@@ -1,4 +1,4 @@
-"""The cluster of archives.py: a control plane that backs up and restores, a second uploader, and writers of pages."""
+"""The deployment of backups.py: a control plane with backup and restore, a second uploader, and page writers."""
 
 import asyncio
 from collections.abc import Callable
@@ -40,7 +40,7 @@ _COMMITS_PER_GROUP: Final = 70
 
 
 class _MetadataView:
-    """What the second uploader knows: the last state that the control plane had. It changes nothing."""
+    """The second uploader's read-only metadata: the last state that the control plane had."""
 
     key = None
 
@@ -48,7 +48,7 @@ class _MetadataView:
         self._world = world
 
     known = State()
-    """A second uploader begins without a history of the clock."""
+    """A second uploader starts without a clock history."""
 
     async def state(self) -> State:
         return self._world.state
@@ -58,6 +58,8 @@ class _MetadataView:
 
 
 class BackupWorld(UnwatchedWorld):
+    """The simulated deployment of the backup simulation."""
+
     writers: list[PageWriter]  # type: ignore[assignment]
     backups: BackupController
     restores: RestoreController
@@ -70,7 +72,7 @@ class BackupWorld(UnwatchedWorld):
         """The URL of each is "/" and the cluster's name."""
         self.second: Process | None = None
         self.found: dict[str, Entry] = {}
-        """By writer: the commit with which its volume ended when it opened it."""
+        """By writer: the volume's last commit when the writer opened it."""
         self._state = State()
         self.control._segment_size = PAGES_PER_GROUP * PAGE_SIZE_BYTES
         self.control.start_more = self._start_backups
@@ -101,7 +103,8 @@ class BackupWorld(UnwatchedWorld):
         self.forks = Forks(metadata, rpc_clients, volumes)
         self.backups = BackupController(metadata, rpc_clients, host, self._keyring(), clock, self.rng, PACE)
         volumes.windows.archived_up_to = self.backups.floor
-        # Only the nodes of a restore meet faults of the store: a restore that cannot write its hold may fail.
+        # Only the nodes of a restore see faults of the store, because a restore may fail if it cannot write
+        # its retention lock.
         calm = Keyring(None, lambda access: SimObjects(self.rng, self.stores[access.url[1:]].stored))
         self.restores = RestoreController(
             metadata, rpc_clients, observer, calm, clock, self.rng, make_cluster
@@ -130,7 +133,7 @@ class BackupWorld(UnwatchedWorld):
             await process.kill()
 
     def read_often(self, writer: object) -> None:
-        """Nothing: a writer of pages has no engine."""
+        """Do nothing, because a page writer has no engine."""
 
     async def start_writer(self, cluster: str = "main") -> PageWriter:  # type: ignore[override]
         self.openings += 1
@@ -164,7 +167,7 @@ class BackupWorld(UnwatchedWorld):
         writer.instance.state = "fenced"
 
     async def _open(self, writer: PageWriter) -> Volume | None:
-        """Open the volume, and read all of it. None: another writer was quicker."""
+        """Open the volume and read all of it. Returns None if another writer was faster."""
         host, volume = self.network.host(writer.name, writer.process), None
         client = VolumeControl(host, control.ADDRESS, writer.name, writer.past.name)
         while volume is None or not volume.fenced.done():

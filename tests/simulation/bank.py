@@ -1,8 +1,8 @@
-"""The workload and its ledger: what was asked, and what its client was told.
+"""The bank workload, and its ledger of what each client requested and was told.
 
-Transfers between accounts and inserts of padding, a row each in `ledger`. A transaction is refused
-(rolled back, or never committed: it must not be there), acknowledged (it must be there, for ever), or in
-doubt (there or not, but decided once and for all, and never by half).
+Transactions transfer money between accounts and insert padding, and each adds a row to `ledger`. A
+transaction is refused (rolled back or never committed: it must be absent), acknowledged (it must be present
+for ever), or in doubt (either outcome is allowed, but it is final and atomic).
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from tests.simulation.sqlite_engine import EngineGone, Session
 from volume.errors import VolumeError
 
 EXPECTED: Final = (EngineGone, VolumeError, apsw.BusyError, apsw.InterruptError)
-"""What a client may meet while something is wrong."""
+"""The errors that a client may get during a fault."""
 
 DATABASE: Final = "/bank"
 ACCOUNTS: Final = 12
@@ -45,21 +45,23 @@ _UPDATE_MANY: Final = "UPDATE ledger SET padding = ? WHERE id > (SELECT max(id) 
 
 @dataclass(slots=True)
 class Ledger:
+    """The expected outcome of every transaction."""
+
     refused: set[int] = field(default_factory=set)
     in_doubt: set[int] = field(default_factory=set)
     acknowledged: set[int] = field(default_factory=set)
     decided: set[int] = field(default_factory=set)
-    """In doubt, and since seen by a reader: it may not go again."""
+    """In doubt, and then seen by a reader: it must not disappear."""
     gone: set[int] = field(default_factory=set)
-    """In doubt, and not there after a later writer took over: it may not come back."""
+    """In doubt, and absent after a later writer took over: it must not reappear."""
     asked: int = 0
 
     def owed(self) -> set[int]:
-        """What a reader who begins now, at the newest writer, must see."""
+        """Return the transactions that a reader must see if it starts now at the newest writer."""
         return self.acknowledged | self.decided
 
     def judge(self, seen: set[int], owed: set[int]) -> None:
-        """Compare with the rows that a reader saw who was owed so much when it began."""
+        """Check the rows that a reader saw, given those that it was required to see when it started."""
         lost = owed - seen
         assert not lost, f"acknowledged and not there: {sorted(lost)}"
         ghosts = seen & (self.refused | self.gone)
@@ -69,27 +71,31 @@ class Ledger:
         self.decided |= seen & self.in_doubt
 
     def settle(self, seen: set[int], before: set[int]) -> None:
-        """A new writer has taken over: what was in doubt `before` and is not there never will be."""
+        """Record that a new writer has taken over: a transaction that was in doubt `before` and is absent
+        stays absent.
+        """
         self.gone |= before - seen - self.acknowledged
 
 
 class Bank:
+    """The clients of the bank workload."""
+
     def __init__(self, rng: random.Random, ledger: Ledger, padding_max: int) -> None:
         self._rng = rng
         self._ledger = ledger
         self._padding_max = padding_max
         self._rate = rng.choice([3.0, 10.0])
-        """Transactions a second that each client asks for."""
+        """Transactions per second of each client."""
         self.large_next = False
-        """The next transaction is to change many pages, as a bulk load does."""
+        """Whether the next transaction changes many pages, as a bulk load does."""
         self.closed = False
-        """Nobody begins anything more."""
+        """Whether clients have stopped starting transactions."""
         self.reads = 0
         self.cancelled = 0
         self.on_acknowledged: Callable[[Instance], None] = lambda _instance: None
 
     async def set_up(self, instance: Instance) -> None:
-        """Create the tables. Raises what `EXPECTED` names."""
+        """Create the tables. Raises the errors in `EXPECTED`."""
         async with instance.session(DATABASE) as session:
             await session.run("BEGIN IMMEDIATE")
             for statement in _CREATE:
@@ -97,7 +103,7 @@ class Bank:
             await session.run("COMMIT")
 
     async def client(self, instance: Instance) -> None:
-        """One client: a transaction after the other, whatever comes."""
+        """Run one client, which issues transactions one after another despite errors."""
         while not self.closed:
             await asyncio.sleep(self._rng.expovariate(self._rate))
             try:
@@ -131,7 +137,7 @@ class Bank:
             ledger.in_doubt.add(number)
             try:
                 await session.run("COMMIT")
-            except apsw.BusyError:  # readers stay too long: SQLite has changed nothing yet
+            except apsw.BusyError:  # readers hold their lock too long; SQLite has changed nothing yet
                 ledger.in_doubt.discard(number)
                 ledger.refused.add(number)
                 raise
@@ -153,14 +159,16 @@ class Bank:
         await session.run("INSERT INTO ledger VALUES (?, ?, ?, ?, ?)", row)
 
     async def _take_back(self, session: Session) -> None:
-        """Rows that nobody ever sees, though pages of them have left SQLite's cache, and the file has grown."""
+        """Insert rows and roll them back, after their pages have left SQLite's cache and the file has grown."""
         await session.run("SAVEPOINT before")
         await session.run(_INSERT_MANY, (self._rng.randbytes(400),))
         await session.run("ROLLBACK TO before")
 
     async def _cancel(self, session: Session) -> None:
-        """A statement is cancelled somewhere in its middle, and the transaction goes on from before it. If SQLite has
-        undone all of it, that raises on."""
+        """Cancel a statement halfway, and continue the transaction.
+
+        The error propagates if SQLite has rolled back the whole transaction.
+        """
         await session.run("SAVEPOINT cancelled")
         interrupt = session.interrupt_after(self._rng.choice([0.0, 0.0005, 0.005, 0.05]))
         try:
@@ -175,7 +183,7 @@ class Bank:
         await session.run("ROLLBACK TO cancelled")
 
     async def reader(self, instance: Instance, rate: float = 4.0) -> None:
-        """Snapshots: whole transactions only, and the same at each look."""
+        """Run a reader, which checks that each snapshot has only whole transactions and is repeatable."""
         while not self.closed:
             await asyncio.sleep(self._rng.expovariate(rate))
             try:
@@ -185,7 +193,7 @@ class Bank:
                 continue
 
     async def _snapshot(self, instance: Instance) -> None:
-        owed = self._ledger.owed()  # also at a writer that another one has replaced: its lease is over then
+        owed = self._ledger.owed()  # also at a writer that was replaced, because its lease has expired then
         async with instance.session(DATABASE) as session:
             await session.run("BEGIN")
             seen = await self.look(session)
@@ -195,7 +203,7 @@ class Bank:
         self._ledger.judge(seen, owed)
 
     async def look(self, session: Session) -> set[int]:
-        """The transactions that are there, each of which must be whole. Inside a transaction."""
+        """Return the visible transactions, and check that each is whole. Call this inside a transaction."""
         balances = dict(await session.run("SELECT id, balance FROM account"))
         rows = await session.run("SELECT id, source, target, amount FROM ledger")
         if not balances:

@@ -1,4 +1,4 @@
-"""The command line of a simulation that has a module of its own: one seed with its trace, or many."""
+"""The command line of the additional simulations: one seed with its trace, or a range of seeds."""
 
 import argparse
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def main(simulate: Callable[..., Any], module: str, description: str | None) -> int:
-    """Returns the exit status."""
+    """Run the command line, and return the exit status."""
     parser = argparse.ArgumentParser(prog=f"python -m tests.simulation.{module}", description=description)
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--seed", type=int, help="this one, with all that happens")

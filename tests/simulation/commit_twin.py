@@ -25,7 +25,7 @@ from volume.redo_record import COMMIT_STAMP, FLAG_CPL, FLAG_WHOLE_PAGE, RedoReco
 from volume_client.writing.fast_log import LogReport
 
 _ACKNOWLEDGEMENT: Final = re.compile(rb"\x0a([\x01-\x0a])%b\x12([\x01-\x0a])%b" % (VARINT, VARINT))
-"""An AppendReply with one group and one SCL, each behind its size."""
+"""An AppendReply with one group and one SCL, each after its size."""
 
 _WHOLE_ONE_IN: Final = 256
 _INODE_SIZE_AT: Final = 56
@@ -37,18 +37,20 @@ _LAST_MATCH_START: Final = PAGE - 16
 
 
 class Outcome(IntEnum):
+    """The result of one request on the fast path."""
+
     REFUSED = 0
     DONE = 1
     DONE_AND_STOP = 2
 
 
 def fuse_request(operation: int, unique: int, ino: int, body: bytes = b"") -> bytes:
-    """A request as the kernel sends it."""
+    """Encode a request as the kernel sends it."""
     return struct.pack("<IIQQ16x", HEADER_BYTES + len(body), operation, unique, ino) + body
 
 
 def _length(length: int) -> bytes:
-    """The rest of an lz4 length that does not fit its four bits."""
+    """Encode the part of an lz4 length that does not fit its four bits."""
     return b"" if length < 15 else b"\xff" * ((length - 15) // 255) + bytes([(length - 15) % 255])
 
 
@@ -59,8 +61,10 @@ def _sequence(literals: bytes, distance: int = 0, match: int = 0) -> bytes:
 
 
 def _pack_change(before: bytes | None, after: bytes) -> tuple[bytes, bool]:
-    """An lz4 block: an unchanged beginning, new bytes, and an end that is unchanged or zeros. The parts are whole words
-    of 8 bytes. Also returns whether the block does without `before`."""
+    """Encode a change as an lz4 block: an unchanged start, new bytes, and an end that is unchanged or zeros.
+
+    The parts are whole 8-byte words. Also returns whether the block is independent of `before`.
+    """
     start, same_from, zeros_from = 0, PAGE, -(-len(after.rstrip(b"\0")) // 8) * 8
     if before is not None and zeros_from:
         bits = int.from_bytes(before, "little") ^ int.from_bytes(after, "little")
@@ -82,12 +86,14 @@ def _with_number(data: bytes, at: int, number: int) -> bytes:
 
 @dataclass(slots=True)
 class _Page:
+    """One page of a window, in its committed and its written state."""
+
     number: int
     lsn: int = 0
     committed: bytes | None = None
     written: bytes | None = None
     has_changed: bool = False
-    """By a commit of this run."""
+    """Whether a commit of this run has changed it."""
 
 
 class _Window:
@@ -148,12 +154,14 @@ class _Window:
         return self.pages[(offset - self._granted.offset) // PAGE]
 
     def _content(self, offset: int) -> bytes | None:
-        """The page around this byte, as programs see it; None if it is unknown."""
+        """Return the page that contains this byte, as programs see it, or None if it is unknown."""
         page = self._page(offset)
         return page.written or page.committed or (ZERO_PAGE if offset // PAGE * PAGE >= self.size else None)
 
 
 class CommitTwin:
+    """The state machine of one run of the commit fast path."""
+
     def __init__(
         self,
         grant: CommitGrant,
@@ -193,7 +201,7 @@ class CommitTwin:
         return None if self._awaited() is None else self._sent_s + self._grant.log.hedge_s
 
     def on_request(self, request: bytes) -> bool:
-        """False if the general path must serve it."""
+        """Serve a request. Returns False if the general path must serve it."""
         outcome = self._serve(request)
         self.goes_on = outcome == Outcome.DONE
         if self.goes_on and self._awaited() is None:
@@ -317,7 +325,7 @@ class CommitTwin:
         return len(self._commit_times) < len(self._frames)
 
     def _awaited(self) -> int | None:
-        """The last node that has not acknowledged the commit under way."""
+        """Return the last node that has not acknowledged the pending commit."""
         behind = [index for index, scl in enumerate(self._scls) if scl < self.last_lsn]
         return behind[-1] if behind and self._is_waiting() else None
 

@@ -1,8 +1,8 @@
-"""An ignorant judge: knows nothing of writers and segments, looks at what lies on six disks.
+"""A black-box durability checker, which knows nothing of writers or segments and inspects only the disks.
 
-Every frame that a sync makes durable passes here, and layers are read when a record seems to be missing
-(a segment may have been given them whole by a peer). What a client was told is then a sentence that can
-be checked: each LSN up to its commit is on four disks, and wherever it is, it is the same record.
+It sees every frame that a sync makes durable. It reads layers when a record seems to be missing, because a
+segment may have copied them whole from a peer. So it can check each acknowledgement: every LSN up to the
+commit is on four disks, and is the same record on all of them.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -20,9 +20,11 @@ from volume.redo_record import COMMIT_STAMP, FLAG_WHOLE_PAGE, RedoRecord, encode
 
 
 class DiskWatch:
+    """The record of which LSNs are durable on which disks."""
+
     def __init__(self, key: Key | None = None) -> None:
         self.bulk_files: set[tuple[str, str]] = set()
-        """Those that were synced, each with its node."""
+        """The bulk files that were synced, each with its node."""
         self._key = key
         self._disks: dict[str, SimDisk] = {}
         self._holders: dict[Lsn, set[str]] = {}
@@ -30,10 +32,10 @@ class DiskWatch:
         self._digest: dict[Lsn, int] = {}
         self._group: dict[Lsn, GroupId] = {}
         self._frames: dict[bytes, list[Lsn]] = {}
-        """What is in each frame that was seen: it is on six disks, and looked into once."""
+        """The content of each frame seen so far. A frame is on six disks, but is decoded only once."""
 
     def look(self, node: str, disk: SimDisk) -> None:
-        """The node's disk from now on; what survived the last power cut is on it as well."""
+        """Watch the node's disk from now on, including what survived the last power cut."""
 
         def on_durable(path: str, data: bytes) -> None:
             if ".bulk." in path:
@@ -59,7 +61,7 @@ class DiskWatch:
             self._holders[lsn].add(node)
 
     def _note(self, node: str, group: GroupId, record: RedoRecord) -> None:
-        # A node may keep the whole page instead of the change: what comes of it is the same.
+        # A node may store the whole page instead of the change; the result is the same.
         stamp = record.payload[: COMMIT_STAMP.size] if record.is_cpl else b""
         same = record._replace(flags=record.flags & ~FLAG_WHOLE_PAGE, payload=stamp)
         lsn, digest = record.lsn, checksum(encode_record(same))
@@ -69,8 +71,9 @@ class DiskWatch:
         assert known == digest, f"two records carry lsn {lsn}; the second is on {node}'s disk"
 
     def missing(self, after: Lsn, up_to: Lsn, members: Mapping[GroupId, set[str]]) -> list[tuple[Lsn, int]]:
-        """The LSNs in (after, up_to] on the disks of fewer than four members of their group, with how many have
-        them. Of a group whose members are not known every disk counts."""
+        """Return the LSNs in (after, up_to] that fewer than four members of their group have on disk, each
+        with its count. If a group's members are unknown, every disk counts.
+        """
         if self._too_few(after, up_to, members):
             for node, disk in self._disks.items():
                 self._read_layers(node, disk.durable_copy())
@@ -79,7 +82,7 @@ class DiskWatch:
     def too_few_of_what_counts(
         self, up_to: Lsn, counts: Callable[[Lsn], bool], members: Mapping[GroupId, set[str]]
     ) -> list[tuple[Lsn, int]]:
-        """Of the records that any disk has ever had, those that count and are on fewer than four members'."""
+        """Return the valid records that some disk has had, but fewer than four members' disks."""
 
         def found() -> list[tuple[Lsn, int]]:
             known = [
@@ -95,7 +98,7 @@ class DiskWatch:
         return found()
 
     def lacking(self, node: str, group: GroupId, up_to: Lsn, counts: Callable[[Lsn], bool]) -> list[Lsn]:
-        """The group's records up to an LSN that count, and that have never been on this node's disk."""
+        """Return the group's valid records up to an LSN that have never been on this node's disk."""
 
         def found() -> list[Lsn]:
             return [
@@ -128,7 +131,7 @@ class DiskWatch:
             try:
                 self._read_layer(node, group, LayerReader(files.open(path), path))
             except VolumeError:
-                continue  # one that is still being written
+                continue  # it is still being written
 
     def _read_layer(self, node: str, group: GroupId, reader: LayerReader) -> None:
         if reader.kind == KIND_DELTA:
@@ -136,7 +139,7 @@ class DiskWatch:
                 for record in iter_records(reader.blob(entry)):
                     self._note(node, group, record)
             return
-        # An image holds what all records of its range came to.
+        # An image contains the result of all records in its range.
         for lsn, owner in self._group.items():
             if owner == group and reader.lsn_from < lsn <= reader.lsn_to:
                 self._holders[lsn].add(node)

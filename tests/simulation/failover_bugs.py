@@ -1,4 +1,4 @@
-"""As bugs.py, for the simulation of instances that compete: each bug below is put into the real code, and a seed must find it.
+"""The injected bugs that the failover simulation must detect (see bugs.py).
 
 python -m tests.simulation.failover_bugs [--only NAME] [--seeds 40]
 """
@@ -22,14 +22,14 @@ def a_new_writer_does_not_wait_for_the_old_one() -> None:
 
 
 def told_to_be_alone_too_early() -> None:
-    """The control plane takes an instance that does not answer for one that is dead."""
+    """The control plane treats an unresponsive instance as dead."""
     from control_plane.failover.instance_health import InstanceHealth
 
     InstanceHealth.may_write = lambda self, id, term: False  # type: ignore[method-assign]
 
 
 def two_writers() -> None:
-    """Storage takes commits of every epoch, and a writer that lost its place has a lease for ever."""
+    """Storage accepts commits of every epoch, and a replaced writer's lease never expires."""
     from storage_node.segment.chain import Chain
     from volume_client.volume import Volume
 
@@ -47,7 +47,7 @@ def the_old_volume_keeps_its_writer_after_a_backtrack() -> None:
 
 
 def a_writer_stays_on_the_volume_that_was_left() -> None:
-    """After a backtrack it goes on as if nothing had happened."""
+    """After a backtrack, the writer continues on the old volume."""
     from db_instance.roles.writer import Writer
 
     def accept(self: Any, assignment: Any) -> bool:
@@ -57,7 +57,7 @@ def a_writer_stays_on_the_volume_that_was_left() -> None:
 
 
 def timelines_used_again() -> None:
-    """After a backtrack the writer goes on with the numbers of timelines that readers know from before."""
+    """After a backtrack, the writer reuses timeline numbers that readers already know."""
     from control_plane.state.state import State
 
     database = State.database

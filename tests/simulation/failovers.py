@@ -1,11 +1,12 @@
-"""Instances that compete: one writes, the others read, and the control plane decides who, amid faults and backtracks.
+"""The failover simulation: one instance writes, the others read, and the control plane chooses the writer,
+under faults and backtracks.
 
-Goal: no acknowledged change is lost by a failover, no client hears a writer whose place was taken, and nobody ever follows
-a wrong history. Once the faults are over, all instances serve and show the same.
+Goal: no failover loses an acknowledged change, no replaced writer responds to a client, and no instance
+follows a wrong history. After the faults, all instances serve the same data.
 
-Method: the real db instances (writer and reader, with views, pins and private layers), control plane and storage nodes on
-the machines of simulation.py. In the place of PostgreSQL a server that knows a list of numbers (log_server.py). A model
-keeps the history of every volume (lineage.py).
+Method: the real instances (writer and reader, with read snapshots, pins and local overlays), control plane
+and storage nodes run on the machines of simulation.py. A server that stores a list of numbers (log_server.py)
+replaces PostgreSQL. A model keeps the history of every volume (lineage.py).
 
     python -m tests.simulation.failovers --seeds 1-50
 """
@@ -55,7 +56,7 @@ from volume_client.local.cache import CacheState, LocalCache
 SECONDS: Final = 12.0
 _QUIET_S: Final = 120.0
 _LEASE_S: Final = 2.0
-"""As in a real cluster, another instance can be ready to write while the old lease still lasts."""
+"""As in a real cluster, another instance can be ready to write before the old lease has expired."""
 
 _INSTANCES: Final = {"i1": "az1", "i2": "az2", "i3": "az3"}
 _PREFIX: Final = "/sixfold.control.Control/"
@@ -63,7 +64,7 @@ _PREFIX: Final = "/sixfold.control.Control/"
 
 @dataclass(slots=True, eq=False)
 class Machine:
-    """A db instance's machine: its folder outlives its processes."""
+    """An instance's machine. Its directory survives its processes."""
 
     name: str
     az: str
@@ -76,8 +77,10 @@ class Machine:
 
 
 class FailoverWorld(UnwatchedWorld):
+    """The simulated deployment of the failover simulation."""
+
     writers: list[Machine]  # type: ignore[assignment]
-    """The instances that run, whatever their role is."""
+    """The running instances, in any role."""
 
     def __init__(self, seed: int, trace: Trace) -> None:
         super().__init__(seed, trace)
@@ -110,7 +113,7 @@ class FailoverWorld(UnwatchedWorld):
     # Instances
 
     async def start_writer(self) -> Machine:  # type: ignore[override]
-        """Start the first instance that does not run."""
+        """Start the first instance that is not running."""
         machine = next(each for each in self.machines if each not in self.writers)
         self.openings += 1
         machine.folder.mkdir(exist_ok=True)
@@ -121,7 +124,7 @@ class FailoverWorld(UnwatchedWorld):
         return machine
 
     async def _live(self, machine: Machine) -> None:
-        """As db_instance/__main__.py does it."""
+        """Run an instance as db_instance/__main__.py does."""
         config = InstanceConfig(
             id=machine.name,
             az=machine.az,
@@ -148,7 +151,10 @@ class FailoverWorld(UnwatchedWorld):
         await machine.instance.run(asyncio.Event())
 
     async def _watch_cache(self, machine: Machine, cache: LocalCache) -> None:
-        """Once for each mount. The server itself has read its few pages before the cache is ready."""
+        """Check the cache once for each mount.
+
+        The server itself has read its few pages before the cache is ready.
+        """
         judged = None
         while True:
             await asyncio.sleep(0.3)
@@ -161,7 +167,7 @@ class FailoverWorld(UnwatchedWorld):
                         await compare_with_storage(cache, store)
 
     async def stop_writer(self, machine: Machine) -> None:  # type: ignore[override]
-        """kill -9 of the instance; the watchdog ends its server."""
+        """Kill the instance, as with SIGKILL. The watchdog then kills its server."""
         if machine not in self.writers:
             return
         self.writers.remove(machine)
@@ -173,7 +179,7 @@ class FailoverWorld(UnwatchedWorld):
     # Clients
 
     async def use(self) -> None:
-        """Append and read, at any instance that lets clients in."""
+        """Append and read, at any instance that accepts connections."""
         while not self.closed:
             await asyncio.sleep(self.rng.expovariate(8.0))
             server = self.site.servers.get(self.rng.choice(self.machines).port)
@@ -182,7 +188,7 @@ class FailoverWorld(UnwatchedWorld):
                     await self.ask(server)
 
     async def ask(self, server: LogServer) -> None:
-        """One question or change. Raises ServerGone."""
+        """Send one read or one append. Raises ServerGone."""
         past = await self._past_of(server.volume)
         was_left = past.is_left
         if not server.writes:
@@ -204,7 +210,10 @@ class FailoverWorld(UnwatchedWorld):
         self.acknowledged += 1
 
     async def _past_of(self, id: VolumeId) -> Past:
-        """Its metadata tell where it was forked, once the control plane runs. Raises ServerGone for a deleted one."""
+        """Return a volume's history, with its fork point from the metadata once the control plane runs.
+
+        Raises ServerGone for a deleted volume.
+        """
         while id not in self.lineage.pasts:
             if not await self._note_volumes():
                 await asyncio.sleep(0.05)
@@ -213,13 +222,15 @@ class FailoverWorld(UnwatchedWorld):
         return self.lineage.pasts[id]
 
     async def watch_volumes(self) -> None:
-        """Note where each volume was forked while its source is there: it may be deleted before any client asks."""
+        """Record each volume's fork point while its source exists, which may be deleted before any client
+        asks.
+        """
         while not self.closed:
             await self._note_volumes()
             await asyncio.sleep(0.1)
 
     async def _note_volumes(self) -> bool:
-        """False if the control plane is down."""
+        """Returns False if the control plane is down."""
         if self.control.process is None or self.control._metadata is None:
             return False
         pasts = self.lineage.pasts
@@ -243,10 +254,10 @@ class FailoverWorld(UnwatchedWorld):
             return False
         return True
 
-    # The end
+    # Final checks
 
     async def judge_at_rest(self) -> None:
-        """All instances serve the volume that is the cluster's now, and show what the writer has."""
+        """Check that all instances serve the cluster's current volume, and show the writer's data."""
         while not await self._agree():
             while len(self.writers) < len(self.machines):
                 await self.start_writer()
@@ -278,14 +289,16 @@ async def instance_dies(m: "FailoverFaultInjector") -> None:
 
 
 async def server_dies(m: "FailoverFaultInjector") -> None:
-    """And not its instance."""
+    """The server dies, but its instance survives."""
     if servers := list(m.world.site.servers.values()):
         m.rng.choice(servers).kill()
 
 
 async def instance_is_cut_off(m: "FailoverFaultInjector") -> None:
-    """From all, or only from the control plane or from storage. If it is the writer and storage does not hear it, another
-    one takes its place while it lives."""
+    """Partition an instance from everything, from the control plane, or from storage.
+
+    A writer that storage cannot hear is replaced while it still runs.
+    """
     name = m.some_instance()
     others = [other for other in m.hosts() if other != name]
     m.cut_off(name, m.rng.choice([others, ["control"], list(m.world.zones)]))
@@ -294,7 +307,10 @@ async def instance_is_cut_off(m: "FailoverFaultInjector") -> None:
 
 
 async def writer_loses_its_connections(m: "FailoverFaultInjector") -> None:
-    """A firewall begins to refuse it, but not its clients. So it is replaced while its lease still lasts."""
+    """A firewall rejects the writer's connections, but not its clients.
+
+    So it is replaced before its lease expires.
+    """
     writers = [server.process.name for server in m.world.site.servers.values() if server.writes]
     if writers:
         m.cut_off(writers[0], [*m.world.zones, "control"])
@@ -308,14 +324,16 @@ async def operator_fails_over(m: "FailoverFaultInjector") -> None:
 
 
 async def operator_backtracks(m: "FailoverFaultInjector") -> None:
-    """By a moment, back or forward to where the cluster was before."""
+    """Backtrack by a short time, backwards or forwards to an earlier state of the cluster."""
     time_s = SimClock().now() - m.rng.choice([0.0, m.rng.uniform(0.0, 0.5), m.rng.uniform(0.0, 4.0)])
     request = control_pb2.BacktrackRequest(time_us=int(1e6 * time_s))
     m.world.backtracked += await m.world.ask_control("Backtrack", request, 25.0)
 
 
 async def operator_backtracks_while_one_hears_nothing(m: "FailoverFaultInjector") -> None:
-    """An instance does not learn that its cluster has another volume now. It can ask everybody else."""
+    """An instance does not learn that its cluster has a new volume, although it can reach all other
+    processes.
+    """
     name = m.some_instance()
     m.cut_off(name, ["control"])
     await operator_backtracks(m)
@@ -324,13 +342,15 @@ async def operator_backtracks_while_one_hears_nothing(m: "FailoverFaultInjector"
 
 
 class FailoverFaultInjector(FaultInjector):
+    """The fault injector of the failover simulation."""
+
     world: FailoverWorld
 
     def faults(self) -> Sequence[tuple[Fault, float]]:
         return _FAULTS
 
     def some_instance(self) -> str:
-        """The writer as often as not."""
+        """Return a random instance, which is the writer half of the time."""
         writers = [server.process.name for server in self.world.site.servers.values() if server.writes]
         names = [machine.name for machine in self.world.machines]
         return self.rng.choice(writers if writers and self.rng.random() < 0.5 else names)
@@ -363,6 +383,8 @@ _FAULTS: Final[Sequence[tuple[Any, float]]] = (
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
+    """The statistics of one run."""
+
     seed: int
     digest: str
     faults: int
@@ -373,7 +395,7 @@ class Outcome:
 
 
 def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
-    """Live through one seed. Raises AssertionError, with the seed in its message."""
+    """Run one seed. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     try:

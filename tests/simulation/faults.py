@@ -1,8 +1,8 @@
-"""What goes wrong, by dice: machines, processes, disks, the network, and writers that replace each other.
+"""Random faults of machines, processes, disks and the network, and writers that replace each other.
 
-Each fault is a short story with an end: what it breaks it mends after a while, unless `repair_all` is
-quicker. Nothing here asks whether the cluster can stand it: without a quorum nothing is acknowledged, and
-that is all right; what was acknowledged must still be there.
+Each fault is a short scenario that repairs its damage after a while, unless `repair_all` does so first.
+Faults may exceed what the cluster tolerates: without a quorum nothing is acknowledged, which is correct, but
+acknowledged data must survive.
 """
 
 import asyncio
@@ -20,13 +20,15 @@ from volume.quorum import COPIES, READ_QUORUM
 
 Fault = Callable[["FaultInjector"], Awaitable[None]]
 _PAUSES_S: Final = (0.3, 0.8)
-"""Some runs have many faults at a time, and others leave the cluster time to work between them."""
+"""Some runs have many concurrent faults, and others give the cluster time to work between them."""
 
 _VOLUME: Final = VolumeId(1)
 _MANY_RECORDS: Final = 8
 
 
 class FaultInjector:
+    """The scheduler of random faults."""
+
     def __init__(self, world: World) -> None:
         self.world = world
         self.rng = world.rng
@@ -36,7 +38,7 @@ class FaultInjector:
         self._stories: dict[asyncio.Task[None], None] = {}
 
     async def run(self, seconds: float) -> None:
-        """Faults one after the other, some at the same time, for so long."""
+        """Inject faults for this long, some of them concurrently."""
         end = asyncio.get_running_loop().time() + seconds
         faults, weights = zip(*self.faults(), strict=True)
         while asyncio.get_running_loop().time() < end:
@@ -55,11 +57,11 @@ class FaultInjector:
             await asyncio.sleep(self.rng.uniform(0.0, 0.03))
 
     def faults(self) -> "Sequence[tuple[Fault, float]]":
-        """Those there are, with how often each is tried."""
+        """Return the available faults with their weights."""
         return FAULTS
 
     async def repair_all(self) -> None:
-        """The end of all faults: everything runs, and nothing stands in its way."""
+        """End all faults: restart every process, and repair the disks and the network."""
         for story in self._stories:
             story.cancel()
         if self._stories:
@@ -157,14 +159,14 @@ async def writer_dies(m: FaultInjector) -> None:
 
 
 async def engine_dies(m: FaultInjector) -> None:
-    """And nothing else: the next one goes on with what the file system has in memory."""
+    """Only the engine dies. The next one continues with what the file system has in memory."""
     for writer in m.world.writers:
         writer.process.end_run()
         await writer.instance.kill_engine()
 
 
 async def writer_stops_cleanly(m: FaultInjector) -> None:
-    """All that was written is durable then, also what nobody has synced."""
+    """After a clean stop all written data is durable, even data that was never synced."""
     if len(m.world.writers) != 1:
         return
     await m.world.stop_cleanly(m.world.writers[0])
@@ -173,7 +175,7 @@ async def writer_stops_cleanly(m: FaultInjector) -> None:
 
 
 async def writer_is_replaced_while_it_lives(m: FaultInjector) -> None:
-    """Perhaps it hears nothing of that, and its clients go on to ask for what it has in memory."""
+    """The old writer may not notice, and its clients continue to query what it has in memory."""
     if len(m.world.writers) == 1 and m.rng.random() < 0.7:
         _cut_off(m, m.world.writers[0].name)
         m.world.read_often(m.world.writers[0])
@@ -186,7 +188,10 @@ async def writer_is_replaced_while_it_lives(m: FaultInjector) -> None:
 
 
 async def writer_dies_half_heard(m: FaultInjector) -> None:
-    """What it wrote last is on one node, or two, and they go down with it: the next one cannot know."""
+    """The writer's last log reaches only one or two nodes, which die with it.
+
+    The next writer cannot know about it.
+    """
     if not m.world.writers:
         return
     writer = m.world.writers[-1]
@@ -210,7 +215,10 @@ async def writer_dies_half_heard(m: FaultInjector) -> None:
 
 
 async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
-    """A part of its log is sent, and perhaps in layers already; some nodes may go with it, or have heard nothing."""
+    """A part of the commit's log is sent, and may already be in layers.
+
+    Some nodes may die too, or have received nothing.
+    """
     if len(m.world.writers) != 1:
         return
     (writer,) = m.world.writers
@@ -235,9 +243,11 @@ async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
 
 
 async def last_log_is_torn(m: FaultInjector) -> None:
-    """The writer dies in the middle of large commits, and only one node has heard of them. Its power is cut, and its
-    disk has written a part: the beginning, or the end without the beginning. Recovery must stop at the gap, and take
-    no commit by half."""
+    """The writer dies during large commits that only one node has received.
+
+    That node loses power, and its disk keeps a part: the start, or the end without the start. Recovery must
+    stop at the gap, and keep no partial commit.
+    """
     if len(m.world.writers) != 1:
         return
     (writer,), name = m.world.writers, m.some_node()
@@ -275,7 +285,10 @@ def _is_amid_a_large_commit(writer: Writer) -> bool:
 
 
 async def nodes_die_amid_an_opening(m: FaultInjector) -> None:
-    """While a second writer opens and the first one goes on: what they promised is all that they know."""
+    """Nodes die while a second writer opens the volume and the first continues.
+
+    They remember only their promises.
+    """
     epoch = m.world.control.newest_epoch
     if len(m.world.writers) != 1:
         return
@@ -290,23 +303,28 @@ async def nodes_die_amid_an_opening(m: FaultInjector) -> None:
         await m.world.stop_node(name, power_cut=m.rng.random() < 0.7)
         await m.world.start_node(name)
     if m.rng.random() < 0.5 and m.world.writers:
-        await m.world.stop_writer(m.world.writers[-1])  # so that nobody but the first one is left
+        await m.world.stop_writer(m.world.writers[-1])  # so that only the first writer remains
     await m.for_a_while()
     if len(m.world.writers) < 2:
         await m.world.start_writer()
 
 
 async def nodes_die_between_promise_and_timeline(m: FaultInjector) -> None:
-    """Both writers stand still while the nodes that promised the newer one die: the old one goes on first."""
+    """Both writers are frozen while the nodes that promised the newer epoch die.
+
+    The old writer continues first.
+    """
     if len(m.world.writers) != 1 or m.world.writers[0].process.paused:
         return
     epoch, (old,) = m.world.control.newest_epoch, m.world.writers
     old.process.pause()
     try:
-        await asyncio.sleep(m.rng.choice([0.0, 0.02]))  # what it has sent may arrive, or meet the promise
+        await asyncio.sleep(
+            m.rng.choice([0.0, 0.02])
+        )  # its messages may arrive, or be rejected because of the promise
         new = await m.world.start_writer()
         waits = m.rng.random() < 0.7
-        if waits:  # for nodes that do not hear it, before it tells anybody the timeline
+        if waits:  # for unreachable nodes, before it sends the timeline to any
             for name in m.rng.sample(sorted(m.world.nodes), m.rng.randint(1, COPIES - READ_QUORUM)):
                 m.world.network.cut(new.name, name)
         for _ in range(500):
@@ -333,7 +351,7 @@ async def nodes_die_between_promise_and_timeline(m: FaultInjector) -> None:
 
 
 async def old_writer_commits_after_a_promise(m: FaultInjector) -> None:
-    """The new writer is paused once it has a few promises, and the old one begins a burst of commits."""
+    """The new writer is frozen once it has a few promises, and the old one starts a burst of commits."""
     if len(m.world.writers) != 1:
         return
     epoch, (old,) = m.world.control.newest_epoch, m.world.writers
@@ -359,7 +377,7 @@ def _has_promised_after(world: World, name: str, epoch: int) -> bool:
 
 
 async def hosts_are_cut_off(m: FaultInjector) -> None:
-    """Some hosts from the others: in one direction or both."""
+    """Partition some hosts from the others, in one direction or both."""
     hosts = m.hosts()
     apart = set(m.rng.sample(hosts, m.rng.randint(1, 3)))
     directions = m.rng.choice([(True, True), (True, False), (False, True)])
@@ -371,7 +389,7 @@ async def hosts_are_cut_off(m: FaultInjector) -> None:
 
 
 async def partitions_are_swizzled(m: FaultInjector) -> None:
-    """A random subset is cut off one by one, and comes back in another order."""
+    """A random subset is partitioned one host at a time, and reconnects in another order."""
     hosts = m.hosts()
     apart = m.rng.sample(hosts, m.rng.randint(2, 4))
     for name in apart:
@@ -408,7 +426,7 @@ async def disk_is_slow(m: FaultInjector) -> None:
 
 
 async def disk_is_full(m: FaultInjector) -> None:
-    """Once there is room again the node starts anew, by itself."""
+    """The node restarts by itself once the disk has space again."""
     name = m.some_node()
     m.world.nodes[name].disk.faults.full = True
     await m.for_a_while()
@@ -425,7 +443,7 @@ async def disk_breaks(m: FaultInjector) -> None:
 
 
 async def node_stays_away(m: FaultInjector) -> None:
-    """For longer than the control plane's patience: where there is a spare node, it takes its place."""
+    """The node is down for longer than the repair timeout, so a spare node replaces it, if there is one."""
     name = m.some_node()
     if m.world.nodes[name].process is None:
         return
@@ -436,7 +454,10 @@ async def node_stays_away(m: FaultInjector) -> None:
 
 
 async def node_stays_away_while_two_hear_nothing(m: FaultInjector) -> None:
-    """Nothing but the control plane. What is written is on the other four, and one of them is to be replaced."""
+    """Two nodes hear only the control plane.
+
+    So new log is on the other four, and one of those must be replaced.
+    """
     groups = m.world.control.groups()
     if not groups or not m.world.writers:
         return
@@ -457,7 +478,10 @@ async def node_stays_away_while_two_hear_nothing(m: FaultInjector) -> None:
 
 
 async def disk_is_lost(m: FaultInjector) -> None:
-    """The node comes back with an empty disk. Only when all others hold what it held, as for bits that rot."""
+    """The node restarts with an empty disk.
+
+    As with bit rot, this happens only when all other nodes have its data.
+    """
     name = m.some_node()
     if _all_others_hold_what_is_on(m.world, name):
         await m.world.stop_node(name, power_cut=True, disk_lost=True)
@@ -467,8 +491,9 @@ async def disk_is_lost(m: FaultInjector) -> None:
 
 
 async def trouble_amid_a_copy(m: FaultInjector) -> None:
-    """A node that has lost its disk is filled again, and in the midst of it something happens to it, to the node that
-    it copies from, or to those who watch over it."""
+    """While a node that has lost its disk is being refilled, a fault hits it, its source node, or the
+    processes that supervise it.
+    """
     name = m.some_node()
     if not _all_others_hold_what_is_on(m.world, name):
         return
@@ -498,7 +523,7 @@ async def trouble_amid_a_copy(m: FaultInjector) -> None:
 
 
 def _copies_from(world: World, name: str) -> list[str]:
-    """The nodes whose layers it is taking."""
+    """Return the nodes from which this node is copying layers."""
     service = world.nodes[name].service
     if service is None:
         return []
@@ -507,8 +532,10 @@ def _copies_from(world: World, name: str) -> list[str]:
 
 
 async def disk_has_lied(m: FaultInjector) -> None:
-    """For a while a node's disk does not keep what it syncs of the hot log, and then its power is cut. Only when
-    all others hold what it held, as for bits that rot."""
+    """For a while a node's disk ignores syncs of the hot log, and then it loses power.
+
+    As with bit rot, this happens only when all other nodes have its data.
+    """
     name = m.some_node()
     node = m.world.nodes[name]
     process, before = node.process, node.disk.synced("hot")
@@ -540,7 +567,7 @@ async def control_dies(m: FaultInjector) -> None:
 
 
 async def process_is_paused(m: FaultInjector) -> None:
-    """SIGSTOP, and SIGCONT: a writer, a node or the control plane goes on as if no time had passed."""
+    """SIGSTOP and SIGCONT: a writer, a node or the control plane continues as if no time had passed."""
     processes = [writer.process for writer in m.world.writers]
     processes += [node.process for node in m.world.nodes.values() if node.process is not None]
     processes += [m.world.control.process] if m.world.control.process is not None else []
@@ -556,16 +583,16 @@ async def process_is_paused(m: FaultInjector) -> None:
 
 
 async def clock_jumps(m: FaultInjector) -> None:
-    """Some machine's wall clock is set, by a second or by a year; it stays so."""
+    """Some machine's wall clock is permanently changed, by a second or by a year."""
     clocks = [node.clock for node in m.world.nodes.values()] + [writer.clock for writer in m.world.writers]
     m.rng.choice(clocks).jump(m.rng.choice([-1, 1]) * m.rng.choice([1.0, 3_600.0, 3e7]))
 
 
 async def bit_rots(m: FaultInjector) -> None:
-    """One bit in a log or layer file or a manifest of a node, stopped or running.
+    """One bit flips in a log file, layer or manifest of a stopped or running node.
 
-    Only when all others hold what this node holds: a damaged copy is a lost copy, and what may go beside
-    it is for the other faults to find. All that is damaged is found, and comes back from the peers.
+    This happens only when all other nodes have this node's data: a corrupt copy is a lost copy, and the other
+    faults test what else may be lost with it. All corruption must be detected, and repaired from the peers.
     """
     name = m.some_node()
     if not _all_others_hold_what_is_on(m.world, name):
@@ -587,8 +614,9 @@ async def bit_rots(m: FaultInjector) -> None:
 
 
 async def disk_cannot_be_read(m: FaultInjector) -> None:
-    """For a while whatever a node reads of its layers, its log or its manifests meets EIO. Only when all others
-    hold what it holds, as for bits that rot."""
+    """For a while, every read of a node's layers, log or manifests fails with EIO. As with bit rot, this
+    happens only when all other nodes have its data.
+    """
     name = m.some_node()
     if not _all_others_hold_what_is_on(m.world, name):
         return

@@ -31,14 +31,14 @@ def has_high_pages(seed: int) -> bool:
 
 
 async def make_sparse(volume: Volume) -> None:
-    """Does nothing if the volume has a file system."""
+    """Make the volume sparse, unless it already has a file system."""
     if await volume.read([SUPERBLOCK]) == [ZERO_PAGE]:
         await volume.grow(USABLE[-1].end)
         await volume.durable(volume.commit(filler_pages(USABLE)))
 
 
 def compared_pages(group: GroupId) -> Iterator[int]:
-    """The pages of a group that files are likely to have, as storage numbers them."""
+    """Return the pages of a group that files are likely to use, in storage's numbering."""
     for run in USABLE:
         for page in range(max(1, run.page), min(run.end, run.page + _COMPARED_PAGES)):
             if group_of(PageNumber(page), PAGES_PER_GROUP) == group:

@@ -1,7 +1,7 @@
-"""Two more workloads, whose histories are judged at the end: lists that are appended to, and registers.
+"""The list-append and register workloads, whose histories are checked at the end.
 
-The judges (tests/harness/checkers) know nothing of the database: strict serializability of the lists' transactions,
-linearizability of each register.
+The checkers (tests/harness/checkers) know nothing about the database. They verify strict serializability of
+the list transactions, and linearizability of each register.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ LISTS: Final = 3
 REGISTERS: Final = 2
 
 DATABASE: Final = "/histories"
-"""A file of its own: its transactions and those of the bank go on at the same time."""
+"""A separate file, so that these transactions run concurrently with the bank's."""
 
 _CREATE: Final = (
     "CREATE TABLE IF NOT EXISTS list (id INTEGER PRIMARY KEY AUTOINCREMENT, key INTEGER, value INTEGER)",
@@ -30,24 +30,26 @@ _CREATE: Final = (
 
 
 class Histories:
+    """The clients of both workloads, with their recorded histories."""
+
     def __init__(self, rng: random.Random) -> None:
         self.transactions: list[Transaction] = []
         self.operations: list[Operation] = []
         self.closed = False
-        """Nobody begins anything more."""
+        """Whether clients have stopped starting transactions."""
         self._rng = rng
         self._ids = count(1)
         self._values = count(1)
 
     def judge(self) -> None:
-        """Raises AssertionError for what no order of transactions explains."""
+        """Raise AssertionError if no order of the transactions explains the history."""
         problems = list_append.check(self.transactions)
         assert not problems, f"lists: {problems[0]}"
         problems = register.check(self.operations)
         assert not problems, f"registers: {problems[0]}"
 
     async def set_up(self, instance: Instance) -> None:
-        """Create the tables. Raises what `EXPECTED` names."""
+        """Create the tables. Raises the errors in `EXPECTED`."""
         async with instance.session(DATABASE) as session:
             for statement in _CREATE:
                 await session.run(statement)
@@ -61,7 +63,7 @@ class Histories:
     # Lists
 
     async def _append(self, instance: Instance) -> None:
-        """Reads and appends in one transaction."""
+        """Read and append in one transaction."""
         begin, outcome = _now(), Outcome.FAILED
         done: list[Append | Read] = []
         try:
@@ -87,11 +89,11 @@ class Histories:
             done.append(await _read_list(session, key))
             return
         append = Append(key, next(self._values))
-        done.append(append)  # before it is asked for: it may take effect however this ends
+        done.append(append)  # before the request, because it may take effect whatever the outcome
         await session.run("INSERT INTO list (key, value) VALUES (?, ?)", (key, append.value))
 
     async def _look(self, instance: Instance) -> None:
-        """Some lists, as of one moment."""
+        """Read some lists in one snapshot."""
         begin, outcome = _now(), Outcome.FAILED
         done: list[Append | Read] = []
         try:

@@ -1,8 +1,8 @@
-"""Puts each deliberate bug into the real code, and runs seeds until one fails.
+"""The mutation test runner: patches each injected bug into the real code, and runs seeds until one fails.
 
-A bug is caught if a seed fails with it and passes without it. A patch that does not fit the code is an error, and so is
-a run with an AttributeError, TypeError or NameError: no judge has noticed anything then. The seed that caught the bug
-last time runs first.
+A bug is caught if a seed fails with it and passes without it. A patch that does not fit the code is an error.
+So is a run with an AttributeError, TypeError or NameError, because no checker has detected anything then. The
+seed that caught the bug last time runs first.
 """
 
 import argparse
@@ -30,29 +30,31 @@ CAUGHT_BY: Final = Path(__file__).with_name("caught_by.json")
 _SEEDS_MAX: Final = 400
 _LOOK_S: Final = 0.25
 _SEED_S_MAX: Final = 30
-"""Of the processor's time; a sound run takes a second. A bug may also show as a world that stands still."""
+"""CPU time; a correct run takes one second. A bug may also show as a simulation that makes no progress."""
 
 _CRASH: Final = re.compile(r"\b(Attribute|Type|Name|UnboundLocal|Import|ModuleNotFound)Error\b.*")
 
 
 class Verdict(NamedTuple):
+    """The result of the search for one bug."""
+
     kind: Literal["caught", "NOT CAUGHT", "ERROR"]
     reason: str
     seed: int = 0
 
 
 class _Interrupted(SystemExit):
-    """No code catches this error, and it ends an event loop from within any task."""
+    """An error that no code catches, and that stops an event loop from within any task."""
 
 
 def _run(simulate: Simulate, seed: int) -> Verdict | None:
-    """None if the seed passes."""
+    """Run one seed. Returns None if it passes."""
     World.newest = None
     deadline_s = time.process_time() + _SEED_S_MAX
 
     def look(number: int, frame: object) -> None:
         if _crash_behind(None) or time.process_time() > deadline_s:
-            # The timer goes on: Python drops an error that is raised in a finalizer.
+            # The timer repeats, because Python drops an error that is raised in a finalizer.
             raise _Interrupted(f"seed {seed}: it stands still for {_SEED_S_MAX} s")
 
     signal.signal(signal.SIGVTALRM, look)
@@ -71,7 +73,10 @@ def _run(simulate: Simulate, seed: int) -> Verdict | None:
 
 
 def _crash_behind(error: BaseException | None) -> re.Match[str] | None:
-    """Search the error, its causes, and the errors that services have survived: a judge may see only their effect."""
+    """Search the error, its causes, and the errors that services have survived.
+
+    A checker may see only their effect.
+    """
     texts = World.newest.unexpected_errors() if World.newest is not None else []
     while error is not None:
         texts.append(repr(error))
@@ -80,7 +85,7 @@ def _crash_behind(error: BaseException | None) -> re.Match[str] | None:
 
 
 def _first_failure(simulate: Simulate, seeds: Sequence[int]) -> Verdict | None:
-    """Run the seeds side by side in forks of this process, which have its patches and need no imports."""
+    """Run the seeds in parallel in forks of this process, which have its patches and need no imports."""
     with ProcessPoolExecutor(len(seeds), mp_context=multiprocessing.get_context("fork")) as pool:
         return next(filter(None, pool.map(partial(_run, simulate), seeds)), None)
 
@@ -107,7 +112,7 @@ def judge(bug: Bug, simulate: Simulate, seeds_max: int, first_seed: int = 1) -> 
 
 
 def hunt(all_bugs: Sequence[Bug], simulate: Simulate, program: str) -> int:
-    """The command line of a list of bugs. Returns its exit status."""
+    """Run the command line for a list of bugs. Returns its exit status."""
     return hunt_all(dict.fromkeys(all_bugs, simulate), program)
 
 

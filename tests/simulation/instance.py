@@ -1,10 +1,12 @@
-"""A simulated instance: the real volume client and file system, and a plain SQLite in the place of PostgreSQL.
+"""A simulated instance: the real volume client and file system, with SQLite instead of PostgreSQL.
 
-opening   no epoch yet, or too few segments answer
-starting  no engine runs: the last one's lease was over, or it died
-serving   clients may connect
-fenced    another writer opened the volume
-stopped   all that was written is durable
+Its states:
+
+    opening   it has no epoch yet, or too few segments respond
+    starting  no engine runs, because the last one's lease expired or it died
+    serving   clients may connect
+    fenced    another writer has opened the volume
+    stopped   all written data is durable
 """
 
 import asyncio
@@ -35,6 +37,8 @@ def volume_files(volume: Volume, clock: Clock, file_names: FileNames) -> VolumeF
 
 
 class Instance:
+    """A writer instance with its SQLite engine."""
+
     def __init__(
         self,
         name: str,
@@ -48,7 +52,7 @@ class Instance:
         self.files: OpenFiles | None = None
         self.engine: SqliteEngine | None = None
         self.engines = 0
-        """How often one was started."""
+        """How many engines were started."""
         self._name = name
         self._control = VolumeControl(transport, control, name)
         self._clock = clock
@@ -80,7 +84,7 @@ class Instance:
         self.files = OpenFiles(self._volume_files, self._rng, self._rng.choice([3, 20, 1 << 30]))
 
     async def serve(self) -> VolumeError | None:
-        """Keep an engine running, until told to stop (None) or until another writer opens the volume."""
+        """Keep an engine running until a stop is requested (returns None) or another writer opens the volume."""
         assert self.volume is not None and self._volume_files is not None
         emptying = empty_free_pages(self.volume, self._volume_files, self._clock)
         work = [
@@ -106,25 +110,25 @@ class Instance:
         return self.volume.fenced.result()
 
     def stop(self) -> None:
-        """Begin a clean stop: when `serve` returns None, all that was written is durable."""
+        """Start a clean stop. When `serve` returns None, all written data is durable."""
         self._stopping.set()
 
     @asynccontextmanager
     async def session(self, database: str) -> AsyncIterator[Session]:
-        """A client connects. Raises EngineGone while there is no engine."""
+        """Connect a client. Raises EngineGone while there is no engine."""
         if self.engine is None:
             raise EngineGone("no engine runs")
         async with self.engine.session(database) as session:
             yield session
 
     async def kill_engine(self) -> None:
-        """And nothing else: what the engine wrote is still there for the next one."""
+        """Kill only the engine. The next one finds what it has written."""
         engine = self.engine
         if engine is not None and engine.alive:
             await engine.kill()
 
     def close(self) -> None:
-        """After its processes were killed."""
+        """Release the resources of an instance whose processes were killed."""
         for engine in [*self._dead, *([self.engine] if self.engine is not None else [])]:
             engine.close()
 
@@ -136,7 +140,7 @@ class Instance:
                 await asyncio.sleep(_OPEN_RETRY_S * self._rng.uniform(0.5, 1.5))
 
     async def _keep_an_engine(self) -> None:
-        """As a watchdog and a supervisor do: an engine whose lease is over is killed, and another one started."""
+        """Act as watchdog and supervisor: kill an engine whose lease has expired, and start another."""
         assert self.volume is not None and self.files is not None
         await self.volume.alone()
         while True:

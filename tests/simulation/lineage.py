@@ -1,7 +1,7 @@
-"""Every state that a simulated cluster's database may show: a list of numbers that only grows, and that is backtracked.
+"""The model of failovers.py: every valid state of a database that is an append-only list with backtracks.
 
-The judge of failovers.py. It knows on which volume each number was appended, what its client was told, and where each fork
-begins. A list that anybody shows must be the beginning of one volume's history.
+The model records on which volume each number was appended, what its client was told, and where each fork
+starts. Every list that an instance returns must be a prefix of one volume's history.
 """
 
 from collections.abc import Sequence
@@ -12,11 +12,13 @@ from volume.ids import LSN_ZERO, Lsn, VolumeId
 
 @dataclass(slots=True)
 class Append:
+    """One append, with the bounds of its commit's LSN."""
+
     volume: VolumeId
     above: Lsn
     """Its commit has a higher LSN."""
     up_to: Lsn | None = None
-    """Acknowledged: its commit has this LSN at most."""
+    """If it was acknowledged: the upper bound of its commit's LSN."""
 
 
 @dataclass(slots=True)
@@ -25,15 +27,15 @@ class Past:
 
     source: "Past | None" = None
     lsn: Lsn = LSN_ZERO
-    """Where the source was forked."""
+    """The LSN at which the source was forked."""
     longest: list[int] = field(default_factory=list)
-    """The longest list that anybody saw of it."""
+    """The longest list that any client has read from it."""
     acknowledged: dict[int, Lsn] = field(default_factory=dict)
     is_left: bool = False
-    """A writer has answered clients from a fork that took this volume's place."""
+    """Whether a writer has served clients from a fork that replaced this volume."""
 
     def owed(self) -> dict[int, Lsn]:
-        """What a writer of the volume must have, with the LSN up to which it was committed."""
+        """The numbers that a writer of the volume must have, each with the LSN up to which it was committed."""
         inherited = self.source.owed() if self.source is not None else {}
         return {value: lsn for value, lsn in inherited.items() if lsn <= self.lsn} | self.acknowledged
 
@@ -45,12 +47,14 @@ class Past:
 
 
 class Lineage:
+    """The histories of all volumes of the cluster."""
+
     def __init__(self) -> None:
         self.appends: dict[int, Append] = {}
         self.pasts: dict[VolumeId, Past] = {}
 
     def judge(self, seen: Sequence[int]) -> None:
-        """Raises AssertionError if no volume has ever had this history."""
+        """Raise AssertionError if no volume has ever had this history."""
         if not seen:
             return
         volume = self.appends[seen[-1]].volume
@@ -67,7 +71,9 @@ class Lineage:
         self.judge(inherited)
 
     def judge_writer(self, volume: VolumeId, seen: Sequence[int]) -> None:
-        """Who writes the volume shows all that was acknowledged there, and nothing of its source's future."""
+        """Check that the volume's writer has all acknowledged appends, and none that its source got after the
+        fork.
+        """
         past = self.pasts[volume]
         lost = past.owed().keys() - set(seen)
         assert not lost, f"acknowledged on volume {volume} and not there: {sorted(lost)[:5]}"

@@ -1,14 +1,15 @@
-"""Programs that write log files as the engines do, and the model that judges these files after a crash.
+"""Programs that write log files as the engines do, and the model that checks these files after a crash.
 
     PostgreSQL  rewrites 8 KiB blocks in sparse WAL files of a fixed size, and calls fdatasync
-    MySQL       writes table pages and 512-byte blocks of redo without a sync; appends to the binary log, calls fdatasync
-                for it, and reads it
+    MySQL       writes table pages and 512-byte blocks of redo without a sync; appends to the binary log,
+                calls fdatasync for it, and reads it
 
-Every file holds a sequence of records without zeros, so a crash must leave a beginning of it. The promises:
+Every file holds a sequence of records without zeros, so a crash must leave a prefix of it. The guarantees:
 
-- What was written before an fdatasync of the file is there.
+- Data that was written before an fdatasync of the file survives.
 - No block of the WAL or of a table is torn.
-- With a part of one of MySQL's files, all earlier writes to the files before it are there (`FileNames.order`).
+- If a write to one of MySQL's files survives, so do all earlier writes to the files before it
+  (`FileNames.order`).
 
 Transactions come in bursts, because the writer's fast path opens only shortly after a commit.
 """
@@ -35,15 +36,17 @@ class Layout(NamedTuple):
     """How an engine stores one sequence of records."""
 
     path: str
-    """With a place for the file's number."""
+    """A template with a placeholder for the file's number."""
     block_bytes: int
     """Writes begin and end at multiples of this."""
     file_bytes: int
     is_sparse: bool = True
-    """False: the file grows with each write."""
+    """If False, the file grows with each write."""
 
 
 class Engine(NamedTuple):
+    """The log files of one engine."""
+
     file_names: FileNames
     layouts: tuple[Layout, ...]
     """In the order in which they must become durable. A transaction syncs the last one."""
@@ -62,7 +65,7 @@ MYSQL: Final = Engine(
 
 @dataclass(slots=True)
 class Log:
-    """One sequence of records. Positions count through all of its files."""
+    """One sequence of records. Positions continue across its files."""
 
     written: bytes = b""
     done: int = 0
@@ -73,7 +76,7 @@ class Log:
 
 
 class LogModel:
-    """What one writer's programs have written, and what they were told."""
+    """The model of what one writer's programs have written, and what was acknowledged to them."""
 
     def __init__(self, engine: Engine, found: list[bytes] | None = None) -> None:
         self.engine = engine
@@ -81,7 +84,10 @@ class LogModel:
         self._successor_saw: list[bytes] | None = None
 
     def hand_over(self, found: list[bytes]) -> "LogModel":
-        """The next writer goes on with what it finds. Raises AssertionError if a crash may not leave that."""
+        """Return the model for the next writer, based on what it finds.
+
+        Raises AssertionError if a crash must not leave that.
+        """
         self._successor_saw = found
         self._judge(found)
         return LogModel(self.engine, found)
@@ -123,12 +129,12 @@ class LogPrograms:
         self._wake.set()
 
     def close(self) -> None:
-        """Begin nothing more."""
+        """Start no more transactions."""
         self._closed = True
         self._wake.set()
 
     async def run(self) -> None:
-        """It ends with its writer."""
+        """Run transactions until the writer stops."""
         transaction = self._postgres if self.model.engine is POSTGRES else self._mysql
         with suppress(VolumeError):
             while not self._closed:
@@ -182,7 +188,7 @@ class LogPrograms:
         self.model.synced(log, position)
 
     async def _read(self, index: int) -> None:
-        """The last pages of a file that grows."""
+        """Read the last pages of a growing file."""
         layout, log = self.model.engine.layouts[index], self.model.logs[index]
         number, ino = self._files[index]
         content = log.written[number * layout.file_bytes :]
@@ -192,7 +198,7 @@ class LogPrograms:
 
 
 async def look(files: OpenFiles, engine: Engine) -> list[bytes]:
-    """The logs as a new writer finds them."""
+    """Read the logs as a new writer finds them."""
     found = []
     for layout in engine.layouts:
         data, number = b"", 0

@@ -1,11 +1,13 @@
-"""A simulated PostgreSQL (db_instance/engines/postgres/): a database that is a list of numbers, on real files of the volume.
+"""A simulated PostgreSQL (db_instance/engines/postgres/): a list of numbers, stored in real files on the
+volume.
 
-It has what the instances and the control plane must treat well in PostgreSQL: a log on timelines, a recovery, a promotion
-that begins another timeline, and readers that follow a writer from where their view ends. A writer refuses a reader whose
-last timeline is not in its own history at that place. It does not compare what is there, and neither does PostgreSQL. So a
-timeline that is used twice lets a reader follow a wrong history.
+It has the features of PostgreSQL that instances and the control plane must handle: a log with timelines,
+recovery, promotion to a new timeline, and readers that replicate from the end of their read snapshot. A
+writer rejects a reader whose last timeline is not in its own history at that position. Like PostgreSQL, it
+does not compare the content. So a reused timeline number lets a reader follow a wrong history.
 
-Clients call `append` and `read`. Both answer only while the instance has its lease, also when its process is paused.
+Clients call `append` and `read`. Both respond only while the instance has its lease, even if its process is
+frozen.
 """
 
 import asyncio
@@ -44,17 +46,21 @@ _LATENCY_S: Final = 0.002
 
 
 class ServerGone(Exception):
-    """No server answers there, or it does not do that."""
+    """No server responds there, or it does not support the operation."""
 
 
 class Row(NamedTuple):
+    """One record of the log."""
+
     timeline: int
     value: int
-    """0: the timeline begins here."""
+    """0 marks the start of the timeline."""
 
 
 @dataclass(slots=True)
 class SimulatedMount:
+    """A mount without a kernel: the files of a volume, accessed directly."""
+
     folder: Path
     store: Any
     """A Volume, or a reader's LocalOverlay."""
@@ -69,16 +75,16 @@ class SimulatedMount:
 
 @dataclass(slots=True)
 class Site:
-    """What simulated instances find installed: it stands in the place of PostgreSQL's programs and of the kernel."""
+    """The environment of simulated instances. It replaces PostgreSQL's programs and the kernel."""
 
     rng: random.Random
     reaches: Callable[[Process, Process], bool]
-    """Is there a network between two processes?"""
+    """Can one process reach another?"""
     on_ended: Callable[[asyncio.Task[Any]], None]
-    """Called with every process of a server that has ended: it may have met what no run may have."""
+    """Called with each server process that has exited, which may have failed with an unexpected error."""
     mounts: dict[Path, SimulatedMount] = field(default_factory=dict)
     servers: dict[int, "LogServer"] = field(default_factory=dict)
-    """Those that let clients in, by port."""
+    """The servers that accept connections, by port."""
 
     def mount(
         self, folder: Path, files: VolumeFiles, _clock: Clock, _cache_bytes: int, _write_back: bool
@@ -94,13 +100,15 @@ class Site:
 
 
 class LogServer:
+    """One run of the simulated database server. It implements `Engine`."""
+
     def __init__(
         self, place: EngineEnvironment, site: Site, _settings: Mapping[str, str], clock: Clock
     ) -> None:
         self.ended: asyncio.Future[EngineExit] = asyncio.get_running_loop().create_future()
         self.writes = False
         self.rows: list[Row] = []
-        """Those that are durable. A reader repeats them from its writer."""
+        """The durable rows. A reader replays them from its writer."""
         process = current_process.get()
         assert process is not None
         self.process: Process = process
@@ -120,7 +128,7 @@ class LogServer:
     def volume(self) -> VolumeId:
         return self._store._snapshot.id if isinstance(self._store, LocalOverlay) else self._store.id
 
-    # For its instance
+    # The engine interface
 
     async def prepare(self, desired: DesiredParameters) -> None: ...
 
@@ -141,7 +149,7 @@ class LogServer:
             await self._add(Row(timelines_used + 1, 0))
 
     async def start(self, alone: Callable[[], Awaitable[None]]) -> None:
-        """Sometimes plainly, on the same timeline; otherwise as a standby that is promoted."""
+        """Start on the same timeline or, at random, as a standby that is promoted."""
         await self._load()
         await self._place.make_durable()
         await alone()
@@ -201,10 +209,10 @@ class LogServer:
     def _has_lease(self) -> bool:
         return self._clock.monotonic() < self._place.lease.until_s
 
-    # Its processes
+    # The server's processes
 
     def _start(self, work: Callable[[], Awaitable[Any]]) -> asyncio.Task[Any]:
-        """Run a part of the server, in its instance's name."""
+        """Run a part of the server in its instance's process."""
         task = self.process.spawn(work)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)
@@ -219,7 +227,7 @@ class LogServer:
         if self._killed and not self._tasks and not self.ended.done():
             self.ended.set_result(EngineExit(137, "it was killed"))
 
-    # For clients
+    # The client interface
 
     def check(self) -> None:
         if not self._killed and not self._has_lease():
@@ -228,12 +236,12 @@ class LogServer:
             raise ServerGone("the server is gone")
 
     def read(self) -> list[int]:
-        """All that was appended. From memory: a paused instance does not hinder it."""
+        """Return all appended numbers. They come from memory, so a frozen instance does not block this."""
         self.check()
         return [row.value for row in self.rows if row.value]
 
     async def append(self, value: int) -> None:
-        """Return once it is durable. Raises ServerGone, also if it may have been done."""
+        """Return once the number is durable. Raises ServerGone, even if the append may have taken effect."""
         self.check()
         if not self.writes:
             raise ServerGone("it only reads")
@@ -275,10 +283,10 @@ class LogServer:
         await self._files.sync(self._inode)
         self.rows.append(row)
 
-    # Following a writer
+    # Replication
 
     async def _stream(self) -> None:
-        """Repeat what the writer has, in files of which a part is still the view's."""
+        """Replay the writer's rows, into files that are still partly those of the read snapshot."""
         try:
             while not self._killed:
                 await self._clock.sleep(self._site.rng.choice([0.01, 0.05, 0.3]))
@@ -287,7 +295,7 @@ class LogServer:
                 if self._site.rng.random() < 0.2:
                     assert await self._read_rows() == self.rows, "the files of a reader have changed"
         except VolumeError:
-            return  # storage has let go of the view, and the instance hears of it
+            return  # storage has dropped the read snapshot, and the instance is notified
 
     def _rows_of_the_writer(self) -> list[Row]:
         writer = self._site.servers.get(self._writer)
@@ -296,13 +304,15 @@ class LogServer:
         return writer.rows_after(len(self.rows), self.rows[-1].timeline)
 
     def rows_after(self, position: int, timeline: int) -> list[Row]:
-        """For a reader that has so many rows, and ended on that timeline. Nothing if that is not in this history."""
+        """Return the rows for a reader with this many rows and this last timeline; none if that is not in
+        this history.
+        """
         is_ours = position <= len(self.rows) and self.rows[position - 1].timeline == timeline
         return self.rows[position:] if is_ours else []
 
 
 def lsn_of(server: LogServer) -> tuple[int, int]:
-    """The last LSN that the server's volume has given to a record, and the last one that is durable."""
+    """Return the last LSN that the server's volume has assigned, and the last durable one."""
     volume = server._store
     assert isinstance(volume, Volume)
     return volume.last_lsn, volume.vdl

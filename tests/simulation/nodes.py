@@ -1,4 +1,4 @@
-"""Starts a real storage node on a simulated machine. Limits are small here, so that they are met."""
+"""Starts a real storage node on a simulated machine. Limits are lowered here, so that runs reach them."""
 
 import random
 from collections.abc import Iterator, Mapping
@@ -77,7 +77,7 @@ _HEDGE_S: Final = 0.0055
 """A simulated commit takes up to 6 ms without faults."""
 
 LEASE_S: Final = 0.6
-"""An instance without a lease does nothing, and there is a new one after every few faults."""
+"""An instance is idle without a lease, and a new instance starts after every few faults."""
 
 _SMALL: Final[dict[Any, dict[str, Any]]] = {
     storage_node.node: {"_IDLE_TICK_S": 0.1},
@@ -181,16 +181,17 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 
 
 def small_limits() -> AbstractContextManager[None]:
-    """Layers, compaction, the hot log's rotation and transactions that spill happen in every run.
+    """Lower the limits, so that every run has layers, compaction, hot log rotation and transactions that
+    spill.
 
-    Reads use the Python twins of the C functions, so that planted bugs reach them.
+    Reads use the Python twins of the C functions, so that injected bugs reach them.
     """
     return replaced(_SMALL)
 
 
 @contextmanager
 def replaced(names: Mapping[Any, Mapping[str, Any]]) -> Iterator[None]:
-    """For a while, these names of these modules mean something else."""
+    """Temporarily replace these attributes of these modules."""
     usual = [(module, name, getattr(module, name)) for module, values in names.items() for name in values]
     for module, values in names.items():
         for name, value in values.items():
@@ -214,7 +215,7 @@ async def start_node(
     key: Key | None = None,
     run_append: SimAppend | None = None,
 ) -> StorageNode:
-    """As storage_node/__main__.py does it."""
+    """Start a node as storage_node/__main__.py does."""
     disk.faults.quick = rng.choice((0.0, 0.0, 0.5))
 
     async def serve() -> StorageNode:

@@ -1,7 +1,8 @@
-"""A file that only grows, by lines of any length, and that nobody syncs often: as a program's log or configuration.
+"""The workload of an append-only file with lines of any length and rare syncs, like a program's log or
+configuration.
 
-After a crash it holds the beginning of what was written, at least as far as the last fsync. It never ends in zeros.
-After a clean stop all of it is there.
+After a crash the file holds a prefix of what was written, at least up to the last fsync. It never ends in
+zeros. After a clean stop it is complete.
 """
 
 import asyncio
@@ -17,15 +18,20 @@ _PATH: Final = "/notes"
 
 @dataclass(slots=True)
 class Notes:
+    """The model of the file, and the program that writes it."""
+
     written: bytes = b""
     durable: int = 0
-    """So many bytes are there to stay."""
+    """The number of bytes that must survive a crash."""
     closed: bool = False
-    """Nothing more is written."""
+    """Whether the program has stopped writing."""
     _successor_saw: bytes | None = None
 
     def hand_over(self, found: bytes) -> "Notes":
-        """The next writer goes on with what it finds. Raises AssertionError if a crash may not leave that."""
+        """Return the model for the next writer, based on what it finds.
+
+        Raises AssertionError if a crash must not leave that.
+        """
         self._successor_saw = found
         self.synced(self.durable)
         return Notes(found, len(found))
@@ -38,7 +44,7 @@ class Notes:
             assert len(found) >= self.durable, f"notes have {len(found)} bytes instead of {self.durable}"
 
     async def run(self, files: OpenFiles, rng: random.Random) -> None:
-        """The program that writes them. It ends with its writer."""
+        """Append lines until the writer stops."""
         try:
             inode = await files.open(_PATH, create=True)
             while not self.closed:
@@ -54,7 +60,7 @@ class Notes:
 
 
 async def look(files: OpenFiles) -> bytes:
-    """The file as a new writer finds it."""
+    """Read the file as a new writer finds it."""
     if not await files.exists(_PATH):
         return b""
     inode = await files.find(_PATH)

@@ -1,8 +1,9 @@
-"""What the kernel does between a program and our file system: paths, open files, one writer at a time for each inode.
+"""The kernel's part between a program and our file system: paths, open files, and one writer at a time per
+inode.
 
-A write may arrive in two pieces, with time between them: the kernel copies a program's memory without page faults,
-and stops where a piece of it is not there. Other files are synced meanwhile; the same file is not, because write and
-fsync hold the inode's lock.
+A write may arrive in two pieces, with time between them: the kernel copies a program's memory without page
+faults, and stops at a page that is not resident. Other files are synced in the meantime. The same file is
+not, because write and fsync hold the inode's lock.
 """
 
 import asyncio
@@ -21,6 +22,8 @@ _PIECE_BYTES: Final = 512
 
 
 class OpenFiles:
+    """The simulated kernel's file API on one volume."""
+
     def __init__(self, volume_files: VolumeFiles, rng: random.Random, split_one_in: int) -> None:
         self.volume_files = volume_files
         self._tree = volume_files.tree
@@ -34,7 +37,7 @@ class OpenFiles:
     # Names
 
     async def find(self, path: str) -> int:
-        """The inode behind a path. Raises FileNotFoundError."""
+        """Return the inode of a path. Raises FileNotFoundError."""
         inode = _ROOT
         for name in filter(None, path.split("/")):
             inode = await self.volume_files.call(self._tree.names.lookup, inode, name.encode())
@@ -52,7 +55,7 @@ class OpenFiles:
         await self.volume_files.call(self._tree.names.create, parent, name, _FOLDER, 0, 0)
 
     async def names(self, path: str) -> dict[str, int]:
-        """What a folder contains, with inode numbers."""
+        """List a directory, with inode numbers."""
         entries = await self.volume_files.call(self._tree.names.entries, await self.find(path))
         return {entry.name.decode(): entry.ino for entry in entries if entry.name not in (b".", b"..")}
 
@@ -132,7 +135,7 @@ class OpenFiles:
             await self.volume_files.sync(inode, data_only=data_only)
 
     async def _let_go(self, inode: int) -> None:
-        """The kernel forgets an inode that nobody has open."""
+        """Forget an inode that is no longer open, as the kernel does."""
         if not self._holders[inode]:
             del self._holders[inode]
             self._locks.pop(inode, None)

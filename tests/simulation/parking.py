@@ -1,8 +1,8 @@
-"""Statements in greenlets: SQLite's callbacks are plain calls, and may wait all the same.
+"""A greenlet bridge that lets SQLite's synchronous callbacks await coroutines.
 
-`run` calls a function in a greenlet. Somewhere below it, inside SQLite, a callback calls `park` with an awaitable. The
-greenlet stops there, the task that called `run` awaits the awaitable, and the greenlet goes on with the result. A
-cancelled task throws into the greenlet, and SQLite unwinds as from any error of a callback.
+`run` calls a function in a greenlet. Inside SQLite, a callback calls `park` with an awaitable. The greenlet
+is suspended, the task that called `run` awaits the awaitable, and the greenlet resumes with the result.
+Cancelling the task throws into the greenlet, and SQLite unwinds as after any error of a callback.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class _Ended(NamedTuple):
-    """What the function came to. Anything else that a greenlet hands over is an awaitable."""
+    """The function's result. Everything else that a greenlet yields is an awaitable."""
 
     value: Any
     error: BaseException | None
@@ -52,7 +52,7 @@ async def run(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         else:
             result = statement.switch(value)
     if cancelled is not None:
-        raise cancelled  # whatever SQLite made of it
+        raise cancelled  # whatever error SQLite has turned it into
     if result.error is not None:
         raise result.error
     answer: T = result.value

@@ -1,6 +1,7 @@
-"""Puts a deliberate bug into the code, and checks that its patch still fits the code.
+"""Patches an injected bug into the code, and checks that the patch still fits the code.
 
-Python accepts an assignment to any name. After a rename, a patch would change nothing, or make every run crash.
+Python accepts an assignment to any name. After a rename, a patch would change nothing, or make every run
+crash.
 """
 
 import ast
@@ -23,17 +24,20 @@ _TWINS: Final = {
     f"tests.simulation.{name}": _ROOT / f"tests/simulation/{name}.py"
     for name in ("append_twin", "commit_twin")
 }
-"""They stand in for the C loops, so a bug of those is put into them."""
+"""They replace the C loops, so bugs of those loops are injected into them."""
 _ABSENT: Final = object()
 
 
 class StalePatch(Exception):
-    """The patch of a bug does not fit the code any more."""
+    """The patch of a bug no longer fits the code."""
 
 
 @contextmanager
 def applied(bug: Bug) -> Iterator[None]:
-    """The code has this bug for a while. Import the simulation first, so that its code is loaded. Raises StalePatch."""
+    """Temporarily inject this bug.
+
+    Import the simulation first, so that its code is loaded. Raises StalePatch.
+    """
     before = {owner: dict(vars(owner)) for owner in _modules_and_classes()}
     try:
         try:
@@ -64,7 +68,7 @@ def _modules_and_classes() -> Iterator[Any]:
 
 
 def _changes(before: dict[Any, dict[str, Any]]) -> list[tuple[Any, str, Any]]:
-    """The owner, the name and the old value of everything that was assigned. Imports do not count."""
+    """Return the owner, name and old value of every attribute that was assigned. Imports do not count."""
     return [
         (owner, name, old.get(name, _ABSENT))
         for owner, old in before.items()

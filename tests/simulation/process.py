@@ -1,11 +1,12 @@
-"""A process of the simulated cluster: the tasks that die with it.
+"""A simulated process: a set of tasks that are killed together.
 
-Whatever is started inside `start` belongs to the process, and so does all that this starts in turn: the
-loop's tasks inherit their creator's context. `kill` is a kill -9: nothing of it runs on, and what its
-`finally` blocks try goes to a disk and a network that are already gone.
+Everything that `spawn` starts belongs to the process, and so does everything that this starts in turn,
+because tasks inherit their creator's context. `kill` acts like SIGKILL: no task continues, and the disk and
+network are already gone when its `finally` blocks run.
 
-A run of a fast path (runtime/fast_path.py) lasts over virtual time. The loop ends and books it before any callback of the
-process, except for those in the context `outside`: the network, the engine's programs, and the steps of the run itself.
+A run of a fast path (runtime/fast_path.py) spans virtual time. The loop ends and books it before any callback
+of the process, except for those in the context `outside`: the network, the engine's programs, and the steps
+of the run itself.
 """
 
 import asyncio
@@ -16,20 +17,22 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 
 _TASKS: Final = 100
-"""Ended ones are forgotten when there are so many."""
+"""Completed tasks are dropped when the list is this long."""
 
 current_process: ContextVar["Process | None"] = ContextVar("current_process", default=None)
 is_outside: ContextVar[bool] = ContextVar("is_outside", default=False)
 
 
 class Process:
+    """A group of tasks that can be frozen, resumed and killed."""
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.alive = True
         self.paused = False
-        """Stopped in its tracks, as by SIGSTOP: nothing of it runs until `resume`."""
+        """Frozen, as by SIGSTOP: none of its callbacks run until `resume`."""
         self.deferred: list[asyncio.Handle] = []
-        """What it had to do while it was paused."""
+        """The callbacks that became due while it was frozen."""
         self.run: Callable[[], None] | None = None
         """During a run of a fast path: the function that books it."""
         self.is_blocked = False
@@ -43,7 +46,7 @@ class Process:
         """For callbacks that stop with the process, but are not work for its event loop."""
         self.outside.run(is_outside.set, True)
         self._tasks: list[asyncio.Task[Any]] = []
-        """Those that run, and some that have ended."""
+        """The running tasks, and some completed ones."""
         self._tasks_max = _TASKS
 
     def adopt(self, task: asyncio.Task[Any]) -> None:
@@ -53,7 +56,7 @@ class Process:
             self._tasks_max = 2 * len(self._tasks) + _TASKS
 
     def spawn(self, work: Callable[[], Awaitable[T]], *, outside: bool = False) -> asyncio.Task[T]:
-        """Run as a part of this process, also if another process calls."""
+        """Run a task in this process, even if another process is the caller."""
 
         async def body() -> T:
             return await work()
@@ -87,7 +90,7 @@ class Process:
         asyncio.get_running_loop().paused.append(self)  # type: ignore[attr-defined]
 
     def resume(self) -> None:
-        """Go on with all that was due meanwhile."""
+        """Continue, and run all callbacks that became due in the meantime."""
         if not self.paused:
             return
         self.paused = False
@@ -95,7 +98,7 @@ class Process:
         asyncio.get_running_loop().resume(self, deferred)  # type: ignore[attr-defined]
 
     async def kill(self) -> None:
-        """End every task; returns when none is left."""
+        """Cancel every task, and return when none is left."""
         self.alive = False
         self.end_run()
         self.resume()

@@ -1,11 +1,11 @@
-"""Programs that rely on what the file system promises, and the model that judges them after a crash.
+"""Programs that rely on the file system's guarantees, and the model that checks them after a crash.
 
-A file is a row of 8 KiB blocks. Each block says which file it belongs to, its place there, and its version. So a later
-reader sees half a block, a block of another file, or a size without content. The promises:
+A file is a sequence of 8 KiB blocks. Each block contains its file, its index and its version. So a later
+reader can detect a torn block, a block of another file, or a size without content. The guarantees:
 
-- A block is never half old and half new, and every block below the file's size was written.
-- After fsync of a file its content is there to stay, and so is its name.
-- Names change in the order of the operations on them, each whole: a crash leaves the folder as it was after one of them.
+- A block is never torn, and every block below the file's size was written.
+- After an fsync of a file, its content and its name are durable.
+- Name operations are atomic and ordered: a crash leaves the directory as it was after one of them.
 """
 
 import asyncio
@@ -23,10 +23,12 @@ _HEAD: Final = struct.Struct("<QQQ")
 _FILE_BLOCKS_MAX: Final = 12
 
 Names = dict[str, int]
-"""The files in the folder, by name."""
+"""The files in the directory, by name."""
 
 
 class Block(NamedTuple):
+    """The identity that a block's content encodes."""
+
     file: int
     place: int
     version: int
@@ -37,20 +39,20 @@ class Block(NamedTuple):
 
 
 Seen = dict[str, list[Block]]
-"""What a later writer found in the folder."""
+"""What a later writer found in the directory."""
 
 
 @dataclass(slots=True)
 class File:
-    """What may be found of a file after a crash."""
+    """The states in which a crash may leave a file."""
 
     id: int
     versions: dict[int, list[int]] = field(default_factory=dict)
-    """By place; the first one is durable, if the file's durable size covers it."""
+    """By block index. The first version is durable, if the file's durable size covers the block."""
     sizes: list[int] = field(default_factory=lambda: [0])
     """In blocks; the first one is durable."""
     named_in: int = 0
-    """The state of the folder in which it got its present name."""
+    """The state of the directory in which the file got its current name."""
 
     @property
     def size(self) -> int:
@@ -67,19 +69,19 @@ class File:
 
 
 class Model:
-    """What one writer's programs have asked for, and what they were told."""
+    """The model of what one writer's programs have requested, and what was acknowledged to them."""
 
     def __init__(self, names: Names, files: dict[int, File]) -> None:
         self.files = files
         self.states: list[Names] = [names]
-        """Of the folder, after each operation."""
+        """The directory after each operation."""
         self.done = 0
         """The last state whose operation has returned."""
         self.durable = 0
         self._successor_saw: Seen | None = None
 
     def judge(self, seen: Seen) -> None:
-        """Raises AssertionError if a crash may not leave this."""
+        """Raise AssertionError if a crash must not leave this state."""
         problems = []
         for state in reversed(self.states[self.durable :]):
             try:
@@ -96,7 +98,7 @@ class Model:
             self.files[state[name]].judge(name, blocks)
 
     def hand_over(self, seen: Seen) -> "Model":
-        """The next writer goes on with what it found."""
+        """Return the model for the next writer, based on what it found."""
         self.judge(seen)
         self._successor_saw = seen
         names, files = {}, {}
@@ -120,14 +122,14 @@ class Model:
         file.sizes.append(size)
 
     def synced(self, file: File, before: File) -> None:
-        """An fsync has returned that began when the file was as it was `before`."""
+        """Record a completed fsync, which started when the file was in the state `before`."""
         for place, versions in before.versions.items():
             del file.versions[place][: file.versions[place].index(versions[-1])]
         del file.sizes[: len(before.sizes) - 1]
         self.names_synced(file.named_in)
 
     def all_synced(self) -> None:
-        """The instance has ended by itself: as after an fsync of everything."""
+        """Record a clean stop of the instance, which syncs everything."""
         for id in self.states[self.done].values():
             file = self.files[id]
             self.synced(
@@ -140,7 +142,7 @@ class Model:
         if self._successor_saw is not None:
             self.judge(
                 self._successor_saw
-            )  # the answer came late: the next writer must have seen it all the same
+            )  # the reply came late, but the next writer must still have seen the data
 
 
 class Programs:
@@ -148,19 +150,19 @@ class Programs:
 
     def __init__(self, files: OpenFiles, model: Model, rng: random.Random) -> None:
         self.closed = False
-        """Nobody begins anything more."""
+        """Whether the programs have stopped starting operations."""
         self.steps = 0
         self._files = files
         self._model = model
         self._rng = rng
         self._names = asyncio.Lock()
-        """As the kernel locks a folder."""
+        """The kernel's lock on the directory."""
 
     def all_synced(self) -> None:
         self._model.all_synced()
 
     async def run(self, name: str) -> None:
-        """One program: it has the file `name` to itself, and `name.new`. It ends with its writer."""
+        """Run one program until its writer stops. It has exclusive use of the files `name` and `name.new`."""
         try:
             await self._run(name)
         except VolumeError:
@@ -180,7 +182,7 @@ class Programs:
                 await step(name)
 
     async def _write(self, name: str) -> None:
-        """Some blocks, new ones or over old ones, perhaps with a cut before, and perhaps with a sync after."""
+        """Write or overwrite some blocks, perhaps after a truncation, and perhaps with a sync."""
         file = self._model.files[self._model.states[-1][name]]
         inode = await self._files.open(f"{FOLDER}/{name}")
         if self._rng.random() < 0.4:
@@ -199,15 +201,17 @@ class Programs:
         await self._files.close(inode)
 
     async def _read_along(self, inode: int) -> None:
-        """Another program reads the file while blocks of it are written and committed. It may see anything, but what
-        comes from storage for it must not replace what is newer."""
+        """Read the file from another program while its blocks are written and committed.
+
+        The reader may see any state, but data that it fetches from storage must not replace newer data.
+        """
         try:
             await self._files.read(inode, 0, _FILE_BLOCKS_MAX * BLOCK)
         except VolumeError:
             return
 
     async def _replace(self, name: str) -> None:
-        """As programs change a configuration: a new file, synced, then given the name of the old one."""
+        """Replace a file as programs replace a configuration: write a new file, sync it, and rename it."""
         file = File(self._rng.getrandbits(63))
         self._model.files[file.id] = file
         async with self._names:
@@ -228,7 +232,7 @@ class Programs:
         await self._files.close(inode)
 
     async def _remove(self, name: str) -> None:
-        """Programs that have the file open may go on using it."""
+        """Unlink a file. Programs that have it open may continue to use it."""
         file = self._model.files[self._model.states[-1][name]]
         inode = await self._files.open(f"{FOLDER}/{name}")
         async with self._names:
@@ -241,7 +245,7 @@ class Programs:
         await self._files.close(inode)
 
     def _begin(self, new: Names, without: str = "") -> int:
-        """An operation on names begins: from now on the folder may be found as after it."""
+        """Record the start of a name operation. From now on a crash may leave its result."""
         names = {name: id for name, id in self._model.states[-1].items() if name != without} | new
         self._model.states.append(names)
         return len(self._model.states) - 1
@@ -263,7 +267,7 @@ class Programs:
         self._model.names_synced(state)
 
     async def _look(self, name: str, inode: int, file: File) -> None:
-        """The program reads what it wrote last."""
+        """Check that the program reads what it wrote last."""
         blocks = decode(name, await self._files.read(inode, 0, _FILE_BLOCKS_MAX * BLOCK))
         newest = [file.versions[place][-1] for place in range(file.size)]
         found = [block.version for block in blocks]
@@ -283,7 +287,7 @@ def decode(name: str, data: bytes) -> list[Block]:
 
 
 async def look(files: OpenFiles) -> Seen:
-    """The folder as a new writer finds it."""
+    """Read the directory as a new writer finds it."""
     if not await files.exists(FOLDER):
         await files.make_folder(FOLDER)
     seen = {}

@@ -25,7 +25,7 @@ _ENDS: Final = 0.1
 
 
 class SimAppend:
-    """A storage_node.fast_append.RunAppend."""
+    """The simulation's implementation of storage_node.fast_append.RunAppend."""
 
     def __init__(self, process: Process, disk: SimDisk, rng: random.Random, counts: Counter[str]) -> None:
         self.process = process
@@ -41,6 +41,8 @@ class SimAppend:
 
 
 class _Run:
+    """One run of the twin, connected to simulated streams and a simulated file."""
+
     def __init__(self, owner: SimAppend, grant: AppendGrant, end: FileEnd, book: Book) -> None:
         self._owner = owner
         self._process = owner.process

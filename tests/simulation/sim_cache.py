@@ -1,4 +1,4 @@
-"""The files of a local cache on a simulated disk, which is slow, loses writes, tears the index and fails."""
+"""The files of a local cache on a simulated disk, which is slow, loses writes, tears the index, and fails."""
 
 import asyncio
 import errno
@@ -16,6 +16,8 @@ from volume_client.volume import Volume
 
 
 class SimCacheFiles:
+    """The page file and the index of one local cache, in memory."""
+
     def __init__(self, rng: random.Random, fault_rate: float = 0.02) -> None:
         self.pages: dict[int, bytes] = {}
         """By offset."""
@@ -27,7 +29,7 @@ class SimCacheFiles:
         self._fault_rate = fault_rate
 
     def copy(self) -> "SimCacheFiles":
-        """The files as another process would find them, if the power failed now."""
+        """Return the files as another process would find them after a power cut now."""
         found = SimCacheFiles(self._rng, self._fault_rate)
         found.pages = {at: page for at, page in self.pages.items() if self._rng.random() < 0.9}
         found.index = self.index
@@ -93,7 +95,10 @@ async def until_checked(cache: LocalCache) -> None:
 
 
 async def compare_with_storage(cache: LocalCache, store: Volume | ReadSnapshot) -> None:
-    """Judge the first pages in the cache, then read them, so that the next role finds some. Raises VolumeError."""
+    """Check the first pages in the cache, and then read them, so that the next role finds some cached.
+
+    Raises VolumeError.
+    """
     pages = [PageNumber(page) for page in range(1, 41)]
     if cached := await cache.read(pages):
         stored = await store._fetch(GroupId(0), list(cached))
@@ -106,7 +111,10 @@ async def compare_with_storage(cache: LocalCache, store: Volume | ReadSnapshot) 
 
 
 class LeftCaches:
-    """Each new writer finds the cache that one of the last writers has left, whichever volume that one wrote."""
+    """The caches that recent writers have left.
+
+    Each new writer gets one, even if it belongs to another volume.
+    """
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -114,7 +122,10 @@ class LeftCaches:
         self._left = [SimCacheFiles(self.rng)]
 
     async def give_to(self, volume: Volume) -> None:
-        """Most writers wait a moment for the check, so that their first reads meet the cache."""
+        """Give a writer a cache.
+
+        Most writers wait briefly for its validation, so that their first reads use it.
+        """
         self._left = [*self._left[-2:], self.rng.choice(self._left).copy()]
         cache = LocalCache(self._left[-1], self.limit_bytes)
         volume.use(cache)

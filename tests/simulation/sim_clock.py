@@ -1,6 +1,6 @@
-"""A clock of the simulated cluster: the loop's made-up time, from a date that never changes.
+"""The simulated clock: the event loop's virtual time, counted from a fixed date.
 
-Each machine has its own. Its wall clock may be set, its monotonic one never is.
+Each machine has its own. Its wall clock can be changed, but its monotonic clock cannot.
 """
 
 import asyncio
@@ -10,14 +10,16 @@ _START: Final = 1_750_000_000.0
 
 
 class SimClock:
+    """A `Clock` in virtual time."""
+
     all_set_by = 0.0
-    """A test may patch this, to set the wall clocks of all machines."""
+    """A test may patch this to shift the wall clocks of all machines."""
 
     def __init__(self) -> None:
         self._set_by = 0.0
 
     def jump(self, seconds: float) -> None:
-        """Somebody sets the wall clock, forwards or back."""
+        """Set the wall clock forwards or back."""
         self._set_by += seconds
 
     def now(self) -> float:

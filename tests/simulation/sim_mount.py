@@ -35,6 +35,8 @@ _HEDGE_SLACK_S: Final = 0.001
 
 
 class SimMount:
+    """A mount that dispatches each request to the fast path or the general path."""
+
     def __init__(
         self,
         files: OpenFiles,
@@ -46,7 +48,9 @@ class SimMount:
         *,
         has_fast_path: bool,
     ) -> None:
-        """`check_durable` is called with the LSN up to which the answer to an fdatasync has promised durability."""
+        """`check_durable` is called with the LSN up to which the reply to an fdatasync has guaranteed
+        durability.
+        """
         self._files = files
         self._volume_files = files.volume_files
         self._tree = files.volume_files.tree
@@ -60,14 +64,17 @@ class SimMount:
         self._loop = asyncio.get_running_loop()
         self._uniques = itertools.count(1)
         self._answers: dict[int, asyncio.Future[bytes | Lsn]] = {}
-        """By `unique`. An LSN: the run has ended, and the fdatasync must wait for it."""
+        """By `unique`. An LSN means that the run has ended, and the fdatasync must wait for that LSN."""
         self._request = b""
         self._twin: CommitTwin | None = None
         self._grant: CommitGrant
         self._streams: list[LentStream] = []
 
     async def open(self, path: str, size: int) -> int:
-        """Create the file and its folder if they are missing. Make the file at least this long, with a hole."""
+        """Create the file and its directory if they are missing.
+
+        Extend the file to at least this size, with a hole.
+        """
 
         async def general() -> int:
             folder, _, name = path.rpartition("/")
@@ -177,7 +184,7 @@ class SimMount:
         self._answers.pop(unique).set_result(payload)
 
     def _serve_other(self) -> Outcome:
-        """Write to a file that is no log, if that needs no waiting."""
+        """Write to a file that is not a log, if that needs no waiting."""
         header = protocol.decode_header(self._request)
         if (
             header.operation != Operation.WRITE
@@ -203,7 +210,7 @@ class SimMount:
             self._answers.pop(twin.waiting_sync).set_result(self._volume.last_lsn)
 
     def _check_hedge(self, lsn: Lsn, due_s: float) -> None:
-        """A commit that is late must have been sent to every node that can take it. A paused writer is excused."""
+        """Check that a late commit was sent to every node that can accept it. A frozen writer is exempt."""
         if self._loop.time() > due_s or not self._volume.vdl < lsn <= self._volume.last_lsn:
             return
         for client in self._volume._nodes.clients.values():

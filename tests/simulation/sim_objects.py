@@ -1,6 +1,6 @@
-"""An object store in memory that fails, is slow, loses answers, reports conflicts, and lists with empty pages.
+"""An in-memory object store that fails, is slow, loses responses, reports conflicts, and lists empty pages.
 
-A request takes effect when it arrives, even if its sender has given up or is dead by then.
+A request takes effect when it arrives, even if its sender has timed out or died by then.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ _DEADLINE_S: Final = 1.0
 
 @dataclass(slots=True)
 class StoreFaults:
-    """Each is a share of the requests."""
+    """The store's current faults, each as a fraction of the requests."""
 
     refused: float = 0.0
     slow: float = 0.0
@@ -32,10 +32,12 @@ class StoreFaults:
     conflict: float = 0.0
     """S3's 409: a conditional write stores nothing, and fails as if the object existed."""
     full: float = 0.0
-    """Only writes are refused."""
+    """Only writes are rejected."""
 
 
 class SimObjects:
+    """The simulated object store."""
+
     url = "/simulated"
 
     def __init__(
@@ -44,13 +46,13 @@ class SimObjects:
         self.stored = {} if stored is None else stored
         self.faults = StoreFaults()
         self.deleted = Counter[str]()
-        """By top folder."""
+        """By top-level directory."""
         self._rng = rng
         self._way_s = way_s
         self._asked = asyncio.Event()
 
     async def until_asked(self) -> None:
-        """Return while one of the next requests is on its way."""
+        """Return while one of the next requests is in flight."""
         for _ in range(self._rng.randint(1, 30)):
             self._asked.clear()
             await self._asked.wait()
@@ -67,7 +69,7 @@ class SimObjects:
         if not replace and self._happens(self.faults.conflict):
             await self._request(lambda: None)
             raise ObjectExists(f"write {name}: it exists")
-        # A client that repeats a request after a lost answer finds its own object.
+        # A client that retries after a lost response finds its own object.
         if not await self._request(write) or (not replace and self._happens(self.faults.answer_lost)):
             raise ObjectExists(f"write {name}: it exists")
 

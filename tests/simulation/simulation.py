@@ -1,12 +1,13 @@
-"""One run: a cluster lives through a seed's faults, and is then judged.
+"""One run of the main simulation: a cluster goes through a seed's faults, and is then checked.
 
-Goal: nothing acknowledged is lost, nothing refused appears, nobody sees half a transaction, half a block or half a
-rename. Once the faults are over the cluster serves again, and its six copies are the same, byte for byte.
+Goal: no acknowledged data is lost, no refused data appears, and no transaction, block or rename is seen in
+part. After the faults the cluster serves again, and its six copies are identical.
 
-Method: the real storage nodes, control plane, volume client and file system, on a loop in made-up time
-(virtual_loop.py). In the place of PostgreSQL a plain SQLite (sqlite_engine.py) and small programs (programs.py, notes.py,
-log_programs.py) work with the files. Twins run in the place of the C loops of the fast paths. Every disk, message and clock is simulated, and all chance comes from one Random, so a seed repeats
-a run exactly.
+Method: the real storage nodes, control plane, volume client and file system run in virtual time
+(virtual_loop.py). Instead of PostgreSQL, SQLite (sqlite_engine.py) and small programs (programs.py,
+append_only_file.py, log_programs.py) use the files. Python twins replace the C loops of the fast paths. Every
+disk, message and clock is simulated, and all randomness comes from one Random, so a seed replays a run
+exactly.
 """
 
 import asyncio
@@ -26,17 +27,22 @@ from tests.simulation.virtual_loop import run
 from tests.simulation.world import World
 
 SECONDS: Final = 8.0
-"""Of faults, in simulated time, unless told otherwise: so `make sim SEED=n` repeats what the suite ran."""
+"""The default duration of the faults, in virtual time.
+
+With it, `make sim SEED=n` replays what the suite ran.
+"""
 
 QUIET_S: Final = 120.0
-"""Time the cluster has to serve again after the last fault is mended."""
+"""The time within which the cluster must serve again after the last fault is repaired."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
+    """The statistics of one run."""
+
     seed: int
     digest: str
-    """Of everything that happened, in order: equal digests, equal runs."""
+    """A hash of all events in order. Runs with equal digests are identical."""
     seconds: float
     faults: int
     acknowledged_amid_faults: int
@@ -56,17 +62,17 @@ class Outcome:
     messages: int
     bits_flipped: int
     damage_told: int
-    """How often a service said that it had found a damaged place."""
+    """How often a service reported corruption."""
     disks_lied: int
     disks_unreadable: int
     lost_log: int
-    """How often a writer saw a node come back without log that it had acknowledged."""
+    """How often a writer saw a node restart without log that it had acknowledged."""
     disks_lost: int
     copies_troubled: int
     replaced: int
-    """Segments that another one took the place of."""
+    """The number of segments that were replaced."""
     cancelled: int
-    """Replacements given up because the suspect came back."""
+    """The replacements that were cancelled because the suspect segment came back."""
     fast_appends: int
     """Syncs on the storage nodes' fast path."""
     fast_commits: int
@@ -76,7 +82,7 @@ class Outcome:
     groups_written: int
 
     def check_something_happened(self) -> None:
-        """A run that tried nothing has shown nothing."""
+        """Fail a run that has tested nothing."""
         assert self.faults, "no fault was tried"
         assert self.acknowledged, "nothing was acknowledged"
         assert self.checked_lsns and self.pages_compared, "nothing was compared"
@@ -85,7 +91,7 @@ class Outcome:
 
 
 def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
-    """Live through one seed. Raises AssertionError, with the seed in its message."""
+    """Run one seed. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     seed_sqlite(seed)
@@ -102,7 +108,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
 
 
 def line_of(seed: int, seconds: float, echo: bool = False) -> str:
-    """What became of a seed, for a list of many."""
+    """Run a seed, and return its result as one line."""
     started = time.perf_counter()
     try:
         outcome = simulate(seed, echo=echo, seconds=seconds)

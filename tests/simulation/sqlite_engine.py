@@ -1,13 +1,13 @@
-"""The simulated instance's engine: a plain SQLite, with its own rollback journal, on files of the volume.
+"""The simulated instance's engine: an unmodified SQLite, with its rollback journal, on files of the volume.
 
-    engine = SqliteEngine("w1", open_files, may_answer, dice)
+    engine = SqliteEngine("w1", open_files, may_answer, rng)
     async with engine.session("/bank") as session:
         await session.run("BEGIN IMMEDIATE")
         await session.run("INSERT INTO ...")
         await session.run("COMMIT")                # returns when it is durable
 
-The engine answers nobody once the instance's lease is over: it counts as killed then, and another one starts on the
-same files.
+The engine stops responding once the instance's lease has expired. It then counts as killed, and another one
+starts on the same files.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ MODES: Final = (("DELETE", "EXTRA"), ("DELETE", "EXTRA"), ("TRUNCATE", "FULL"), 
 
 
 class EngineGone(Exception):
-    """The engine was killed, or its lease is over."""
+    """The engine was killed, or its lease has expired."""
 
 
 class Session:
@@ -51,7 +51,7 @@ class Session:
         return rows
 
     async def undo(self) -> None:
-        """Back to no transaction, after whatever error."""
+        """Roll back any open transaction, after any error."""
         if self.connection.in_transaction:
             await self.run("ROLLBACK")
 
@@ -60,6 +60,8 @@ class Session:
 
 
 class SqliteEngine:
+    """One run of the engine, with its connections."""
+
     def __init__(
         self, name: str, files: OpenFiles, may_answer: Callable[[], bool], rng: random.Random
     ) -> None:
@@ -71,7 +73,7 @@ class SqliteEngine:
         self._idle: dict[str, list[Session]] = {}
         self._connections: list[apsw.Connection] = []
         self._calls = 0
-        """Of the kernel, under way."""
+        """The number of kernel calls in progress."""
         self._quiet = asyncio.Event()
 
     def check(self) -> None:
@@ -82,14 +84,14 @@ class SqliteEngine:
 
     @asynccontextmanager
     async def session(self, database: str) -> AsyncIterator[Session]:
-        """A connection to a database. What its user leaves undone is rolled back."""
+        """Connect to a database. An unfinished transaction is rolled back afterwards."""
         self.check()
         idle = self._idle.setdefault(database, [])
         session = idle.pop() if idle else await self._connect(database)
         try:
             yield session
         except asyncio.CancelledError:
-            self.alive = False  # nothing but the end of its process cancels a client
+            self.alive = False  # a client is cancelled only when its process dies
             raise
         finally:
             if self.alive:
@@ -113,20 +115,20 @@ class SqliteEngine:
         return session
 
     async def kill(self) -> None:
-        """kill -9 of the engine alone. Returns once no call of its is left in the kernel."""
+        """Kill only the engine, as with SIGKILL. Returns once none of its calls is left in the kernel."""
         self.alive = False
         while self._calls:
             self._quiet.clear()
             await self._quiet.wait()
 
     def close(self) -> None:
-        """Free what the dead engine holds."""
+        """Release the dead engine's resources."""
         self.alive = False
         for connection in self._connections:
             try:
                 connection.close(True)
             except EngineGone:
-                continue  # its files are closed all the same
+                continue  # its files are closed anyway
         self._vfs.unregister()
 
     def _wait(self, work: Awaitable[T]) -> T:

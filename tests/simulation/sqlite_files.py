@@ -1,6 +1,6 @@
-"""SQLite's files lie on the volume: each call of SQLite's becomes a call of the simulated kernel.
+"""An SQLite VFS on the volume: each of SQLite's calls becomes a call of the simulated kernel.
 
-What SQLite expects of each method is at https://sqlite.org/c3ref/io_methods.html.
+https://sqlite.org/c3ref/io_methods.html specifies the methods.
 """
 
 import random
@@ -19,18 +19,18 @@ _PROMISES: Final = (
     | apsw.SQLITE_IOCAP_POWERSAFE_OVERWRITE
     | apsw.SQLITE_IOCAP_UNDELETABLE_WHEN_OPEN
 )
-"""SAFE_APPEND: a file never has a size without the content. That is a promise of our file system."""
+"""SAFE_APPEND: a file never has a size without the content. Our file system guarantees that."""
 
 
 class Locks:
-    """Who has locked a database file, and how far. All connections are in one process."""
+    """The locks on one database file. All connections are in one process."""
 
     def __init__(self) -> None:
         self._levels: dict[int, int] = {}
         """By connection: SHARED, RESERVED, PENDING or EXCLUSIVE."""
 
     def raise_to(self, owner: int, level: int) -> bool:
-        """True if the owner has the lock now."""
+        """Raise the owner's lock level. Returns True if it has the lock now."""
         others = [held for other, held in self._levels.items() if other != owner]
         if level == apsw.SQLITE_LOCK_SHARED:
             granted = all(held < apsw.SQLITE_LOCK_PENDING for held in others)
@@ -54,8 +54,10 @@ class Locks:
 
 
 class SqliteFile(apsw.VFSFile):
+    """An open file of the VFS."""
+
     def __init__(self, files: OpenFiles, wait: Wait, inode: int, locks: Locks, delete: str | None) -> None:
-        # No super().__init__(): there is no file below us to inherit from.
+        # No super().__init__(): there is no underlying file to inherit from.
         self._files = files
         self._wait = wait
         self._inode = inode
@@ -103,11 +105,11 @@ class SqliteFile(apsw.VFSFile):
         return _PROMISES
 
     def excepthook(self, *error: object) -> None:
-        """SQLite closes what a killed engine had open, and meets errors."""
+        """Ignore errors: SQLite gets them when it closes the files of a killed engine."""
 
 
 class SqliteVfs(apsw.VFS):
-    """The folders of the volume, for the connections of one engine."""
+    """The VFS for the connections of one engine."""
 
     def __init__(self, name: str, files: OpenFiles, wait: Wait) -> None:
         super().__init__(name, "")
@@ -141,11 +143,11 @@ class SqliteVfs(apsw.VFS):
         return name
 
     def excepthook(self, *error: object) -> None:
-        """As of a file."""
+        """Ignore errors, as SqliteFile does."""
 
 
 class _Seeded(apsw.VFS):
-    """The default one, with randomness that a replay has again."""
+    """The default VFS, with reproducible randomness."""
 
     def __init__(self, seed: int) -> None:
         super().__init__("seeded", "", makedefault=True)
@@ -156,7 +158,7 @@ class _Seeded(apsw.VFS):
 
 
 def seed_sqlite(seed: int) -> None:
-    """SQLite's own dice, which choose the checksums of its journals, begin anew."""
+    """Reseed SQLite's random number generator, which chooses the checksums of its journals."""
     seeded = _Seeded(seed)
     apsw.randomness(0)
     apsw.randomness(1)

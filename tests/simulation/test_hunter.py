@@ -1,4 +1,4 @@
-"""The deliberate bugs still fit the code, and the hunter counts only bugs that a judge has noticed."""
+"""The injected bugs still fit the code, and the runner counts only bugs that a checker has detected."""
 
 import multiprocessing
 import time
@@ -100,7 +100,7 @@ def _always_fails(seed: int) -> None:
 
 @pytest.fixture(scope="module")
 def worker() -> Iterator[ProcessPoolExecutor]:
-    """The hunter forks, so it needs a process without the threads of other tests."""
+    """The runner forks, so it needs a process without the threads of other tests."""
     with ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("spawn")) as pool:
         yield pool
 

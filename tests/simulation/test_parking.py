@@ -1,4 +1,4 @@
-"""Plain calls that wait: values come back, errors and cancellation unwind the call like any exception."""
+"""The greenlet bridge returns values, and errors and cancellation unwind the call like any exception."""
 
 import asyncio
 from typing import Any, cast

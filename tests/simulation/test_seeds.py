@@ -1,6 +1,6 @@
-"""The default suite's runs of the simulation, and the proof that they can fail.
+"""The simulation seeds of the default suite, and a check that they can fail.
 
-A failure prints its seed:   make sim SEED=17   runs that one again, the same in each step.
+A failure prints its seed. `make sim SEED=17` replays that run exactly.
 """
 
 import multiprocessing
@@ -25,13 +25,13 @@ from tests.simulation.simulation import Outcome, simulate
 from tests.simulation.world import is_encrypted
 
 pytestmark = pytest.mark.timeout(600)
-"""They wait for worker processes, which have limits of their own."""
+"""The tests wait for worker processes, which have their own time limits."""
 
 _SEEDS: Final = (4500221, 4500246, 4500292, 14, 37, 40, 41, 44, 42, 18, 21, 34, 31, 10, 7, 35, 23, 43)
-"""Between them they meet every kind of trouble; the most varied come first. `make sim-long` lives through new ones."""
+"""Together they cover every kind of fault; the most varied come first. `make sim-long` runs new seeds."""
 
 _MORE_SEEDS: Final = range(50, 110)
-"""For a kind of trouble that `_SEEDS` no longer meet: any change of the code changes what a seed does."""
+"""For kinds of faults that `_SEEDS` no longer cover, because any code change alters what a seed does."""
 
 _TROUBLE_MIN: Final = {
     "bits_flipped": 1,
@@ -55,11 +55,11 @@ _TROUBLE_MIN: Final = {
     "hedges": 100,
     "bulk_files": 100,
 }
-"""How often all seeds together must meet each kind of trouble."""
+"""How often all seeds together must cover each kind of fault."""
 
 _FAILOVER_SEEDS: Final = (3, 5, 6, 1, 2, 4)
 _BROKEN_SEEDS_MAX: Final = 12
-"""A quorum of three is found out sooner than that."""
+"""A quorum of three is detected within this many seeds."""
 
 
 def _worker(prepare: Callable[[], None] | None = None) -> ProcessPoolExecutor:
@@ -162,7 +162,7 @@ def test_a_run_in_which_nothing_happened_counts_as_failed() -> None:
 
 
 def _believe_three_of_six() -> None:
-    """The writer takes three acknowledgements for durable. The judge goes on to ask for four."""
+    """The writer treats three acknowledgements as durable. The checker still requires four."""
     volume.quorum.WRITE_QUORUM = 3  # type: ignore[misc]
     volume_client.writing.durable_frontier.WRITE_QUORUM = 3  # type: ignore[misc]
     volume_client.opening.WRITE_QUORUM = 3  # type: ignore[misc]

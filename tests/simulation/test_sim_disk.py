@@ -1,4 +1,4 @@
-"""The simulated disk keeps what it promised, and takes what it may."""
+"""The simulated disk keeps all synced data, and may lose the rest."""
 
 import asyncio
 import errno

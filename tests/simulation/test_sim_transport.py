@@ -1,4 +1,4 @@
-"""The simulated network: what it may do to a message, and what it may not."""
+"""The simulated network's faults and guarantees."""
 
 import asyncio
 import random
@@ -14,7 +14,7 @@ from volume.errors import DeadlineExceeded, Internal, InvalidRequest, PeerUnavai
 
 
 def _network(work: Callable[[Network, Host, Host], Awaitable[None]], seed: int = 1) -> None:
-    """`work` with a client and a server that is not serving yet."""
+    """Run `work` with a client, and a server that is not listening yet."""
 
     async def main() -> None:
         network = Network(random.Random(seed))

@@ -1,4 +1,4 @@
-"""Made-up time: it jumps, it is the same each time, and standing still is noticed."""
+"""Virtual time jumps, is deterministic, and detects deadlocks and livelocks."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""What happened, in order. Two runs of a seed are the same if their digests are."""
+"""The ordered trace of a run's events. Two runs of a seed are identical if their digests are equal."""
 
 import asyncio
 import hashlib
@@ -10,12 +10,14 @@ import structlog
 
 
 class Trace:
+    """The recorder of a run's events."""
+
     def __init__(self, *, echo: bool = False) -> None:
         self.events = 0
         self.logged: Counter[str] = Counter()
-        """How often the services logged what, by level and name."""
+        """How often the services logged each event, by level and name."""
         self.bugs: list[str] = []
-        """Events that no run may have."""
+        """The logged events that indicate a bug."""
         self._digest = hashlib.sha256()
         self._echo = echo
 
@@ -35,7 +37,7 @@ class Trace:
         return self._digest.hexdigest()
 
     def capture_events(self) -> None:
-        """From now on what the services log is part of the trace."""
+        """Add the services' log events to the trace from now on."""
         structlog.configure(processors=[self._take], wrapper_class=structlog.BoundLogger)
 
     def _take(self, _logger: Any, level: str, event: MutableMapping[str, Any]) -> Any:

@@ -16,7 +16,7 @@ class Channel(Protocol):
     """A lent stream."""
 
     def receive(self, accept: Callable[[bytes], bool]) -> bool:
-        """Pass on the messages that have arrived. False if the stream has ended, or if anything is left in it."""
+        """Deliver the messages that have arrived. Returns False if the stream has ended, or has data left."""
 
     def send(self, messages: Sequence[bytes]) -> bool:
-        """False unless the stream has taken all of them at once."""
+        """Returns False unless the stream has accepted all messages at once."""

@@ -1,10 +1,11 @@
-"""An event loop in made-up time: it never waits, it jumps to the next timer. One thread, no sockets.
+"""An event loop in virtual time: it never waits, but jumps to the next timer. It has one thread and no
+sockets.
 
-    run(main(), dice)      # like asyncio.run, and a day takes a second
+    run(main())      # like asyncio.run, but a day takes a second
 
-When nothing is ready and no timer is set, nothing can ever happen again: that raises Deadlock instead
-of hanging. Tasks and futures are hashed by their number, so that a set of them has the same order in
-each replay. A task belongs to the process (process.py) in whose context it was made.
+If no callback is ready and no timer is set, the loop raises Deadlock instead of hanging. Tasks and futures
+are hashed by their creation number, so that sets of them have the same order in every replay. A task belongs
+to the process (process.py) in whose context it was created.
 """
 
 import asyncio
@@ -22,15 +23,15 @@ _CANCELLED_MAX: Final = 1_000
 
 
 class Deadlock(AssertionError):
-    """Everybody waits for somebody."""
+    """All tasks are waiting, and no timer is set."""
 
 
 class Livelock(AssertionError):
-    """Everybody is busy and time stands still."""
+    """Tasks keep running, but virtual time does not advance."""
 
 
 class _Numbered:
-    """Hashed by the order of creation instead of by address."""
+    """A mixin that hashes an object by its creation order instead of its address."""
 
     _number: int
 
@@ -39,33 +40,33 @@ class _Numbered:
 
 
 class _Task(_Numbered, asyncio.Task[Any]):
-    pass
+    """A task with a reproducible hash."""
 
 
 class _Future(_Numbered, asyncio.Future[Any]):
-    pass
+    """A future with a reproducible hash."""
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """Most of a run's time is spent here, so handles and timers take a short way of their own."""
+    """The event loop. It dominates a run's CPU time, so it has its own fast handling of callbacks and timers."""
 
     def __init__(self) -> None:
         super().__init__()
         self.now = 0.0
         self.created = 0
         self.paused: list[Process] = []
-        """Processes that are stopped in their tracks."""
+        """The frozen processes."""
         self.runs = 0
         """Processes that are in a run of a fast path."""
         self.failures: list[str] = []
-        """What nobody handled: exceptions of callbacks and of tasks that were not awaited."""
+        """The unhandled exceptions of callbacks, and of tasks that were not awaited."""
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
-        """A heap. Of two timers for the same moment, the one that was set first fires first."""
+        """A heap. Timers with the same deadline fire in the order in which they were set."""
         self._timers_set = 0
         self._timers_cancelled = 0
         self._turns = 0
-        """Of the loop, since time has passed."""
+        """The loop iterations since time last advanced."""
         self.set_exception_handler(self._on_failure)
         self.set_task_factory(_make_task)  # type: ignore[arg-type]
 
@@ -73,7 +74,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self.now
 
     def allow_turns(self) -> None:
-        """After a Livelock: what is left may still end."""
+        """Reset the livelock counter, so that the remaining tasks can finish."""
         self._turns = 0
 
     def call_soon(self, callback, *args, context: Context | None = None):  # type: ignore[no-untyped-def, override]
@@ -91,7 +92,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Called by the handle. Most timers are deadlines that are met: they must not fill the heap."""
+        """Called by the handle.
+
+        Most timers are timeouts that get cancelled, and they must not fill the heap.
+        """
         self._timers_cancelled += 1
         if self._timers_cancelled > _CANCELLED_MAX:
             self._timers = [timer for timer in self._timers if not timer[2].cancelled()]
@@ -99,7 +103,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._timers_cancelled = 0
 
     def _run_once(self) -> None:
-        """Let time jump if nothing is ready, then run what is."""
+        """Advance the time if no callback is ready, and then run the ready ones."""
         ready, timers = self._ready, self._timers
         self._turns += 1
         if not ready:
@@ -122,8 +126,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 handle._run()
 
     def _may_run(self, handle: asyncio.Handle) -> bool:
-        """What a paused process has to do waits for it, and the timers of a dead one do not fire. A run of a fast path
-        is booked first."""
+        """Defer the callbacks of a frozen process, and drop the timers of a dead one.
+
+        A run of a fast path is booked first.
+        """
         process = handle._context.get(current_process)  # type: ignore[attr-defined]
         if process is None:
             return True
@@ -142,7 +148,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._ready.extendleft(reversed(held))
 
     def resume(self, process: Process, deferred: Iterable[asyncio.Handle]) -> None:
-        """A process is paused no more: what it had to do meanwhile is due now."""
+        """Schedule the deferred callbacks of a process that is no longer frozen."""
         self.paused.remove(process)
         self._ready.extend(deferred)
 
@@ -183,7 +189,7 @@ def _make_task(
 
 
 def run(main: Coroutine[Any, Any, T], limit_s: float | None = 3600.0) -> T:
-    """Run to the end, in made-up time; also what nobody handled is a failure."""
+    """Run to completion in virtual time. An unhandled exception anywhere fails the run."""
     loop = VirtualLoop()
     asyncio.set_event_loop(loop)
     try:
@@ -204,10 +210,13 @@ async def _limited(main: Coroutine[Any, Any, T], limit_s: float | None) -> T:
 
 
 def _cancel_all(loop: VirtualLoop) -> None:
-    """Until none is left: a cancelled statement may wait once more while SQLite plays its transaction back."""
+    """Cancel tasks until none is left.
+
+    A cancelled statement may wait again while SQLite rolls its transaction back.
+    """
     loop.allow_turns()
     while tasks := sorted(asyncio.all_tasks(loop), key=hash):
-        for process in loop.paused:  # its tasks could not end
+        for process in loop.paused:  # otherwise its tasks could not finish
             loop.call_soon(process.resume, context=Context())
         for task in tasks:
             task.cancel()

@@ -65,7 +65,7 @@ def test_the_ratio_is_the_median_of_the_rounds_ratios():
 
 
 class Database:
-    """Has no processes and no reader, and reports the given counters one after another."""
+    """A database stub without processes or readers, which reports the given counters in order."""
 
     def __init__(self, *commits):
         self._commits = iter(commits)
@@ -90,6 +90,8 @@ def test_the_fast_path_is_shown_only_if_the_writer_counts_it(commits, shown):
 
 def test_the_lag_probe_waits_for_the_position_that_it_saw_first():
     class Replication:
+        """A replication stub for the lag probe."""
+
         written = replayed = 5
 
         def position(self):
@@ -106,7 +108,7 @@ def test_the_lag_probe_waits_for_the_position_that_it_saw_first():
 
 
 def test_cpu_time_is_attributed_by_the_process_tree(tmp_path):
-    """A shell stands for the instance, and copies of a shell named `postgres` for the engine."""
+    """A shell represents the instance, and copies of a shell named `postgres` the engine."""
     postgres = shutil.copy("/bin/bash", tmp_path / "postgres")
     walsender = f"(exec -a 'postgres: walsender' {postgres} -c 'echo ready; read'); true"
     instance = "import subprocess, sys; subprocess.run(sys.argv[1:])"

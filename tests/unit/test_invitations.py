@@ -1,4 +1,4 @@
-"""A container with an empty volume must never found a second cluster."""
+"""A container with an empty volume must never bootstrap a second deployment."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The C functions of the read path give what their Python twins give, or leave the read to them."""
+"""The C functions of the read path return the same as their Python twins, or leave the read to them."""
 
 import random
 from collections.abc import Callable, Iterator
@@ -47,7 +47,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Segment:
-    """Random log in memory, in deltas and in images of both formats, with annulled ranges."""
+    """A segment with random log in memory, in deltas and in images of both formats, with annulled ranges."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -107,6 +107,8 @@ class Segment:
 
 @dataclass
 class Read:
+    """One read request, which can run in C, in the twin, or on the model."""
+
     segment: Segment
     pages: list[int]
     lsn: int
@@ -224,7 +226,7 @@ def test_a_flipped_bit_in_a_layer_never_reaches_the_reply(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_search_survives_an_index_that_is_nonsense(seed: int) -> None:
-    """The index has checksums, so only a bug could write such a one. The sanitizers judge this test."""
+    """The index has checksums, so only a bug could write such an index. The sanitizers check this test."""
     segment = Segment(seed)
 
     def confused(reader: LayerReader) -> SimpleNamespace:

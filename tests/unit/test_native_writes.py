@@ -1,4 +1,4 @@
-"""The C functions of the bulk write path give what their Python twins give, or leave the work to them."""
+"""The C functions of the bulk write path return the same as their Python twins, or leave the work to them."""
 
 import random
 import struct

@@ -1,4 +1,4 @@
-"""The wheel claims one global name, and works beside packages that have the names of our folders."""
+"""The wheel claims one top-level name, and works beside packages that have the names of our directories."""
 
 import shutil
 import subprocess

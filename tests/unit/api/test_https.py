@@ -1,4 +1,4 @@
-"""The API's port takes HTTPS with the machine's certificate, and HTTP."""
+"""The API's port accepts HTTPS with the machine's certificate, and HTTP."""
 
 import asyncio
 import socket
@@ -16,7 +16,7 @@ from runtime.tls.directory import Tls
 
 
 def _pages(connection):
-    """Two on one connection."""
+    """Fetch two pages over one connection."""
     try:
         return [connection.request("GET", "/") or connection.getresponse().read() for _ in range(2)]
     finally:

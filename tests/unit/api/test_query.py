@@ -27,7 +27,7 @@ SCALARS = {
 
 
 def example(shape, rng, depth=0):
-    """Never an empty structure: a form cannot show one."""
+    """Return an example value. It is never an empty structure, which a form cannot encode."""
     if shape.type_name == "structure":
         names = [
             name for name in shape.members if name in shape.required_members or rng.random() < 0.7**depth

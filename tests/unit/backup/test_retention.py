@@ -1,4 +1,4 @@
-"""Retention, snapshots and the index, at their edges. tests/simulation/archives.py runs them amid faults."""
+"""Edge cases of retention, snapshots and the index. tests/simulation/backups.py tests them under faults."""
 
 import json
 import random

@@ -1,4 +1,4 @@
-"""Whatever happens to the cluster, the uploader or the store: each moment comes back from the archive."""
+"""Every point in time can be restored, whatever happens to the cluster, the uploader or the store."""
 
 import asyncio
 import math
@@ -193,7 +193,7 @@ async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: Back
         with pytest.raises(NotRestorable, match="not restorable yet"):
             await it.restored(None, [])
         await it.kill_uploaders()
-        it.store.stored[it.store.names("layers")[0]] = bytes(1000)  # as read from a damaged disk
+        it.store.stored[it.store.names("layers")[0]] = bytes(1000)  # as read from a corrupt disk
         it.start_uploader()
         await it.check()
 

@@ -1,4 +1,4 @@
-"""The programs for the kernel's packet filter, run by a small interpreter in its place."""
+"""The programs for the kernel's packet filter, run by a small interpreter."""
 
 from ipaddress import IPv4Address
 

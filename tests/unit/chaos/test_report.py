@@ -1,4 +1,4 @@
-"""The report says what was done, what came of it, and how to do it again."""
+"""The report lists the faults, the results, and the command that repeats the run."""
 
 from typing import Any
 

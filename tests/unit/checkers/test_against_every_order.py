@@ -1,4 +1,4 @@
-"""The judges beside a slower one that tries every order: both must agree, on good histories and on bad ones."""
+"""The checkers agree with a brute-force search of all orders, on valid and invalid histories."""
 
 import random
 from collections.abc import Callable, Iterator
@@ -20,8 +20,10 @@ KEYS = (0, 1)
 
 
 def _some_order_explains(asked: list[Any], state: Any, apply: Callable[[Any, Any], Any]) -> bool:
-    """Any order, of all that is done and any of the unknown, in which nothing comes before what was done
-    before it began. `apply` gives the state after one of them, or None if it cannot have been so."""
+    """Search for an order of all completed operations and any of the unknown ones that respects real time.
+
+    `apply` returns the state after an operation, or None if the operation is impossible there.
+    """
 
     def goes_on(left: list[Any], state: Any) -> bool:
         for each in left:
@@ -59,7 +61,7 @@ def _set(operation: Operation, held: tuple[int | None]) -> tuple[int | None] | N
 
 
 def _transactions(rng: random.Random) -> list[Transaction]:
-    """What happened in some order, and then, perhaps, was tampered with."""
+    """Generate a serial history, which may then be corrupted."""
     lists: dict[int, tuple[int, ...]] = {}
     history = []
     values = iter(range(1, 100))
@@ -157,7 +159,7 @@ def test_a_transaction_goes_through_its_own_appends_in_order(
 
 
 def test_two_that_overwrite_each_other_are_a_cycle() -> None:
-    """G0 (Adya): of two lists, each transaction is the later one in one of them."""
+    """G0 (Adya): each transaction is the later one in one of two lists."""
     history = [
         Transaction(1, 0, 9, OK, (Append(1, 10), Append(2, 20))),
         Transaction(2, 0, 9, OK, (Append(1, 11), Append(2, 21))),
@@ -171,7 +173,7 @@ def test_two_that_overwrite_each_other_are_a_cycle() -> None:
 
 @pytest.mark.parametrize("count", [2_000, pytest.param(50_000, marks=pytest.mark.long)])
 def test_thousands_of_transactions_are_judged(count: int) -> None:
-    """With lists that are given up for new ones, as long histories have them."""
+    """Lists are retired and replaced, as in long histories."""
     rng = random.Random(7)
     lists: dict[int, tuple[int, ...]] = {}
     history = []

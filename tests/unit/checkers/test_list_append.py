@@ -1,4 +1,4 @@
-"""The judge of list-append histories: what happened in some order passes, each known anomaly does not."""
+"""The list-append checker accepts serializable histories, and rejects each known anomaly."""
 
 import random
 
@@ -13,7 +13,7 @@ OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 
 
 def _serial(seed: int, count: int) -> list[Transaction]:
-    """Transactions that take effect one after the other, at a moment between their begin and their end."""
+    """Generate transactions that take effect one at a time, each between its start and its end."""
     rng = random.Random(seed)
     lists: dict[int, list[int]] = {}
     history = []
@@ -79,7 +79,7 @@ def _one(id: int, *operations: Append | Read, at: float = 0.0, outcome: Outcome 
                 _one(3, Read(2, (2,))),
             ],
         ),
-        # A read that began after another one had seen the append, and does not see it itself.
+        # A read misses an append that an earlier read has seen.
         (
             "cycle",
             [
@@ -98,7 +98,7 @@ def test_each_anomaly_is_named(anomaly: str, history: list[Transaction]) -> None
 
 @given(st.integers(0, 10_000))
 def test_an_acknowledged_append_that_vanishes_is_found(seed: int) -> None:
-    """The last value that somebody read is taken out of every list: its append has not happened after all."""
+    """The last value that was read is removed from every list, as if its append had been lost."""
     history = _serial(seed, 40)
     seen = [
         (each.begin, operation.key, operation.values[-1])
@@ -120,7 +120,7 @@ def test_an_unknown_append_may_have_happened_or_not() -> None:
     lost = _one(1, Append(1, 1), outcome=UNKNOWN)
     assert check([lost, _one(2, Read(1, ()), at=5)]) == []
     assert check([lost, _one(2, Read(1, (1,)), at=5)]) == []
-    # Once seen it stays.
+    # Once a value was read, it must stay.
     assert check([lost, _one(2, Read(1, (1,)), at=5), _one(3, Read(1, ()), at=10)])
 
 

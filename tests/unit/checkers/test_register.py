@@ -1,4 +1,4 @@
-"""The judge of registers: what took effect in some order passes, what did not does not."""
+"""The register checker accepts exactly the linearizable histories."""
 
 import random
 
@@ -13,7 +13,7 @@ OK, FAILED, UNKNOWN = Outcome.OK, Outcome.FAILED, Outcome.UNKNOWN
 
 
 def _atomic(seed: int, count: int) -> list[Operation]:
-    """Operations that take effect at one moment between begin and end."""
+    """Generate operations that take effect at one instant between their start and their end."""
     rng = random.Random(seed)
     values: dict[int, int | None] = {}
     history = []
@@ -52,9 +52,9 @@ def _op(
         [_op("write", 0, 1, 1), _op("read", 2, 3, None)],
         [_op("write", 0, 1, 1), _op("write", 2, 3, 2), _op("read", 4, 5, 1)],
         [_op("read", 0, 1, 7)],
-        # Seen by one, and not by one that began later.
+        # One read sees the value, and a later read does not.
         [_op("write", 0, 100, 1), _op("read", 1, 2, 1), _op("read", 3, 4, None)],
-        # Two that both took the place of the same value.
+        # Two operations both replace the same value.
         [_op("write", 0, 1, 1), _op("cas", 2, 3, 2, OK, 1), _op("cas", 2, 3, 3, OK, 1)],
         [_op("write", 0, 1, 1, FAILED), _op("read", 2, 3, 1)],
     ],

@@ -1,4 +1,4 @@
-"""What the control plane understands on its command line."""
+"""The control plane's command line."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Checks that guard data refuse when they cannot read what they depend on."""
+"""Safety checks fail closed when they cannot read their input."""
 
 import os
 import resource

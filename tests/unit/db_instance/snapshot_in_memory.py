@@ -12,7 +12,7 @@ def padded_page(text: bytes) -> bytes:
 
 
 class ViewInMemory:
-    """Ten pages, of which only those that were read are at hand."""
+    """A read snapshot of ten pages. Only those that were read are cached."""
 
     size_pages = 10
 

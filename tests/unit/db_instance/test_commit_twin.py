@@ -1,6 +1,6 @@
-"""_fast_commit.c does what its twin does: the same bytes in sockets and device, the same calls, and the same report.
+"""_fast_commit.c matches its twin: the same bytes in sockets and device, the same calls, and the same report.
 
-Storage's own decoders check the frames, too. The nodes answer while Python serves a request for another file.
+Storage's own decoders check the frames too. The nodes respond while Python serves a request for another file.
 """
 
 import random
@@ -52,6 +52,8 @@ _END: Final = LogEnd(1, 1, 0, 1001, 1000, 1000, 2**62, 0, 512)
 
 
 class Case(NamedTuple):
+    """The inputs of one comparison."""
+
     grant: CommitGrant
     requests: list[bytes]
     """The end of the device follows them."""
@@ -59,7 +61,7 @@ class Case(NamedTuple):
     links: tuple[Link, ...] = (Link(),) * 4
     seed: int = 0
     fault_rate: float = 0.0
-    """Of the nodes' answers, and of the requests that Python serves."""
+    """The fault rate of the nodes' replies, and of the requests that Python serves."""
 
 
 def _write(unique: int, ino: int, offset: int, data: bytes) -> bytes:
@@ -163,7 +165,7 @@ class _Machine:
         self.device.far.shutdown(socket.SHUT_WR)
 
     def _on_call(self, *what: Any) -> None:
-        """Each call is noted with the number of answers that the kernel has got before it."""
+        """Record each call with the number of replies that the kernel has received before it."""
         self.answers += self.device.sent()
         self.calls.append((*what, len(self.answers)))
 
@@ -245,7 +247,7 @@ def _observe(case: Case, run: Callable[[Case, _Machine], Any]) -> dict[str, Any]
 
 
 def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
-    """The pages as storage makes them of the frames, each with its LSN."""
+    """Return the pages that storage computes from the frames, each with its LSN."""
     known = {each.page: (each.lsn, each.committed) for window in grant.windows for each in window.known}
     pages, last_lsn = {}, grant.log.end.last_lsn
     for header, frame in split_frames(log.frames):

@@ -1,4 +1,4 @@
-"""What a reader changes is seen by it alone, on top of a view that stays as it is."""
+"""A reader's changes are visible only to that reader, on top of an unchanged read snapshot."""
 
 import asyncio
 from collections.abc import Iterator

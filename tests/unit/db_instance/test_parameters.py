@@ -1,4 +1,4 @@
-"""The pure parts of a cluster's options, and portions of log files."""
+"""The pure parts of a cluster's parameters, and reading log files in portions."""
 
 import pytest
 

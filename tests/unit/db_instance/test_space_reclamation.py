@@ -1,4 +1,4 @@
-"""From a deleted file to free disks: the real file system, volume client and storage nodes, in made-up time."""
+"""Deleting a file frees disk space: the real file system, volume client and storage nodes in virtual time."""
 
 import asyncio
 import random
@@ -19,7 +19,7 @@ from volume.limits import MIB, PIN_S
 
 
 async def _layer_bytes(world: World) -> int:
-    """Of all copies, once their log is in layers and compaction has nothing left to do."""
+    """Return the layer bytes of all copies, once their log is flushed and compaction is done."""
     for node in world.nodes.values():
         for segment in node.host.segments.values():
             await node.flusher.flush(segment)

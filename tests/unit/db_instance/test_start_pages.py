@@ -1,4 +1,4 @@
-"""What the last start needed is known to the next one."""
+"""The next start knows which pages the last start needed."""
 
 from pathlib import Path
 

@@ -8,6 +8,8 @@ from runtime.clock import RealClock
 
 
 class SteppedClock(RealClock):
+    """A clock whose monotonic time a test sets."""
+
     now_s = 0.0
 
     def monotonic(self):

@@ -21,10 +21,14 @@ from volume_client.view import ReadSnapshot
 
 
 class EmptyView(ViewInMemory):
+    """A read snapshot without pages."""
+
     size_pages = 0
 
 
 class Store(LocalOverlay):
+    """A local overlay that records the waits for durability."""
+
     awaited = Lsn(0)
 
     async def durable(self, lsn: Lsn) -> None:

@@ -1,4 +1,4 @@
-"""Which instances an endpoint leads to, and in which order."""
+"""Which instances an endpoint routes to, and in which order."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Cancel requests are recognised in any pieces, and guesses keep the readers balanced."""
+"""Cancel requests are recognised however they are fragmented, and guesses keep the readers balanced."""
 
 import struct
 

@@ -1,4 +1,4 @@
-"""The relay joins clients to servers byte for byte, and finds another server when one is gone."""
+"""The relay forwards bytes unchanged, and tries another server when one is down."""
 
 import asyncio
 import struct
@@ -21,7 +21,7 @@ def _target(id: str, server: asyncio.Server) -> Target:
 
 
 async def _server(name: bytes) -> asyncio.Server:
-    """Says its name, then everything that it is told, until the client has said all."""
+    """Start a server that sends its name, and then echoes until the client has finished."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(name)
@@ -34,7 +34,7 @@ async def _server(name: bytes) -> asyncio.Server:
 
 
 def _run(scene: Callable[[], Awaitable[None]]) -> None:
-    """On the loop that the process itself uses."""
+    """Run on the event loop that the real process uses."""
     uvloop.run(scene())  # type: ignore[arg-type]
 
 
@@ -65,7 +65,7 @@ def test_only_local_clients_reach_the_primary_region_and_only_while_it_is_that()
         server = await _server(b"east")
         relay = RegionRelay(_RELAY, lambda _: [_target("east", server)])
         await relay.start()
-        # The gate of a container connects from such an address for clients from outside.
+        # A container's proxy connects from such an address for external clients.
         remote, to_remote = await asyncio.open_connection(
             "127.0.0.1", 23456, local_addr=("127.255.255.254", 0)
         )
@@ -136,7 +136,7 @@ def test_a_client_that_waits_for_a_server_is_let_go_when_the_relay_closes() -> N
 
 
 def test_nothing_is_held_back_from_a_server_that_speaks_first() -> None:
-    """As MySQL's does. Its client may send bytes that PostgreSQL would take for a cancel request."""
+    """MySQL speaks first. Its client may send bytes that PostgreSQL would take for a cancel request."""
 
     async def scene() -> None:
         server = await _server(b"hello")
@@ -186,6 +186,8 @@ def test_a_connection_that_has_ended_takes_questions_and_options() -> None:
         server, ended = await _server(b""), asyncio.Event()
 
         class Ending(asyncio.Protocol):
+            """A protocol that records when its connection is lost."""
+
             def connection_lost(self, error: Exception | None) -> None:
                 ended.set()
 
@@ -206,7 +208,7 @@ def test_the_next_one_is_tried_when_one_ends_the_connection_at_once(monkeypatch)
         order, connect = [_target("db2", rude), _target("db3", server)], uvloop.Loop.create_connection
 
         async def with_reset(loop, protocol, host, port, **more):
-            """A real reset arrives that early only now and then."""
+            """A real reset only occasionally arrives this early."""
             transport, made = await connect(loop, protocol, host, port, **more)
             if order[0].sql == f"{host}:{port}":
                 transport.abort()

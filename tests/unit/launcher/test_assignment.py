@@ -1,4 +1,4 @@
-"""What a machine makes of the control plane's answer."""
+"""How a machine applies the control plane's assignment."""
 
 import json
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Which etcd a machine runs. Scripts that only print a version stand in for the programs."""
+"""Which etcd a machine runs. Scripts that only print a version replace the programs."""
 
 from pathlib import Path
 

@@ -53,7 +53,7 @@ SPEC = DeploymentSpec(
 
 
 class World:
-    """A cluster folder, and control planes over it that come and go."""
+    """A data directory, and successive control planes that run its processes."""
 
     def __init__(self, path: Path) -> None:
         self.folder = DataDirectory(path)
@@ -140,7 +140,7 @@ async def test_a_pid_of_a_program_whose_name_is_no_text_is_not_ours(world: World
 async def test_a_crashed_process_is_started_again_at_once(world: World, adopted: bool) -> None:
     world.local.step()
     if adopted:
-        children = world.local  # they stay ours to reap, as no init does it for us here
+        children = world.local  # we must reap them, because no init does it here
         world.local = world.control_plane()
     before = world.pid("s1")
     os.kill(before, signal.SIGKILL)
@@ -198,12 +198,12 @@ async def test_a_process_is_found_where_its_pid_file_cannot_be_written(world: Wo
 
 
 async def test_where_another_of_its_name_runs_already_that_one_is_watched(world: World) -> None:
-    """`sixfold start` and the control plane have both started it; one of the two found its ports taken."""
+    """`sixfold start` and the control plane have both started it, and one of the two found its ports taken."""
     command = world._command(world.folder, SPEC, SPEC.process("s1"))
     other = pids.start(world.folder, "s1", command)
     await world.until(lambda: pids.find(world.folder, "s1") is not None)
     world.folder.pid_file("s1").unlink()
-    world.local._watch("s1").searched = True  # it has not been there yet when we looked
+    world.local._watch("s1").searched = True  # it did not exist yet at the last search
     world.local.step()
     assert world.pid("s1") != other.pid
     os.kill(world.pid("s1"), signal.SIGKILL)
@@ -247,7 +247,7 @@ async def test_what_is_not_there_cannot_be_paused(world: World) -> None:
 async def test_a_request_that_cannot_be_written_down_is_refused_with_the_reason(world: World) -> None:
     world.local.step()
     before = world.pid("s1")
-    world.folder.spec_file.with_suffix(".new").mkdir()  # as good as a full disk
+    world.folder.spec_file.with_suffix(".new").mkdir()  # has the effect of a full disk
     with pytest.raises(VolumeBusy, match=r"cannot save the desired state: .*cluster\.new"):
         await world.local.set_wanted("s1", DesiredState.KILLED)
     assert world.pid("s1") == before
@@ -337,7 +337,7 @@ async def test_without_the_cluster_file_the_control_plane_continues(
 
 
 class _Idle:
-    """A cluster whose storage has nothing to do."""
+    """A stub for storage that has nothing to do."""
 
     async def look(self, wait_s: float) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Real processes, forked from the one that has imported everything."""
+"""The fork server, with real processes."""
 
 import os
 import signal
@@ -15,6 +15,8 @@ _ENDPOINTS = [sys.executable, "-P", "-m", "endpoints"]
 
 
 class World:
+    """A fork server, and the processes that it has started."""
+
     def __init__(self, folder: Path) -> None:
         self.fork_server = ForkServer()
         self.folder = folder
@@ -30,7 +32,7 @@ class World:
             return self.fork_server.run(list(words), self.folder, output.fileno())
 
     def serve(self) -> ForkedProcess:
-        """Start a process that goes on until it is killed."""
+        """Start a process that runs until it is killed."""
         return self.run(*_ENDPOINTS, "--id", "e", "--dir", str(self.folder), "--control", "127.0.0.1:1")
 
 

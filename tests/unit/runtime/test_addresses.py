@@ -1,4 +1,4 @@
-"""Addresses are told from what is none."""
+"""Addresses are distinguished from other text."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""One contract for both disks: the real one and the simulated one that services are tested on."""
+"""One contract for both disks: the real one, and the simulated one on which services are tested."""
 
 import asyncio
 import random
@@ -18,7 +18,7 @@ OnDisk = Callable[[Callable[[Disk], Awaitable[None]]], None]
 
 @pytest.fixture(params=["real", "simulated"])
 def on_disk(request: pytest.FixtureRequest, tmp_path: Path) -> OnDisk:
-    """Runs something on a disk, each time on an empty one."""
+    """Run a function on a disk, each time on an empty one."""
     count = 0
 
     def run(work: Callable[[Disk], Awaitable[None]]) -> None:

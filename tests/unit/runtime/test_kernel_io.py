@@ -1,4 +1,7 @@
-"""Syncs by the kernel: they end, their errors are told, and without them a thread does it."""
+"""Asynchronous syncs by the kernel complete and report their errors.
+
+Without kernel support, a thread syncs.
+"""
 
 import asyncio
 import errno

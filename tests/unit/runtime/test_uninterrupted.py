@@ -1,4 +1,4 @@
-"""Work that must come to its end, even if its caller is cancelled."""
+"""Work that must complete even if its caller is cancelled."""
 
 import asyncio
 

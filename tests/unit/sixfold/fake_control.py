@@ -1,4 +1,4 @@
-"""A control plane that answers from a script, for commands that ask it again and again."""
+"""A scripted control plane, for commands that poll it."""
 
 from collections.abc import Iterable
 from types import TracebackType
@@ -14,14 +14,16 @@ from volume.errors import VolumeError
 
 
 class FakeControl:
-    """Each question takes the next answer, the last one again and again; an error is raised."""
+    """A control client that returns its scripted responses in order, repeats the last one, and raises those
+    that are errors.
+    """
 
     def __init__(self, statuses: Iterable[Any] = (), scrubs: Iterable[Any] = ()) -> None:
         self.statuses = list(statuses)
         self.scrubs = list(scrubs)
         self.told: list[Message] = []
         self.cluster = ""
-        """The one whose status was asked for last."""
+        """The cluster whose status was requested last."""
         self.known_endpoints: list[Endpoint] = []
 
     def __call__(self, address: str) -> Self:

@@ -1,4 +1,4 @@
-"""What is typed, what is printed where, and the exit status; with no cluster running."""
+"""The command line's arguments, output and exit status, with no deployment running."""
 
 import json
 import socket
@@ -16,7 +16,7 @@ from tests.harness.ports import free_ports
 
 @pytest.fixture
 def folder(tmp_path: Path) -> DataDirectory:
-    """A cluster that was made and does not run, on ports that nobody listens on."""
+    """A deployment that exists but is not running, on ports where nothing listens."""
     folder = DataDirectory(tmp_path / "cluster")
     folder.make()
     folder.save(cluster_spec(free_ports(50), 1 << 20))
@@ -24,6 +24,8 @@ def folder(tmp_path: Path) -> DataDirectory:
 
 
 class Ran:
+    """A command's exit status and output."""
+
     def __init__(self, status: int, out: str, err: str) -> None:
         self.status, self.out, self.err = status, out, err
 
@@ -36,6 +38,8 @@ def sixfold(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
 
 
 class Run:
+    """The type of the fixture that runs a command."""
+
     def __init__(self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
         self._monkeypatch = monkeypatch
         self._capsys = capsys
@@ -180,7 +184,7 @@ def test_a_damaged_description_is_told_in_one_line(
 
 
 def test_a_disk_that_takes_no_change_is_told_in_one_line(sixfold: Run, folder: DataDirectory) -> None:
-    folder.spec_file.with_suffix(".new").mkdir()  # as good as a full disk
+    folder.spec_file.with_suffix(".new").mkdir()  # has the effect of a full disk
     ran = sixfold("kill", "control", "--dir", str(folder.path))
     assert (ran.status, ran.err.count("\n")) == (1, 1)
     assert ran.err.startswith("sixfold: ")

@@ -24,7 +24,7 @@ _PAGES = range(1, 7)
 
 @dataclass
 class Branch:
-    """A segment, and what its pages must be."""
+    """A segment with the model of its pages."""
 
     node: StorageNode
     volume: VolumeId
@@ -49,7 +49,7 @@ class Branch:
         ]
         end, log = lsns[max(0, len(lsns) - 1 - back)], copy.deepcopy(self.log)
         epoch = log.timeline.epoch
-        log.lsn = Lsn(log.lsn + 1000)  # forks of one moment use the same LSNs for different records
+        log.lsn = Lsn(log.lsn + 1000)  # forks of the same point use the same LSNs for different records
         log.timeline = log.timeline.annul(Epoch(epoch + 1), end, log.lsn)
         volume = VolumeId(VOLUME + len(self.node.host.segments))
         origin = SegmentOrigin(

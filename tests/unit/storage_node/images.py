@@ -1,4 +1,4 @@
-"""Writes the image layer that compaction wants, without its rests."""
+"""Writes the image layer that compaction would, without its throttling."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +13,7 @@ from volume.timeline import Timeline
 def image_of(
     layers: LayerMap, wanted: Plan, timeline: Timeline, format: int = BLOCKS_FORMAT
 ) -> Iterator[LayerWriter]:
-    """Finished, but not in the map yet."""
+    """Return a finished image that is not in the layer map yet."""
     with layers.folder.new_layer(KIND_IMAGE, wanted.lsn_from, wanted.lsn_to, format) as writer:
         for _ in write_image(writer, layers, wanted, timeline):
             pass

@@ -1,7 +1,7 @@
-"""One group's log as writers make it, epoch after epoch, and what every page held at every LSN.
+"""The reference model of one group's log across epochs, with every page's content at every LSN.
 
-Too simple to be wrong: each record's page content is kept in a dictionary as it is written, and the page
-at an LSN is the newest of them at or below it that counts.
+The page content after each record is kept in a dictionary. The page at an LSN is the content after the newest
+valid record at or below it.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,19 +19,22 @@ GROUP: Final = GroupId(0)
 
 
 class GroupLog:
+    """The log of one protection group, with the expected pages."""
+
     def __init__(self) -> None:
         self.timeline = Timeline(Epoch(1))
         self.records: list[RedoRecord] = []
         """Every record ever written, annulled ones too."""
         self.epoch_of: dict[Lsn, Epoch] = {}
         self.lsn = LSN_ZERO
-        """The last LSN given out, to this group or another."""
+        """The last LSN assigned, to this group or another."""
         self._content: dict[Lsn, bytes] = {}
 
     def write(self, page: int, gap: int = 1, *, cpl: bool = False) -> RedoRecord:
-        """Move the page's content on by a few bytes, as an index does it: a record that is missing or comes twice shows.
+        """Shift the page's content by a few bytes, as an index does, so that a missing or repeated record is
+        detected.
 
-        `gap` LSNs further on; those between belong to other groups.
+        The record comes `gap` LSNs later. The LSNs in between belong to other groups.
         """
         self.lsn = Lsn(self.lsn + gap)
         prev, before = self.page_at(page, self.lsn)
@@ -39,7 +42,7 @@ class GroupLog:
         return self._record(page, prev, after, pack_change(before, after) if prev else pack_page(after), cpl)
 
     def empty(self, page: int, *, cpl: bool = False) -> RedoRecord:
-        """Nobody needs the page's content any more."""
+        """Discard the page's content."""
         self.lsn = Lsn(self.lsn + 1)
         prev, _ = self.page_at(page, self.lsn)
         return self._record(page, prev, ZERO_PAGE, PACKED_ZEROS, cpl, FLAG_WHOLE_PAGE)
@@ -56,7 +59,7 @@ class GroupLog:
         return record
 
     def truncate(self, after: int) -> None:
-        """Another writer opens the volume: nothing above `after` counts, and it goes on far above."""
+        """Simulate a new writer's recovery: annul everything above `after`, and continue far above it."""
         up_to = Lsn(self.lsn + 5)
         self.timeline = self.timeline.annul(Epoch(self.timeline.epoch + 1), Lsn(after), up_to)
         self.lsn = up_to
@@ -84,6 +87,6 @@ def framed(records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0) -> tuple
 
 
 def cut(records: Sequence[RedoRecord], places: Iterable[int]) -> list[Sequence[RedoRecord]]:
-    """The records in runs that end at these places."""
+    """Split the records into runs that end at these indexes."""
     ends = sorted({place % len(records) for place in places} | {0, len(records)}) if records else []
     return [records[start:end] for start, end in pairwise(ends) if start < end]

@@ -1,4 +1,4 @@
-"""A segment as others see it: readers its pages, and a peer that copies its layers how far these reach."""
+"""Reads a segment as others do: its pages as a reader, and the extent of its layers as a copying peer."""
 
 from storage_node import segment_reads
 from storage_node.layers.coverage import Coverage

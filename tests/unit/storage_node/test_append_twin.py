@@ -1,4 +1,4 @@
-"""_fast_append.c does what its twin does: the same bytes in sockets and file, the same calls, and the same report."""
+"""_fast_append.c matches its twin: the same bytes in sockets and file, the same calls, and the same report."""
 
 import mmap
 import os
@@ -35,6 +35,8 @@ run_append = pytest.importorskip("storage_node._fast_append").run_append
 
 
 class Case(NamedTuple):
+    """The inputs of one comparison."""
+
     writers: list[GrantedWriter]
     links: list[Link]
     message: bytes
@@ -127,7 +129,7 @@ def _in_twin(case: Case, loop: EventLoop, wires: list[Wire], end: FileEnd) -> An
 
 
 def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
-    """Each call is noted with the size that the file has at that moment."""
+    """Record each call with the file's size at that time."""
     calls, seen = [], {}
     with ExitStack() as stack:
         fd = file = stack.enter_context(open(os.memfd_create("log"), "rb")).fileno()

@@ -1,4 +1,4 @@
-"""Blocks of pages in image layers and in answers, also between releases."""
+"""Blocks of pages in image layers and in replies, also between releases."""
 
 import asyncio
 

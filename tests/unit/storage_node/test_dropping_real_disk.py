@@ -1,4 +1,4 @@
-"""A segment is dropped on a real disk, whose threads go on although nobody waits for them any more."""
+"""A segment is dropped on a real disk, whose threads continue although no task waits for them."""
 
 import os
 import threading
@@ -27,7 +27,9 @@ async def test_a_manifest_on_its_way_to_the_disk_does_not_bring_a_dropped_segmen
     fsync, rename = os.fsync, os.replace
 
     def slow_fsync(fd: int) -> None:
-        """The manifest's and the folder's end together: one commit of the file system's journal is for both."""
+        """The syncs of the manifest and the directory complete together, in one commit of the file system's
+        journal.
+        """
         path = os.readlink(f"/proc/self/fd/{fd}")
         if path.endswith("manifest.new") and segment.layers.layers:
             under_way.set()
@@ -44,10 +46,10 @@ async def test_a_manifest_on_its_way_to_the_disk_does_not_bring_a_dropped_segmen
 
     monkeypatch.setattr(os, "fsync", slow_fsync)
     monkeypatch.setattr(os, "replace", noted_rename)
-    await seven.until(under_way.is_set)  # the layers are copied, and the manifest that names them is written
+    await seven.until(under_way.is_set)  # the layers are copied, and their manifest is being written
     await seven.nodes["g"].drop_segment(VOLUME, GROUP, 3)
     assert not disk.exists(_FOLDER)
-    disk._executor.shutdown()  # once the threads have done what they were at
+    disk._executor.shutdown()  # waits for the threads to finish their work
     with pytest.raises(UnknownSegment):
         seven.segment("g")
     seven.network.kill("g")

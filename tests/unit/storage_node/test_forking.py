@@ -1,4 +1,4 @@
-"""A segment that begins as another one of its node was: what it holds, and what a crash leaves."""
+"""A segment that is forked from another on the same node: its content, and what a crash leaves."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -28,7 +28,7 @@ _MEMBERS = quorum_set("n b c d e f")
 
 
 def _origin(log: GroupLog, lsn: int, volume: VolumeId = VOLUME) -> SegmentOrigin:
-    """The source's log up to there, and nothing of what it writes later."""
+    """Return an origin with the source's log up to this point, and none of its later writes."""
     end = max((each.lsn for each in log.chain if each.lsn <= lsn), default=LSN_ZERO)
     epoch = log.timeline.epoch
     return SegmentOrigin(volume, Lsn(lsn), end, epoch, log.timeline.annul(Epoch(epoch + 1), Lsn(lsn), _LIMIT))
@@ -160,7 +160,7 @@ def _in_the_background(work: Callable[[GroupLog, StorageNode], Awaitable[None]])
 
 
 def test_a_fork_shares_the_image_that_its_source_makes() -> None:
-    """Ten forks that made their own images would take ten times the room."""
+    """Ten forks with their own images would use ten times the space."""
 
     async def work(log: GroupLog, node: StorageNode) -> None:
         for _ in range(3):
@@ -178,7 +178,7 @@ def test_a_fork_shares_the_image_that_its_source_makes() -> None:
 
 
 async def test_an_empty_group_is_forked_on_a_real_disk(tmp_path: Path) -> None:
-    """No layer is linked, so the fork's folder is not there before its manifest."""
+    """No layer is linked, so the fork's directory does not exist before its manifest."""
     log = GroupLog()
     node = await hosting_node(cast(Any, RealDisk(tmp_path)), log)
     fork = await _fork(node, _origin(log, 0))

@@ -1,4 +1,4 @@
-"""The hot log read back while it is written, and what it says of its syncs."""
+"""Reading the hot log while it is written, and its sync statistics."""
 
 import asyncio
 import random

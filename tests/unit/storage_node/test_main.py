@@ -1,4 +1,4 @@
-"""A storage node as a process: what it does before it answers."""
+"""A storage node as a process: what it does before it listens."""
 
 import argparse
 import asyncio
@@ -62,7 +62,8 @@ async def test_a_node_that_is_started_twice_harms_nothing(
     finally:
         stopping.set()
     assert await first == 0
-    # The next process may use the folder at once. The port is free a moment later, since this process lives on.
+    # The next process may use the directory at once. The port is free a little later, because this process
+    # continues.
     stopped = asyncio.Event()
     stopped.set()
     assert await serve(_arguments(tmp_path, _free(), _free()), stopped) == 0

@@ -42,6 +42,8 @@ def any_disk_is_quick(monkeypatch):
 
 
 class Site:
+    """The directory, keys and address of a storage node under test."""
+
     def __init__(self, folder, secure):
         self.folder, self.key, self.tls = folder, Key.random() if secure else None, None
         if secure:
@@ -82,6 +84,8 @@ class Site:
 
 
 class Writer:
+    """A writer that sends frames over a real socket, and tracks their acknowledgements."""
+
     def __init__(self, site, volume):
         self.volume, self.ends = volume, dict.fromkeys(GROUPS, 0)
         self.frames = {group: [] for group in GROUPS}

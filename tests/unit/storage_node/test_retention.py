@@ -1,4 +1,4 @@
-"""How far back a node can be read: the writer, the volume's window and pins each keep what they need."""
+"""How far back a node can be read: the writer, the retention window and pins each keep what they need."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -21,12 +21,12 @@ from volume.limits import PIN_S
 
 @pytest.fixture(autouse=True)
 def short_past(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Images of the past are kept for each few deltas: these logs are short."""
+    """Keep a historical image after every few deltas, because these logs are short."""
     monkeypatch.setattr(coverage, "SPARSE_DELTAS", 4)
 
 
 async def _write(node: StorageNode, log: GroupLog, turns: int = 30) -> SegmentStore:
-    """Layer after layer, each of them durable; and time for compaction to do what is worth doing."""
+    """Write several durable layers, and give compaction time to run."""
     for turn in range(turns):
         segment = await append_pages(node, log, [turn % 4 + 1, 1], vdl=log.end)
         await segment.flush()
@@ -36,7 +36,7 @@ async def _write(node: StorageNode, log: GroupLog, turns: int = 30) -> SegmentSt
 
 
 def _with_history(work: Callable[[GroupLog, StorageNode, SegmentStore], Awaitable[None]]) -> SimDisk:
-    """A node that knows all pins there are, in the middle of its work."""
+    """Return a busy node that knows all pins."""
 
     async def begin(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         node.gossip.run = lambda: asyncio.sleep(0)  # type: ignore[method-assign]

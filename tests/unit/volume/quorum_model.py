@@ -1,4 +1,6 @@
-"""Members of a group, written as one word a slot: `a b c d e f+g` has G filling beside F, `+g` G without F."""
+"""A notation for a group's members, one word per slot: in `a b c d e f+g`, G is filling beside F, and in `+g`
+without F.
+"""
 
 from volume.quorum_set import Member, QuorumSet
 

@@ -1,9 +1,9 @@
-"""A volume that is too simple to be wrong, for recovery to be judged by.
+"""The reference model of a volume, against which recovery is checked.
 
-Segments are sets of LSNs. Every LSN that was ever given out is remembered, with its group, the record
-before it and its mini-transaction, and so is every LSN that was ever announced as durable. All choices
-come from one Random: which record reaches which segment, who is told what, who answers an opening, and
-where an opening is broken off.
+Segments are sets of LSNs. The model records every assigned LSN with its group, its predecessor and its
+mini-transaction, and every LSN that was announced as durable. One Random makes all choices: which record
+reaches which segment, which messages arrive, which segments respond to a recovery, and where a recovery is
+interrupted.
 """
 
 import random
@@ -17,7 +17,7 @@ from volume.timeline import EMPTY_TIMELINE, Timeline
 
 @dataclass(frozen=True)
 class Given:
-    """One LSN as the writer gave it out."""
+    """One LSN as the writer assigned it."""
 
     lsn: Lsn
     prev: Lsn
@@ -29,6 +29,8 @@ class Given:
 
 @dataclass
 class ModelSegment:
+    """The model of one segment."""
+
     group: GroupId
     slot: int
     held: dict[Lsn, Given] = field(default_factory=dict)
@@ -76,6 +78,8 @@ class ModelSegment:
 
 
 class ModelVolume:
+    """The model of all segments and the current writer."""
+
     def __init__(self, rng: random.Random, groups: int) -> None:
         self.rng = rng
         self.groups = [GroupId(group) for group in range(groups)]
@@ -85,7 +89,7 @@ class ModelVolume:
         self.given: dict[Lsn, Given] = {}
         self.epoch = Epoch(0)
         self.announced: set[Lsn] = set()
-        """Every LSN at or below a VDL that some writer announced, as long as it counted then."""
+        """Every LSN at or below a VDL that some writer announced, if it was valid then."""
         self.openings = 0
         self.broken_off = 0
         self.vdl = LSN_ZERO
@@ -111,7 +115,7 @@ class ModelVolume:
         return records
 
     def deliver(self, records: list[Given], reach: float) -> None:
-        """Each record to each of its segments by dice; then acknowledgements, by dice."""
+        """Deliver each record to a random set of its segments, and then a random set of the acknowledgements."""
         for record in records:
             for segment in self.segments[record.group]:
                 if segment.promised == self.epoch == segment.timeline.epoch and self.rng.random() < reach:
@@ -124,7 +128,9 @@ class ModelVolume:
         self._announce()
 
     def _announce(self) -> None:
-        """The VDL by its definition: the last commit all of whose LSNs and all before are at a quorum."""
+        """Compute the VDL by its definition: the last commit whose LSNs, and all earlier ones, are on a
+        quorum.
+        """
         pgcl = {
             group: group_complete_lsn(
                 [self._acknowledged.get((group, slot), LSN_ZERO) for slot in range(COPIES)]
@@ -141,7 +147,7 @@ class ModelVolume:
     def counted_to(self, vdl: Lsn) -> set[Lsn]:
         return {lsn for lsn in self.given if lsn <= vdl and self.timeline.counts(lsn)}
 
-    # The segments among themselves.
+    # Gossip between the segments.
 
     def gossip(self) -> None:
         asker, peer = self.rng.sample(self.segments[self.rng.choice(self.groups)], 2)
@@ -153,7 +159,7 @@ class ModelVolume:
     # The next writer.
 
     def open(self) -> RecoveryResult | None:
-        """Each step may be the last one. None if it was broken off."""
+        """Run a recovery, which may be interrupted after any step. Returns None in that case."""
         self.epoch = Epoch(self.epoch + 1)
         answering = []
         for group in self.groups:
@@ -202,10 +208,10 @@ class ModelVolume:
         self._acknowledged = {}
 
     timeline: Timeline = EMPTY_TIMELINE
-    """Of the last writer that took over: what a reader of the volume goes by."""
+    """The timeline of the last writer that took over, which readers of the volume use."""
 
     def judge(self, recovered: RecoveryResult, answering: list[ModelSegment]) -> None:
-        """What must hold of every answer that recovery gives, broken off later or not."""
+        """Check the invariants of every recovery result, even if the recovery is interrupted later."""
         timeline, vdl = recovered.timeline, recovered.vdl
         inside = {lsn for lsn in self.given if lsn <= vdl and timeline.counts(lsn)}
         assert self.announced <= inside, f"lost {sorted(self.announced - inside)}"

@@ -1,4 +1,4 @@
-"""Frames: sealed, checked, split and clipped; any damage is refused."""
+"""Frames are sealed, checked, split and clipped, and any corruption is rejected."""
 
 import pytest
 from hypothesis import given, settings

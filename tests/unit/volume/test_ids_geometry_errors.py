@@ -1,4 +1,4 @@
-"""The small modules: names, where a page lives, and how a failure travels."""
+"""The small modules: ids, the location of a page, and how errors are transmitted."""
 
 import inspect
 

@@ -1,4 +1,4 @@
-"""The group's complete LSN against counting hands, and what quorums must have in common."""
+"""The group's complete LSN against a naive count, and the intersection of quorums."""
 
 from itertools import combinations
 

@@ -1,6 +1,6 @@
-"""Recovery: small cases by hand, and random histories against a model of the whole volume.
+"""Recovery: small fixed cases, and random histories against a model of the whole volume.
 
-A failing history prints its seed; `_live_through(seed)` replays it.
+A failing history prints its seed, and `_run_history(seed)` replays it.
 """
 
 import random
@@ -97,7 +97,7 @@ def test_a_group_that_lies_behind_ends_where_its_chain_does() -> None:
 
 
 def test_what_a_newer_timeline_annulled_is_passed_over() -> None:
-    # Epoch 2 cut the log after 4 and went on at LAL + 1. Slot 2 missed that and still has 5..8.
+    # Epoch 2 truncated the log after 4 and continued at LAL + 1. Slot 2 missed that and still has 5..8.
     newer = EMPTY_TIMELINE.annul(Epoch(2), Lsn(4), Lsn(LAL))
     found = _recover(
         _tail(0, (3, 4), (LAL + 1, LAL + 2), cpls=(4, LAL + 2), base=2, vdl=2, timeline=newer),
@@ -121,8 +121,8 @@ def test_openings_without_a_write_make_one_growing_range() -> None:
 def test_an_opening_broken_off_before_completion_leaves_no_promise_to_keep() -> None:
     """Epoch 2 found the commit at 6 on one segment, installed its timeline somewhere, and died.
 
-    The one segment does not answer the next opening: nobody was told that 6 is durable, so it goes, and
-    the new LSNs begin above all that either opening annulled.
+    That segment does not respond to the next recovery. LSN 6 was never acknowledged, so it is dropped, and
+    new LSNs start above everything that either recovery annulled.
     """
     before = [_tail(0, (1, 3), cpls=(3,)), _tail(1, (1, 3), cpls=(3,)), _tail(2, (1, 6), cpls=(3, 6))]
     second = _recover(*before, epoch=2)
@@ -141,7 +141,7 @@ def test_any_three_tell_of_what_four_hold() -> None:
 
 
 def _live_through(seed: int) -> ModelVolume:
-    """Several writers in a row, each with commits, losses, gossip and openings that are broken off."""
+    """Run several writers in turn, each with commits, losses, gossip and interrupted recoveries."""
     rng = random.Random(seed)
     volume = ModelVolume(rng, groups=rng.randint(1, 3))
     for _ in range(rng.randint(2, 6)):

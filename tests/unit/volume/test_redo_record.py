@@ -1,4 +1,4 @@
-"""A record and its bytes, both ways, and what damaged ones meet."""
+"""Records round-trip through their encoding, and corrupt ones are rejected."""
 
 from collections.abc import Sequence
 from itertools import pairwise
@@ -67,7 +67,7 @@ def test_garbage_is_refused_and_never_anything_else(body: bytes) -> None:
 
 
 def _with_zero_padding(body: bytes) -> bytes:
-    # The three reserved bytes are not looked at when reading: the frame's checksum covers them.
+    # Decoding ignores the three reserved bytes, because the frame's checksum covers them.
     fixed, offset = bytearray(body), 0
     while offset < len(body):
         fixed[offset + 33 : offset + 36] = bytes(3)

@@ -1,4 +1,4 @@
-"""The timeline against a set of numbers that is too simple to be wrong."""
+"""The timeline against a reference model, which is a set of numbers."""
 
 from itertools import pairwise
 

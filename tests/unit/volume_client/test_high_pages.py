@@ -1,4 +1,4 @@
-"""Pages beyond 32 bits, which storage knows only by their place in the group."""
+"""Pages beyond 32 bits, which storage knows only by their index in the group."""
 
 import random
 

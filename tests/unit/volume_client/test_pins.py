@@ -1,4 +1,4 @@
-"""A pinned moment can be read until it is released, whatever happens to writers and storage nodes."""
+"""A pinned read point stays readable until it is released, whatever happens to writers and storage nodes."""
 
 import asyncio
 import gc
@@ -18,7 +18,7 @@ from volume_client.volume import Volume
 
 
 async def _write(world: World, volume: Volume, commits: int = 40) -> None:
-    """Layer after layer, of a volume that keeps no history."""
+    """Write several layers to a volume that keeps no history."""
     for count in range(commits):
         await volume.durable(volume.commit({ONE: page(f"later {count}")}))
         for node in world.nodes.values():
@@ -110,7 +110,9 @@ def test_a_pin_is_released_soon_though_a_zone_is_silent() -> None:
 
 
 def test_storage_is_heard_though_some_nodes_are_silent() -> None:
-    """Their errors come after the first answer, and the simulation's loop fails for what nobody retrieves."""
+    """Their errors arrive after the first response, and the simulation's event loop fails on unretrieved
+    exceptions.
+    """
 
     async def scene(world: World) -> None:
         volume = await world.open("w")

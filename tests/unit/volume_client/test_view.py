@@ -1,4 +1,4 @@
-"""A volume as it was, while writers go on."""
+"""A read snapshot of a volume, while writers continue."""
 
 import asyncio
 from collections.abc import Callable
@@ -47,7 +47,7 @@ def test_a_view_does_not_change_when_the_volume_does() -> None:
 
 
 async def _let_go(world: World, volume: Volume, until: Callable[[], bool]) -> None:
-    """Commit until storage has let go of what it may."""
+    """Commit until storage has collected all history that it may."""
     while not until():
         for _ in range(3):
             await world.commit(volume)

@@ -1,4 +1,4 @@
-"""What `Volume` promises to its users when they write and read."""
+"""The guarantees of `Volume` for writes and reads."""
 
 import asyncio
 
@@ -196,7 +196,7 @@ def test_the_writer_learns_that_disks_are_nearly_full() -> None:
         volume = await world.open("w")
         for name, lacks_room in (("a", False), ("b", False), ("c", True)):
             world.disks[name].faults.full = True
-            await asyncio.sleep(1 + 3 * HEARTBEAT_S)  # an idle node looks at its disk once a second
+            await asyncio.sleep(1 + 3 * HEARTBEAT_S)  # an idle node checks its disk once a second
             assert volume.lacks_room == lacks_room, name
         world.disks["a"].faults.full = False
         await soon(lambda: not volume.lacks_room)
@@ -230,7 +230,7 @@ def test_commits_wait_while_disks_are_full_and_continue_when_there_is_room() -> 
 
 
 def test_a_volume_opens_soon_though_a_zone_is_silent() -> None:
-    """Two of the four segments that are left have to fetch the end of the log, and seldom wait long for a lost one."""
+    """Two of the four remaining segments must fetch the end of the log, and rarely wait long for a lost peer."""
 
     async def scene(world: World) -> None:
         volume = await world.open("w0")
@@ -246,7 +246,7 @@ def test_a_volume_opens_soon_though_a_zone_is_silent() -> None:
             volume = await world.open(name, alone=False)
             took_s.append(SimClock().monotonic() - began_s)
             world.network.heal()
-        # In 4 of 100 openings a segment asks lost ones several times before it asks one that has the log.
+        # In 4 of 100 recoveries, a segment asks lost peers several times before it asks one that has the log.
         assert sum(each < 3 for each in took_s) >= 3, took_s
 
     in_world(scene)

@@ -1,4 +1,4 @@
-"""The console's codes and sessions end, and its results have bounds."""
+"""The console's codes and sessions expire, and its results are bounded."""
 
 from api.console.sessions import CODE_S, KEPT_MAX, SESSION_S, ConsoleSessions
 from api.console.sql_output import CHARACTERS_MAX, RESULTS_MAX, VALUE_CHARACTERS_MAX, SqlOutput

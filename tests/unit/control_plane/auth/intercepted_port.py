@@ -17,7 +17,7 @@ from runtime.rpc.socket_transport import SocketTransport
 
 
 class Port:
-    """A guard before handlers that only record their calls."""
+    """The auth interceptor in front of handlers that only record their calls."""
 
     def __init__(self, folder, owners):
         self.metadata, self.registry = Metadata(SqliteStore(folder / "metadata.db")), CollectorRegistry()

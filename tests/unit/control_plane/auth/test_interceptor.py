@@ -1,4 +1,4 @@
-"""The guard of the control port, behind a real socket: tokens, user ids, certificates and the audit log."""
+"""The control port's auth interceptor on a real socket: tokens, user ids, certificates and the audit log."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""When a cluster may pause, where its gateway listens, and how holds end."""
+"""When a cluster may auto-pause, where its gateway listens, and how client holds are released."""
 
 import asyncio
 from dataclasses import replace
@@ -109,7 +109,7 @@ async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_ser
 
     async def change_writer():
         async with gap.holding(wanted=True):
-            gap.note_writer(serves=True)  # the old one
+            gap.note_writer(serves=True)  # the old writer
 
     with gateways.asking("a"), gateways.asking("b"), gateways.asking(""):
         changing = asyncio.create_task(change_writer())

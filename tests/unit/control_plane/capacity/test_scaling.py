@@ -1,4 +1,4 @@
-"""The rule for readers by load, and what it records."""
+"""The autoscaling rule for readers, and what it records."""
 
 from dataclasses import replace
 
@@ -31,7 +31,7 @@ WRITER = InstanceLoad("w", 10, 1)
 
 
 def first_step(*readers, writer=WRITER, scaled_s=0, **changes):
-    """After how many seconds of this load it comes, its kind, and its count or reader."""
+    """Return the first step under this load: its time in seconds, its kind, and its count or reader."""
     tracker = ScalingPolicy(replace(SCALING, **changes))
     for second in range(0, 2000, 5):
         if step := tracker.decide(writer, readers, scaled_s, START_S + second):

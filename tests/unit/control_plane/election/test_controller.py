@@ -1,4 +1,7 @@
-"""The council with real members of etcd. Each machine is two tasks: its seat, and the council's part of a control plane."""
+"""The etcd membership controller with real etcd members.
+
+Each machine is two tasks: its etcd member, and that controller.
+"""
 
 import asyncio
 import os
@@ -31,6 +34,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
 class Machines:
+    """A set of simulated machines, each of which may run etcd and a control plane."""
+
     def __init__(self, path):
         port, authority = free_ports(20), certificates.make_ca("cluster", time.time())
         self.all = {
@@ -76,7 +81,7 @@ class Machines:
                 part and await part()
 
     async def follow(self):
-        """Start and end the tasks as a machine would its processes."""
+        """Start and stop the tasks, as a machine does with its processes."""
         state = self.metadata and self.metadata.known
         wanted = {
             (self.run_control, it.name)
@@ -152,7 +157,7 @@ async def test_members_are_upgraded_one_by_one_and_never_go_back(tmp_path):
         await machines.until(lambda _: all(folders[name].cluster_minor() == minor for name in names))
 
     async def write(name):
-        """It needs a quorum, and the leader may change meanwhile."""
+        """Write to etcd, which needs a quorum. The leader may change in the meantime."""
         while True:
             await machines.until(lambda _: True)
             with suppress(VolumeError):

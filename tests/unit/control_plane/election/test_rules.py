@@ -1,4 +1,4 @@
-"""Which machines get a seat. A list stands for etcd's members."""
+"""Which machines run an etcd member. A list represents etcd's membership."""
 
 from dataclasses import replace
 from itertools import count
@@ -12,8 +12,10 @@ from control_plane.state.state import State
 
 
 class World:
+    """The metadata, together with a model of etcd's member list."""
+
     def __init__(self, *zones, crashes=False):
-        """`crashes`: every other new member is not recorded, as if the leader had died at that moment."""
+        """With `crashes`, every other new member is not recorded, as if the leader had died at that point."""
         self.state, self.silent, self.ids, self.crashes = State(), set(), count(2), crashes
         for zone in zones:
             self.join(zone)
@@ -31,7 +33,10 @@ class World:
         self.state = change_machine(self.state, name, **fields)
 
     def settle(self):
-        """Returns the machines that run a control plane. Checks that a majority answers after every step."""
+        """Return the machines that run a control plane.
+
+        Checks after every step that a majority is reachable.
+        """
         answering = {each.name for each in self.state.machines} - self.silent
         for _ in range(30):
             self.state = election_rules.as_in_etcd(self.state, self.members)

@@ -1,4 +1,6 @@
-"""The decisions about several writers: who founds the group, who joins, and whose volume stands for a time."""
+"""The multi-writer rules: which member bootstraps the group, which members join, and whose volume represents
+a point in time.
+"""
 
 from dataclasses import replace
 
@@ -104,7 +106,7 @@ def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
     state = multi_writer.note_founding(_group(), GroupBootstrap("run", (("db2", "text"),)))
     found = [(each.volume, each.counts) for each in state.members_with_volume()]
     assert found == [("main@db1", False), ("main", True), ("main@db3", False)]
-    assert state.writer_group.generation > 1  # instances ignore orders of an older term
+    assert state.writer_group.generation > 1  # instances ignore assignments of an older term
     assert multi_writer.put_members(decode(encode_changes(State(), state)), _ADDRESSES, 9.0) == state
     assert {each.window_s for each in rules.set_window(state, "main", 7).volumes()} == {7}
 

@@ -1,4 +1,4 @@
-"""Who takes over, and when nobody should."""
+"""Which instance is promoted, and when none is."""
 
 from dataclasses import replace
 
@@ -46,7 +46,9 @@ def test_only_those_that_are_well_are_promoted() -> None:
 
 
 def _wrote(*writers: tuple[str, float, float | None]) -> list[WriterTerm]:
-    """(writer, when its predecessor was lost, when it began to serve), the oldest first; as `decide` wants them."""
+    """Build a history for `decide` from (writer, when its predecessor was lost, when it first served), oldest
+    first.
+    """
     return [
         WriterTerm(term, writer, "", lost_at_s, served_at_s)
         for term, (writer, lost_at_s, served_at_s) in enumerate(writers, 1)
@@ -122,7 +124,7 @@ def test_decisions(
 
 
 def test_a_crash_loop_slows_down() -> None:
-    """Writers that fail at once are replaced at once only a few times; then each waits longer than the one before."""
+    """Writers that fail at once are replaced immediately only a few times. Then the back-off grows."""
     loop = _wrote(("db1", 0.0, 1.0), ("db2", 997.0, None), ("db1", 998.0, None), ("db2", 999.0, None))
     lost = [Candidate("db1"), Candidate("db2", _LOST, why="killed", lost_s=0.5)]
     decision = decide(loop, lost, _NOW_S)

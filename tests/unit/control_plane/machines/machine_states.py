@@ -17,7 +17,7 @@ from sixfold.local.layout import cluster_spec, with_readers
 
 
 def on_loopback(readers):
-    """With a clone and two custom endpoints."""
+    """Return a loopback deployment with a clone and two custom endpoints."""
     spec = with_readers(cluster_spec(), readers)
     spec = spec.with_process(next_instance(spec, "az3", cluster="copy"))
     nodes = [Node(each.id, each.az, each.address) for each in spec.of_role("storage")]

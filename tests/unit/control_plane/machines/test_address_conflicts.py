@@ -33,7 +33,7 @@ def new_authority(path):
 
 @asynccontextmanager
 async def control_port(folder, machines):
-    """Yields the address, and the conflicts of a deployment with so many machines."""
+    """Yield the address and the address conflicts of a deployment with this many machines."""
     tls, clock = new_authority(folder.tls_dir), RealClock()
     metadata = Metadata(SqliteStore(folder.path / "metadata.db"))
     rows = tuple(Machine(f"m{n}", f"az{n}", f"127.0.0.{n}", 5440) for n in range(1, machines + 1))

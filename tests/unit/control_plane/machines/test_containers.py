@@ -1,4 +1,4 @@
-"""Where new instances go, and what machines are told."""
+"""Where new instances are placed, and which assignments machines get."""
 
 from types import SimpleNamespace
 

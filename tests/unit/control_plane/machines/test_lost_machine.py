@@ -1,4 +1,6 @@
-"""`sixfold leave` waits until it is certain whether a machine answers, also right after the control plane's start."""
+"""`sixfold leave` waits until it is certain whether a machine is reachable, even right after the control
+plane's start.
+"""
 
 import asyncio
 

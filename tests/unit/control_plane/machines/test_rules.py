@@ -1,4 +1,4 @@
-"""The pure rules by which a cluster on loopback gets machines, grows onto them, and lets them go."""
+"""The pure rules by which a loopback deployment adds machines, rebalances onto them, and removes them."""
 
 from itertools import pairwise
 
@@ -38,7 +38,7 @@ def reports_of(state):
 
 
 def settled(state):
-    """Every move that the planner begins succeeds at once."""
+    """Complete every move that the planner starts."""
     for _ in range(50):
         facts = RepairInputs(0, state.nodes, {}, reports_of(state))
         moves = [
@@ -126,7 +126,7 @@ def test_a_token_admits_one_machine_for_an_hour():
     assert "secret" not in repr(state.join_tokens)
     assert not join_rules.token_of(state, "wrong", 1) and not join_rules.token_of(state, "secret", 3600)
     state = ask(state, "az2", "10.0.0.2")
-    assert ask(state, "az2", "10.0.0.2") == state  # a join that broke off
+    assert ask(state, "az2", "10.0.0.2") == state  # an interrupted join
     with pytest.raises(InvalidRequest, match="another machine has already used"):
         ask(state, "az3", "10.0.0.3")
     assert len(state.nodes) == 6

@@ -1,4 +1,4 @@
-"""What only etcd must do: keep a deposed leader out, and take the metadata over from SQLite."""
+"""What only etcd must do: fence a deposed leader, and take the metadata over from SQLite."""
 
 import asyncio
 import ssl
@@ -46,7 +46,7 @@ async def leader_on(etcd_member, clock=None):
 
 
 async def depose(store):
-    """The leader does not notice before its next beat."""
+    """Depose the leader, which does not notice before its next heartbeat."""
     await store.client.ask("KV/DeleteRange", pb.KeyRange(key=b"leader"), pb.Empty)
 
 
@@ -109,6 +109,8 @@ async def test_all_pages_of_a_read_have_one_revision(etcd_member):
 
 async def test_a_leader_that_was_paused_answers_nothing_from_memory(etcd_member):
     class Jumping(RealClock):
+        """A real clock whose monotonic time a test can advance."""
+
         ahead_s = 0
 
         def monotonic(self):
@@ -176,7 +178,7 @@ async def test_both_ports_demand_a_certificate_of_etcds_ca(etcd_member, tmp_path
 
 
 class Crash(BaseException):
-    pass
+    """A simulated crash, which no `except Exception` catches."""
 
 
 async def control_plane(machine, name="control"):
@@ -189,7 +191,7 @@ async def control_plane(machine, name="control"):
 
 
 async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(etcd_member, tmp_path, monkeypatch):
-    """After each crash the metadata changes, so that a copy that is left in etcd is wrong."""
+    """The metadata changes after each crash, so that a copy that is left in etcd is stale."""
     steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFiles, "put_in_charge")]
     leadership, metadata = await control_plane(tmp_path)
     Keyring(tmp_path / "control/backup").remember(

@@ -118,7 +118,7 @@ async def test_a_second_control_plane_is_kept_out(
 
 
 async def test_a_full_disk_is_told_and_changes_nothing(store: Metadata) -> None:
-    store._store._db.execute("PRAGMA max_page_count = 1")  # as many as there are: the disk is full
+    store._store._db.execute("PRAGMA max_page_count = 1")  # no more pages than it has, as on a full disk
     more = [Node(NodeId(f"s{number}"), "az1", "h:1" * 99) for number in range(7, 99)]
     with pytest.raises(VolumeBusy, match="write the metadata: database or disk is full"):
         await store.change(rules.put_nodes, more, [])
@@ -128,12 +128,12 @@ async def test_a_full_disk_is_told_and_changes_nothing(store: Metadata) -> None:
     assert len((await store.state()).nodes) == 98
 
 
-# Members that change
+# Membership changes
 
 
 @pytest.fixture
 async def placed(store: Metadata) -> Metadata:
-    """A store with a group in epoch 1, all of whose segments are there, and two nodes to spare."""
+    """A store with a group in epoch 1 whose segments all exist, and two spare nodes."""
     await store.change(rules.put_nodes, SPARE, [])
     await store.change(rules.add_group, "main", GROUP, SIX)
     for member in SIX:
@@ -142,7 +142,10 @@ async def placed(store: Metadata) -> Metadata:
 
 
 async def members(store: Metadata) -> str:
-    """As in the tests of quorum_set; `*` after the epoch: a loss is accepted, `?`: not created yet."""
+    """Use the notation of the quorum_set tests.
+
+    `*` after the epoch marks an accepted loss, and `?` a segment not yet created.
+    """
     group = (await store.state()).volume("main").groups[0]
     words = []
     for slot in range(6):
@@ -455,7 +458,7 @@ INSERT INTO volume_group VALUES (1, 0, 1, 0), (1, 1, 1, 50);
 INSERT INTO instance VALUES ('w1', 'az1', '127.0.0.1:5460');
 PRAGMA user_version = 1;
 """
-"""As the release before wrote it."""
+"""A database as the previous release wrote it."""
 
 
 def write_format_1(path: Path) -> None:
@@ -499,7 +502,7 @@ async def test_a_volume_of_an_older_release_gets_a_window(tmp_path: Path) -> Non
 async def test_taking_over_is_done_whole_or_not_at_all(tmp_path: Path) -> None:
     write_format_1(tmp_path / "metadata.db")
     db = sqlite3.connect(tmp_path / "metadata.db")
-    db.execute("CREATE VIEW revision AS SELECT 1")  # is in the way after the old tables were dropped
+    db.execute("CREATE VIEW revision AS SELECT 1")  # causes a conflict after the old tables are dropped
     with pytest.raises(VolumeBusy):
         SqliteStore(tmp_path / "metadata.db")
     db.execute("DROP VIEW revision")

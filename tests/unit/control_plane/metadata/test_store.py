@@ -1,4 +1,4 @@
-"""The contract that every store must keep."""
+"""The contract that every store must fulfil."""
 
 import asyncio
 from collections.abc import AsyncIterator

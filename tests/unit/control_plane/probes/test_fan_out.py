@@ -1,4 +1,4 @@
-"""Asking many processes at once."""
+"""Concurrent requests to many processes."""
 
 import asyncio
 import gc
@@ -9,7 +9,7 @@ from volume.errors import PeerUnavailable
 
 
 def test_an_error_that_nobody_waits_for_any_more_is_no_bug() -> None:
-    """The loop of the simulation fails for exceptions that were never retrieved."""
+    """The simulation's event loop fails on exceptions that were never retrieved."""
 
     async def refuse() -> None:
         raise PeerUnavailable("connection refused")

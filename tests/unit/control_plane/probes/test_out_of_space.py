@@ -1,4 +1,4 @@
-"""A node that had no room is left alone for a while, or until it has room again."""
+"""A node that was out of space gets no placements for a while, or until it has space again."""
 
 from control_plane.probes.out_of_space import REFUSED_S, NodesOutOfSpace
 from control_plane.state.model import NodeId, NodeReport, SegmentReport

@@ -1,4 +1,4 @@
-"""The rules for what operators choose: ends, stops, ports, names, memos and events."""
+"""The rules for cluster specs: TTLs, stops, ports, names, API records and events."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Where a fork begins, from what segments tell of their logs while a writer goes on."""
+"""How a fork's start is determined from the segments' reports, while a writer continues."""
 
 from dataclasses import replace
 
@@ -23,7 +23,7 @@ THREE = Timeline(Epoch(3), ((Lsn(5), Lsn(7)),))
 
 
 def _tail(slot: int, scl: int, group: GroupId = GROUP, known_vdl: int = 10) -> SegmentTail:
-    """Of a group that has every record above 10. Transactions end at 12 and 15."""
+    """Return a tail of a group that has every record above 10. Transactions end at 12 and 15."""
     runs = ((Lsn(11), Lsn(scl)),) if scl > 10 else ()
     cpls = tuple(Lsn(lsn) for lsn in (12, 15) if lsn <= scl)
     return SegmentTail(group, slot, Lsn(scl), Lsn(known_vdl), THREE, runs, cpls, Lsn(10))
@@ -78,7 +78,7 @@ def test_the_end_is_a_moment_once_no_writer_can_annul_it(
 
 
 def test_what_one_group_knew_to_be_durable_is_looked_for_in_the_others() -> None:
-    """This group was asked early, and has got log since: what it told first is too little."""
+    """This group was asked early, and has received log since, so its first response is incomplete."""
     late = [_tail(slot, 20, OTHER, known_vdl=20) for slot in range(3)]
     early = [_tail(slot, 10) for slot in range(3)]
     end = end_of_log([*early, *late], [GROUP, OTHER])

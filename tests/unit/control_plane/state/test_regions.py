@@ -1,4 +1,4 @@
-"""Which region is the primary, whatever is interrupted, late or repeated."""
+"""Which region is the primary, whichever steps are interrupted, delayed or repeated."""
 
 import random
 from contextlib import suppress

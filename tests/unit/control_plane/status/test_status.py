@@ -163,7 +163,10 @@ SPARES = [Node(NodeId("s7"), "az1", "h:7"), Node(NodeId("s8"), "az2", "h:8")]
 
 
 def wide_view(*replacements: SlotHolder, silent: tuple[str, ...] = (), **more: Any) -> StatusSources:
-    """Six nodes that are well, two that have nothing yet; `silent` do not answer for so long that they are gone."""
+    """Six healthy nodes and two empty ones.
+
+    The nodes in `silent` have been unreachable for long enough to count as gone.
+    """
     (group,) = volume().groups
     changed = replace(group, members=(*group.members, *replacements))
     reports = {
@@ -232,7 +235,7 @@ def test_each_node_says_how_well_it_is() -> None:
         "s2": "ok",
         "s3": "unreachable",
         "s4": "ok",
-        "s5": "unreachable",  # it answered, and was paused since
+        "s5": "unreachable",  # it responded, and was frozen since
         "s6": "unknown",
     }
     assert (found["s3"]["why"], found["s1"]["segments"]) == ("no response for 4 s", 1)

@@ -1,4 +1,4 @@
-"""Which volume a time means, after any number of backtracks."""
+"""Which volume a point in time refers to, after any number of backtracks."""
 
 from control_plane.state.fork_points import volume_at
 from control_plane.state.model import EarlierVolume

@@ -61,14 +61,14 @@ def restored(state, name):
 
 
 def completed(state):
-    """As the control plane does once no volume reads from the backup."""
+    """Complete the restore, as the control plane does once no volume reads from the backup."""
     for id in restore_rules.unfinished(state):
         state = restore_rules.note_restore(state, id, complete=True)
     return state
 
 
 def backtracked(state, name):
-    """The window is over at once, so the previous volume is deleted."""
+    """The retention window expires at once, so the previous volume is deleted."""
     state = rules.replace_volume(forked(state, name, "fork+"), name, "fork+", "past~", 1.0)
     return rules.delete_volume(state, "past~")
 

@@ -1,7 +1,8 @@
-"""Which segments are replaced, by whom and when, as scenes: who holds the group, what is seen, what is to be done.
+"""Which segments are replaced, where and when. Each scenario gives a group's members, the reports, and the
+expected steps.
 
-A group is written as in the tests of quorum_set: `a b c d e f+g` has G filling beside F; `f>g` is a move.
-A to F lie two by two in three zones, G and the others where a scene says.
+A group uses the notation of the quorum_set tests: in `a b c d e f+g`, G is filling beside F, and `f>g` is a
+move. A to F are in three zones, two in each. A scenario gives the zones of G and the other nodes.
 """
 
 from dataclasses import dataclass, field, replace
@@ -50,6 +51,8 @@ def group_of(words: str, id: int = 0, epoch: int = 1) -> Group:
 
 @dataclass
 class Scene:
+    """The inputs of one round of the repair planner."""
+
     groups: list[Group]
     zones: dict[str, str]
     draining: set[str] = field(default_factory=set)
@@ -65,7 +68,7 @@ class Scene:
         return self
 
     def says(self, node: str, state: str = "ok", *, group: int = 0, **fields: int) -> "Scene":
-        """What the node reports of its segment of the group."""
+        """Set the node's report on its segment of the group."""
         known = self.reports.get((_VOLUME, GroupId(group), NodeId(node))) or _report(group, 0, state)
         said, _, failure = state.partition(": ")
         self.reports[_VOLUME, GroupId(group), NodeId(node)] = replace(
@@ -74,7 +77,10 @@ class Scene:
         return self
 
     def bad(self, node: str, for_s: float, state: str = "", *, group: int = 0) -> "Scene":
-        """The node answers, and what it should have failed so long ago; without a state it is not there."""
+        """The node responds, but its segment failed this long ago.
+
+        Without a state, the segment is missing.
+        """
         key = _VOLUME, GroupId(group), NodeId(node)
         self.bad_s[key] = for_s
         if state:
@@ -110,7 +116,10 @@ class Scene:
 
 
 def scene(*words: str, epoch: int = 1, loss_accepted: bool = False, **zones: str) -> Scene:
-    """Groups whose members are all well; `zones`: of the nodes besides A to F."""
+    """Return a scenario whose groups have only healthy members.
+
+    `zones` is for the nodes other than A to F.
+    """
     groups = [
         replace(group_of(each, id, epoch), loss_accepted=loss_accepted) for id, each in enumerate(words)
     ]
@@ -288,7 +297,7 @@ def test_of_two_groups_each_is_changed_and_the_work_is_shared_out() -> None:
     ]
 
 
-# A change that has begun
+# Changes in progress
 
 _FILLING = "a b c d e f+g"
 
@@ -385,7 +394,7 @@ def test_a_replacement_gets_no_vote_while(why: str, seen: Scene) -> None:
 
 
 def test_a_replacement_gets_no_vote_before_its_node_has_confirmed_it() -> None:
-    """Else it would be asked for again and again, and be made anew if it is lost: an empty segment with a vote."""
+    """Otherwise it would be requested repeatedly, and recreated if it is lost: an empty segment with a vote."""
     seen = scene(_FILLING, g="az3").silent(f=99).fence()
     (group,) = seen.groups
     members = tuple(replace(member, created=member.node != "g") for member in group.members)
@@ -393,7 +402,7 @@ def test_a_replacement_gets_no_vote_before_its_node_has_confirmed_it() -> None:
     assert seen.plan() == ["pg0: tell 1"]
 
 
-# Telling, and dropping
+# Sending the membership, and dropping segments
 
 
 def test_a_member_that_does_not_know_the_epoch_is_told_once_it_answers() -> None:
@@ -482,7 +491,7 @@ def test_repairs_are_not_held_back_by_moves() -> None:
     )
 
 
-# What the members had when they learned the epoch
+# Fences: what the members had when they learned the epoch
 
 Told = dict[NodeId, MembershipAck]
 
@@ -550,7 +559,7 @@ def test_who_is_left_is_told_with_the_plan() -> None:
     assert [step.awaited for step in well.steps() if isinstance(step, Tell)] == [()]
 
 
-# Where a replacement goes
+# Placement of replacements
 
 
 @pytest.mark.parametrize(

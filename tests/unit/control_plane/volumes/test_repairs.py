@@ -1,4 +1,4 @@
-"""Membership changes carried out: stories of a small cluster, and any story at all."""
+"""Membership changes on the cluster model, in fixed and in random scenarios."""
 
 import random
 from collections.abc import Awaitable, Callable, Collection
@@ -40,7 +40,7 @@ def _with_cluster(
 
 
 async def _pass(cluster: Cluster, seconds: float) -> None:
-    """The supervisor goes its rounds, the writer writes, nobody gossips."""
+    """Run controller rounds while the writer writes, without gossip."""
     for _ in range(int(seconds / 0.5)):
         await cluster.round()
         cluster.write(cluster.logs[_GROUP].writers[-1])
@@ -82,7 +82,7 @@ def test_a_node_that_is_gone_is_replaced_and_commits_continue_all_the_time() -> 
 def test_what_a_control_plane_that_was_paused_did_not_hear_makes_no_suspect() -> None:
     async def story(cluster: Cluster) -> None:
         await cluster.round()
-        cluster.hidden_from_control = {NodeId("f")}  # its one answer since then is late
+        cluster.hidden_from_control = {NodeId("f")}  # its only response since then is late
         await cluster.round(60.0)
         assert await cluster.describe() == ["a b c d e f"]
         cluster.hidden_from_control = set()
@@ -123,7 +123,7 @@ def test_a_node_that_comes_back_empty_is_filled_again_in_its_own_place() -> None
 
 def test_a_segment_whose_making_nobody_heard_of_is_filled_when_it_is_lost() -> None:
     async def story(cluster: Cluster) -> None:
-        _down(cluster, "a", "b")  # so it is e and f that make four acknowledge
+        _down(cluster, "a", "b")  # so e and f are needed for four acknowledgements
         cluster.write(cluster.logs[_GROUP].writers[-1])
         assert cluster.logs[_GROUP].acknowledged > 0
         _wipe(cluster, "e", "f")
@@ -211,7 +211,7 @@ def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
-        # The answer to its creation was lost, and so was its disk.
+        # The response to its creation was lost, and so was its disk.
         (group,) = (await cluster.metadata.state()).volume("main").groups
         group = replace(group, members=tuple(replace(it, created=it.node != "i") for it in group.members))
         await cluster.metadata.change(lambda state: rules._with_group(state, "main", group))
@@ -343,7 +343,7 @@ def test_a_writer_that_hears_of_nothing_is_not_acknowledged_by_those_that_know()
         old = log.writers[-1]
         _down(cluster, "f")
         for _ in range(9):
-            await cluster.round()  # nobody writes: the old one does not learn of it
+            await cluster.round()  # there are no writes, so the old writer does not notice
         assert await cluster.describe() == ["a b c d e f+i"]
         before = old.frontier.vdl
         old.learn = lambda _members: None  # type: ignore[method-assign]
@@ -357,7 +357,7 @@ def test_a_replacement_has_made_the_promises_of_its_group_before_it_votes() -> N
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
         opening = await cluster.begin_opening(_GROUP)
-        assert opening is not None and opening.epoch == 2  # it has three promises, and is heard of no more
+        assert opening is not None and opening.epoch == 2  # it has three promises, and then disappears
         for _ in range(20):
             await cluster.round()
             cluster.gossip()
@@ -414,10 +414,10 @@ def test_what_one_of_two_copies_alone_holds_is_not_lost_while_it_is_unreachable_
             await cluster.round()
         await cluster.metadata.change(
             rules.set_loss_accepted, "main", _GROUP, True
-        )  # a and b are left, and b alone has it
+        )  # a and b remain, and only b has the record
         while "+" not in (await cluster.describe())[0].split()[-1]:
             await cluster.round()
-        _down(cluster, "b")  # it is started again
+        _down(cluster, "b")  # it restarts
         for _ in range(6):
             await cluster.round()
             cluster.gossip()
@@ -443,7 +443,7 @@ def test_an_accepted_loss_is_over_once_the_copies_are_back() -> None:
         for name in "ghij":
             await cluster.add(name, "az1")
         await _pass(cluster, 5)
-        # One zone is cut off, with the control plane; the writer and four copies go on without it.
+        # One zone is partitioned with the control plane. The writer and four copies continue without it.
         cluster.hidden_from_control = {NodeId(name) for name in "cdef"}
         writer = cluster.logs[_GROUP].writers[-1]
         cluster.hidden_from[writer.epoch] = {NodeId(name) for name in "abghij"}
@@ -476,11 +476,11 @@ def test_a_segment_that_nobody_heard_of_is_not_made_anew_while_lost_ones_are_fil
     _with_cluster(story, _SIX, unheard="f")
 
 
-# Any story
+# Random scenarios
 
 
 class Story:
-    """Everything that may happen, by dice; what is likely is different in each story."""
+    """A random sequence of events. Each scenario has its own probabilities."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
@@ -571,7 +571,7 @@ class Story:
                 self._hide(writer.epoch)
 
     def _hide(self, epoch: int) -> None:
-        """The writer of that epoch does not reach some of the nodes."""
+        """Partition the writer of this epoch from some of the nodes."""
         nodes = sorted(self._cluster.machines)
         self._cluster.hidden_from[epoch] = set(self._rng.sample(nodes, self._rng.choice([0, 1, 2, 3, 4])))
 

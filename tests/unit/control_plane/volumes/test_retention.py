@@ -1,4 +1,4 @@
-"""Where a volume's window begins, from what the control plane has noted."""
+"""Where a volume's retention window starts, according to the control plane's samples."""
 
 from dataclasses import replace
 

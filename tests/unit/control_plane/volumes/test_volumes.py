@@ -1,4 +1,4 @@
-"""Who may write and where segments are, against storage nodes made of a dictionary."""
+"""Epoch grants and segment placement, against storage nodes that are a dictionary."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -34,15 +34,15 @@ NODES = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", f"h:{i}") for i in range(6
 
 
 class StorageNodes:
-    """A transport to six nodes that remember which segments they were asked for."""
+    """A transport to six nodes that record which segments they were asked to create."""
 
     def __init__(self) -> None:
         self.down: set[str] = set()
         self.slow: set[str] = set()
         self.broken: set[str] = set()
-        """Their disks have failed, and they say so."""
+        """The nodes whose disk has failed, and that report it."""
         self.full: set[str] = set()
-        """Their disks are full, and nobody has noticed yet."""
+        """The nodes whose disk is full, which is not known yet."""
         self.hurry = asyncio.Event()
         self.created: dict[str, set[tuple[int, int]]] = {}
         self.asked: list[tuple[str, storage_pb2.CreateSegmentRequest]] = []
@@ -74,7 +74,7 @@ class StorageNodes:
 
 
 class StandingClock(RealClock):
-    """Time passes when a test says so."""
+    """A clock that advances only when a test says so."""
 
     at_s = 100.0
 
@@ -83,6 +83,8 @@ class StandingClock(RealClock):
 
 
 class Cluster:
+    """The volume controller with its metadata and storage nodes."""
+
     def __init__(self, path: Path) -> None:
         self.clock = StandingClock()
         self.storage = StorageNodes()
@@ -224,7 +226,7 @@ NINE = [*NODES, *(Node(NodeId(f"t{az}"), f"az{az}", f"h:{5 + az}") for az in (1,
 
 @pytest.mark.parametrize("known", [True, False], ids=["failed", "full"])
 async def test_a_volume_grows_where_disks_are_well(cluster: Cluster, known: bool) -> None:
-    """One node in each zone is no good, and holds least: what it had is elsewhere."""
+    """One node in each zone is unhealthy, and holds the least because its segments have moved."""
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
     await cluster.metadata.change(rules.put_nodes, NINE, [])

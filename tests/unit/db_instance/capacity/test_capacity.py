@@ -1,4 +1,4 @@
-"""The rule for ACUs, and the files of cgroups. Ordinary folders stand in for the kernel's."""
+"""The rule for ACUs, and the files of cgroups. Ordinary directories replace the kernel's."""
 
 import pytest
 

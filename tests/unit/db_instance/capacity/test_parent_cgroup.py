@@ -1,4 +1,4 @@
-"""Which cgroup Sixfold takes, and which processes it moves. Ordinary folders stand in for the kernel's."""
+"""Which cgroup Sixfold uses, and which processes it moves. Ordinary directories replace the kernel's."""
 
 import os
 import subprocess
@@ -17,7 +17,7 @@ def proc_with(folder, cgroups, *mounts):
 
 
 def version_2(tmp_path, name="own", **changes):
-    """The stand-in for /proc/self, and the cgroup. A file whose text is None is missing."""
+    """Return the substitute for /proc/self, and the cgroup. A file whose text is None is missing."""
     (own := tmp_path / name).mkdir()
     files = {"type": "domain", "controllers": "cpu io memory", "subtree_control": "", "procs": ""}
     for file, text in (files | changes).items():

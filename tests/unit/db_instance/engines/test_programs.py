@@ -1,4 +1,4 @@
-"""Fetching PostgreSQL, with a stand-in for the library that downloads."""
+"""Fetching PostgreSQL, with a stub for the download library."""
 
 import subprocess
 import sys

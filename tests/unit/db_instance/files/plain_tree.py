@@ -1,4 +1,4 @@
-"""A directory tree too simple to be wrong: what `files/` is compared with."""
+"""The reference model of a directory tree, with which `files/` is compared."""
 
 import errno
 import stat
@@ -11,11 +11,13 @@ NAME_BYTES_MAX = 255
 
 @dataclass(eq=False)
 class Node:
+    """A file, directory or symbolic link of the model."""
+
     mode: int
     is_temporary: bool = False
     links: int = 1
     content: bytes = b""
-    """Of a file, or the target of a symbolic link."""
+    """A file's content, or the target of a symbolic link."""
     names: dict[bytes, "Node"] = field(default_factory=dict)
     parent: "Node | None" = None
 
@@ -35,6 +37,8 @@ def refuse(*reasons: tuple[bool, int]) -> None:
 
 
 class PlainTree:
+    """A directory tree in memory, with the errors of POSIX."""
+
     def __init__(self) -> None:
         self.root = Node(stat.S_IFDIR | 0o700, links=2)
         self.root.parent = self.root

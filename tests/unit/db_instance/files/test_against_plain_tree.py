@@ -1,9 +1,11 @@
-"""Random operations on `files/` and on a plain tree, with a crash at every commit.
+"""Random operations on `files/` and on the reference model, with a crash at every commit.
 
-Goal: after any commit, the volume has a tree that existed at some moment, with whole blocks, no size without its
-content, and everything that was synced. Method: `PlainTree` does the same operations; after each commit a new file
-system reads the pages, and an examination (`check`) and a comparison judge what it finds. Pages leave the memory at
-any time, so any operation may have to stop and begin again.
+Goal: after any commit, the volume has a tree that existed at some time, with whole blocks, no size without
+its content, and all synced data.
+
+Method: `PlainTree` performs the same operations. After each commit a new file system reads the pages, runs
+its consistency check (`check`), and is compared with the model. Pages are evicted at any time, so any
+operation may have to be retried.
 """
 
 import errno
@@ -41,7 +43,7 @@ DIRECTORY = stat.S_IFDIR | 0o700
 
 names = st.sampled_from([b"a", b"b", b"c", b"t1_2", b"n" * 255, b"n" * 256])
 some = st.integers(0, 1000)
-"""Stands for one of the things there are, whatever their number."""
+"""An index that selects one of the existing objects, however many there are."""
 sizes = st.one_of(st.integers(0, 3 * BLOCK), st.sampled_from([PAGE, BLOCK, 4 * BLOCK, 7 * BLOCK, 9 * BLOCK]))
 
 
@@ -52,7 +54,7 @@ Shape = dict[tuple[bytes, ...], tuple[int, int, int, bytes]]
 
 
 def outcome(operation: Callable[[], Any]) -> tuple[Any, str]:
-    """What an operation returns, and the name of the error that it raises."""
+    """Return an operation's result, and the name of the error that it raises."""
     try:
         return operation(), ""
     except OSError as error:
@@ -60,7 +62,7 @@ def outcome(operation: Callable[[], Any]) -> tuple[Any, str]:
 
 
 def assert_clean_if_it_says_so(stored: dict[PageNumber, bytes]) -> None:
-    """Free pages hold nothing, unless their bitmap says that they may."""
+    """Check that free pages are empty, unless their bitmap allows content."""
     bitmap = stored.get(bitmap_page(0), ZERO_PAGE)
     if not bitmap[0] >> bitmap_page(0) & 1:
         free = {page for run in free_runs(0, used_bits(0, bitmap)) for page in range(run.page, sum(run))}
@@ -68,7 +70,7 @@ def assert_clean_if_it_says_so(stored: dict[PageNumber, bytes]) -> None:
 
 
 class History:
-    """What a crash may leave of one file: the states that a sync saw, none older than the last that completed."""
+    """The states in which a crash may leave one file: those that a sync saw, from the last completed sync on."""
 
     def __init__(self) -> None:
         self.versions = [b""]
@@ -81,7 +83,7 @@ class History:
         return len(self.versions) - 1
 
     def explains(self, found: bytes) -> bool:
-        """Each block is whole and from one of these states; the last one may be cut."""
+        """Is each block whole and from one of these states? The last block may be truncated."""
         versions = self.versions[self.first :]
         if not min(self.sizes[self.first :]) <= len(found) <= max(self.sizes[self.first :]):
             return False
@@ -92,7 +94,7 @@ class History:
 
 
 class ContentOperations(RuleBasedStateMachine):
-    """Two files are written, cut and synced."""
+    """A state machine that writes, truncates and syncs two files."""
 
     @initialize(forgetful=st.booleans())
     def begin(self, forgetful: bool) -> None:
@@ -115,7 +117,7 @@ class ContentOperations(RuleBasedStateMachine):
         for name in (b"a", b"b"):
             self.make(ROOT, self.plain.root, name, FILE)
 
-    # What the machine does
+    # Operations
 
     @rule(node=some, offset=sizes, size=sizes, fill=st.integers(1, 255))
     def write(self, node: int, offset: int, size: int, fill: int) -> None:
@@ -129,7 +131,7 @@ class ContentOperations(RuleBasedStateMachine):
 
     @rule(node=some, block=st.integers(0, 9), cut=st.integers(1, BLOCK - 1), fill=st.integers(1, 255))
     def write_in_halves(self, node: int, block: int, cut: int, fill: int) -> None:
-        """The kernel splits one write of an engine's block. Others go on meanwhile."""
+        """The kernel splits the write of an engine's block. Other operations continue in between."""
         ino, file = self.pick(node)
         if not file.is_file or self.is_locked(ino):
             return
@@ -163,7 +165,7 @@ class ContentOperations(RuleBasedStateMachine):
 
     @rule(node=some, own=st.booleans(), data_only=st.booleans())
     def sync(self, node: int, own: bool, data_only: bool) -> None:
-        """Begin a sync. Its portions are committed by `go_on`, between other operations."""
+        """Start a sync. `continue_sync` commits its portions, between other operations."""
         ino, file = self.pick(node)
         sync = self.call(lambda: self.files.sync(ino, own=own, data_only=data_only))
         version = self.histories[ino].add(file.content) if file.is_file else 0
@@ -208,7 +210,7 @@ class ContentOperations(RuleBasedStateMachine):
     def become_durable(self) -> None:
         self.volume.durable = self.volume.lsn
 
-    # What is compared
+    # Checks
 
     @invariant()
     def same_tree(self) -> None:
@@ -227,14 +229,14 @@ class ContentOperations(RuleBasedStateMachine):
                 assert found.size == len(node.content)
 
     def crash(self) -> None:
-        """A new instance opens the volume as it is now."""
+        """Open the volume's current state as a new instance does."""
         shape = self.open(self.volume.stored, self.histories)
         while self.shapes[self.found_shape] != shape:
             self.found_shape += 1
             assert self.found_shape < len(self.shapes), f"this tree never was, or was before: {shape}"
 
     def must_be_there(self, lsn: Lsn, ino: int, version: int, shape: int) -> None:
-        """A sync has completed: from this commit on, no crash may lose what it saw."""
+        """Record a completed sync. From this commit on, no crash may lose what it saw."""
         if ino in self.histories:
             self.histories[ino].first = max(self.histories[ino].first, version)
         found = self.open(self.volume.states[lsn], {ino} & self.histories.keys())
@@ -242,7 +244,7 @@ class ContentOperations(RuleBasedStateMachine):
         self.found_shape = max(self.found_shape, shape)
 
     def open(self, stored: dict[PageNumber, bytes], judged: Collection[int]) -> Shape:
-        """Judge the tree that a new instance finds, and the content of these files; return the names."""
+        """Check the tree that a new instance finds, and the content of these files. Returns the names."""
         volume = WholeVolume(stored)
         assert check(volume) == []
         assert_clean_if_it_says_so(stored)
@@ -282,7 +284,7 @@ class ContentOperations(RuleBasedStateMachine):
         return self.volume.call(self.files, operation)
 
     def both(self, ours: Callable[[], Any], theirs: Callable[[], Any]) -> tuple[Any, Any] | None:
-        """Do the same to both trees: both must allow it, or both refuse it for the same reason."""
+        """Apply an operation to both trees. Both must allow it, or reject it for the same reason."""
         expected, refused = outcome(theirs)
         result, error = outcome(lambda: self.call(ours))
         assert error == refused
@@ -305,14 +307,14 @@ class ContentOperations(RuleBasedStateMachine):
         self.shapes.append(shape)
 
     def pick(self, which: int, *, directory: bool = False) -> tuple[int, Node]:
-        """A file or a directory, and now and then the wrong one."""
+        """Pick a file or a directory, and occasionally the wrong kind."""
         found = list(self.nodes.items())
         if which % 8:
             found = [(ino, node) for ino, node in found if node.is_directory == directory] or found
         return found[which // 8 % len(found)]
 
     def is_locked(self, ino: int) -> bool:
-        """The kernel lets no write through while the file's own fsync goes on."""
+        """The kernel blocks writes to a file during that file's fsync."""
         return any(own and ino == syncing for _, syncing, _, _, own in self.syncs)
 
     def sync_in_background(self, ino: int) -> None:
@@ -322,7 +324,7 @@ class ContentOperations(RuleBasedStateMachine):
 
 
 class Operations(ContentOperations):
-    """Everything: names come and go, too."""
+    """The state machine with all operations, including those on names."""
 
     @rule(parent=some, name=names, mode=st.sampled_from([FILE, FILE, FILE, DIRECTORY]))
     def create(self, parent: int, name: bytes, mode: int) -> None:
@@ -362,13 +364,13 @@ class Operations(ContentOperations):
 
     @rule(node=some)
     def forget(self, node: int) -> None:
-        """The kernel lets an inode go."""
+        """The kernel forgets an inode."""
         ino, node_ = self.pick(node)
         self.call(lambda: self.files.names.forget(ino))
         if node_.links == 0:
             del self.nodes[ino]
             self.histories.pop(ino, None)
-            # Whatever has this number next, a sync that goes on is not about it.
+            # A pending sync does not concern the next inode with this number.
             self.syncs = [(sync, 0 if of == ino else of, *rest) for sync, of, *rest in self.syncs]
 
 
@@ -380,7 +382,7 @@ def test_a_crash_at_any_commit_leaves_a_tree_that_once_was(
     monkeypatch.setattr("db_instance.files.new_blocks.PORTION_PAGES", 3)
     monkeypatch.setattr("db_instance.files.inodes._OPERATIONS_MAX", 4)
     monkeypatch.setattr("db_instance.files.inodes._OBJECTS_MAX", 0)
-    # Files leave the volume's end for a hole of two pages.
+    # Files move from the volume's end into a hole of two pages.
     monkeypatch.setattr("db_instance.files.free_runs._LONG", 2)
     monkeypatch.setattr("db_instance.files.free_runs._FOR_INODES", 20)
     monkeypatch.setattr("db_instance.files.free_space._LOOSE_PAGES", -3)

@@ -1,4 +1,4 @@
-"""What a program may expect of the tree, one promise at a time."""
+"""The file system's guarantees to programs, one per test."""
 
 import errno
 import stat
@@ -24,7 +24,7 @@ DIRECTORY = stat.S_IFDIR | 0o700
 
 
 class Machine:
-    """A volume and the file system on it; `restart` opens the volume anew."""
+    """A volume with its file system. `restart` reopens the volume."""
 
     def __init__(self) -> None:
         self.volume = VolumeInMemory()
@@ -268,7 +268,9 @@ def commit_sizes(machine: Machine) -> list[int]:
 
 
 def test_a_file_in_many_pieces(machine: Machine) -> None:
-    """More extents than an inode holds: they have pages of their own, which come and go."""
+    """The file has more extents than an inode holds, so they get pages of their own, which are allocated and
+    freed.
+    """
     file = machine.do("create", ROOT, b"sparse", FILE, 0, 0)
     blocks = range(0, 2000, 2)
     for block in blocks:
@@ -346,7 +348,9 @@ def test_a_small_file_does_not_hold_the_end_of_the_volume(machine: Machine) -> N
 
 
 def test_what_is_written_again_leaves_the_end_of_the_volume(machine: Machine) -> None:
-    """PostgreSQL renames its old WAL files and writes them again: they would hold the high-water mark for ever."""
+    """PostgreSQL renames and rewrites its old WAL files, which would otherwise keep the high-water mark up
+    for ever.
+    """
     table, wal = (machine.do("create", ROOT, name, FILE, 0, 0) for name in (b"table", b"wal"))
     for ino, size in ((table, 40 * MIB), (wal, 2 * MIB)):
         machine.do("write", ino, 0, b"before" * (size // 6 + 1))
@@ -367,7 +371,10 @@ def test_what_is_written_again_leaves_the_end_of_the_volume(machine: Machine) ->
 
 
 def test_a_sync_waits_for_what_others_have_committed(machine: Machine) -> None:
-    """The background flush sent the content, and then the inode left the memory. It may not be durable yet."""
+    """The background flush has sent the content, and the inode was then evicted.
+
+    The content may not be durable yet.
+    """
     file = machine.do("create", ROOT, b"file", FILE, 0, 0)
     machine.fsync(file)
     machine.do("write", file, 0, bytes(2 * PAGE))

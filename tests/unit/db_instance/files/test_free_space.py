@@ -1,4 +1,4 @@
-"""Free pages: given out once, and again only when the commit that freed them is durable."""
+"""A free page is allocated once, and again only after the commit that freed it is durable."""
 
 from itertools import count
 

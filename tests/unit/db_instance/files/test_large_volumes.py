@@ -1,4 +1,4 @@
-"""Volumes beyond 8 TiB. Nearly all of their pages only count as used."""
+"""Volumes beyond 8 TiB. Nearly all of their pages are only marked as used."""
 
 import errno
 import stat

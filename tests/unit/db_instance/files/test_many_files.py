@@ -19,7 +19,7 @@ ROWS = b"r" * BLOCK
 
 
 class Store(MemoryStore):
-    """Counts how often each page is committed."""
+    """An in-memory volume that counts how often each page is committed."""
 
     def __init__(self):
         super().__init__()
@@ -31,7 +31,7 @@ class Store(MemoryStore):
 
 
 class Tables:
-    """A folder of tables on a new volume."""
+    """A directory of tables on a new volume."""
 
     def __init__(self, folder):
         self.store, self.local = Store(), LocalPages(folder)

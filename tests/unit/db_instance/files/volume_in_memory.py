@@ -1,4 +1,4 @@
-"""A volume for tests: every commit is kept, and pages leave the memory whenever a test wants it."""
+"""An in-memory volume that keeps every commit, and evicts pages when a test wants it."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -12,6 +12,8 @@ T = TypeVar("T")
 
 
 class VolumeInMemory:
+    """A volume in memory, with the stored state after each commit."""
+
     def __init__(self) -> None:
         self.stored: dict[PageNumber, bytes] = {}
         self.in_memory: dict[PageNumber, bytes] = {}
@@ -48,7 +50,7 @@ class VolumeInMemory:
         return self.lsn
 
     def call(self, files: FileSystem, operation: Callable[[], T]) -> T:
-        """Run an operation as a caller does: read and grow until it no longer asks."""
+        """Run an operation as its real caller does: read pages and grow the volume until it completes."""
         while True:
             try:
                 return operation()
@@ -67,7 +69,7 @@ class VolumeInMemory:
 
 
 class WholeVolume:
-    """What a new instance finds: everything is read at once."""
+    """A volume as a new instance finds it, with all pages loaded."""
 
     def __init__(self, stored: dict[PageNumber, bytes]) -> None:
         self._stored = stored

@@ -1,4 +1,4 @@
-"""What a user is told who cannot mount."""
+"""The error messages for a user who cannot mount."""
 
 import errno
 from pathlib import Path

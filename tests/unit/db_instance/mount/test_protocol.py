@@ -104,7 +104,7 @@ def test_answers() -> None:
 
 
 def lines(answer: bytes) -> list[tuple[int, int, bytes]]:
-    """Inode, offset of the next line and name of each line, read as the kernel reads them."""
+    """Return the inode, next offset and name of each directory entry, parsed as the kernel does."""
     found, at = [], 0
     while at < len(answer):
         ino, following, length, _ = struct.unpack_from("<QQII", answer, at)

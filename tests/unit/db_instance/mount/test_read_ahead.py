@@ -1,4 +1,4 @@
-"""Which part of a file comes next."""
+"""Which part of a file is read ahead."""
 
 import random
 
@@ -10,7 +10,7 @@ CACHE_BYTES = 64 * MIB
 
 
 def test_a_file_that_is_read_in_order_misses_only_at_first() -> None:
-    """What comes next was asked for long before: the further a program has read, the longer."""
+    """The next data was requested long before. The read-ahead distance grows as a program reads on."""
     ahead, fetched, requests = ReadAhead(CACHE_BYTES), 0, 0
     for offset in range(0, 64 * MIB, 128 * KIB):
         part = ahead.on_read(FILE, offset, 128 * KIB, missed=offset >= fetched)
@@ -26,7 +26,7 @@ def test_what_is_ahead_of_many_scans_fits_into_the_cache() -> None:
     ahead, fetched = ReadAhead(CACHE_BYTES), [0] * 16
 
     def scan(files: range, begin: int, end: int) -> int:
-        """Read these files in turns. Returns how much was ahead of the programs at last."""
+        """Read these files in turn. Returns how much was read ahead at the end."""
         for offset in range(begin, end, 128 * KIB):
             for file in files:
                 part = ahead.on_read(file, offset, 128 * KIB, missed=offset >= fetched[file])

@@ -16,7 +16,7 @@ HALF = bytes(range(1, 8)) * 1024
 
 
 class Kernel:
-    """Sends requests as a thread of some program would cause them."""
+    """A simulated kernel, which sends the requests that a program's thread would cause."""
 
     def __init__(self) -> None:
         self.volume = VolumeInMemory()
@@ -45,7 +45,7 @@ class Kernel:
         self.ask(Operation.WRITE, node, struct.pack("<QQIIQII", 0, offset, len(data), 0, 0, 0, 0) + data)
 
     def committed(self, node: int) -> bytes:
-        """What a crash leaves of a file, once the background flush has passed."""
+        """Return what a crash leaves of a file after the background flush."""
         for ino in self.files.dirty_inodes():
             self.volume.commit_all(self.files.sync(ino, own=False))
         self.volume.commit_all(self.files.metadata())

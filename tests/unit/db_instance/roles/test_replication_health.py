@@ -1,4 +1,4 @@
-"""When silence counts against a reader, and how PostgreSQL's and users' words are read."""
+"""When silence counts against a reader, and how values from PostgreSQL and from users are parsed."""
 
 import pytest
 

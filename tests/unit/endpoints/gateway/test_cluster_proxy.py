@@ -40,7 +40,7 @@ async def test_the_same_volume_or_an_older_control_plane_keeps_sessions(gateways
 
 
 async def test_a_session_does_not_return_after_its_endpoint_was_gone(gateways):
-    """The cluster was deleted, or its region has followed another one."""
+    """The cluster was deleted, or its region has become a secondary."""
     gateways.take(_routes(7))
     proxy = gateways.gates["main"]
     gateways.take(Routes(2, [], []))

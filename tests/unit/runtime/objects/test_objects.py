@@ -1,4 +1,4 @@
-"""Folders and buckets behave alike, and keys stay secret. No request leaves loopback."""
+"""Directories and buckets behave alike, and keys stay secret. No request leaves loopback."""
 
 import json
 import ssl

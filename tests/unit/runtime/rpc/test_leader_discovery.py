@@ -1,4 +1,4 @@
-"""Callers find the control plane that leads."""
+"""Callers find the leading control plane."""
 
 import argparse
 import asyncio

@@ -1,4 +1,7 @@
-"""The messages of every commit are read back as they were written. A message that says more, or is damaged, is refused."""
+"""The messages of a commit round-trip unchanged.
+
+A message that has extra fields or is corrupt is rejected.
+"""
 
 import struct
 

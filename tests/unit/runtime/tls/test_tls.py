@@ -1,4 +1,4 @@
-"""Who gets through a port with TLS, what the others are told, and what a handler learns of its caller."""
+"""Which clients a TLS port admits, which errors the others get, and what a handler learns about its caller."""
 
 import os
 import resource
@@ -96,7 +96,7 @@ async def test_a_token_opens_only_the_control_port_of_its_own_cluster(world):
     address = await world.serve(world.machine("m1"), admits_unauthenticated=True)
     with pytest.raises(NotTrusted, match="another cluster than the token"):
         await world.ask(address, token=f"secret.{ca_hash(THEIRS.certificate)}")
-    with pytest.raises(NotTrusted, match="not of this cluster"):  # it only names our authority
+    with pytest.raises(NotTrusted, match="not of this cluster"):  # it only names our CA
         await world.ask(
             await world.serve(world.machine("m3", THEIRS), admits_unauthenticated=True), token=TOKEN
         )

@@ -82,7 +82,7 @@ def test_half_a_month_projects_to_the_whole_one():
     assert costs(usage, ahead_s=half_s) == ["1835.48", "2150.12"]
     for each in usage.instances:
         each.runs = False
-    assert costs(usage, ahead_s=half_s)[0] == "957.74"  # only the storage goes on
+    assert costs(usage, ahead_s=half_s)[0] == "957.74"  # only the storage cost continues
 
 
 @pytest.mark.parametrize(

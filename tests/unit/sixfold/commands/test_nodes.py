@@ -41,7 +41,7 @@ def control(monkeypatch: pytest.MonkeyPatch) -> FakeControl:
 
 def test_a_control_plane_that_cannot_write_is_not_said_to_be_away(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
-    store._store._db.execute("PRAGMA max_page_count = 1")  # as many as there are: the disk is full
+    store._store._db.execute("PRAGMA max_page_count = 1")  # no more pages than it has, as on a full disk
     with pytest.raises(VolumeBusy, match="write the metadata: database or disk is full"):
         asyncio.run(store.change(rules.put_nodes, [Node(NodeId("s" * 9999), "az1", "h:1")], []))
     asyncio.run(store.close())

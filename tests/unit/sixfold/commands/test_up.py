@@ -62,7 +62,7 @@ def test_ports_binaries_and_settings_may_change_between_two_starts(tmp_path: Pat
 
 
 def test_ports_do_not_change_under_what_still_runs(tmp_path: Path) -> None:
-    """The control plane has crashed, and the rest of the cluster serves on."""
+    """The control plane has crashed, and the other processes continue to serve."""
     folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000))
     with idle_process("--id", "s1", "--dir", str(folder.data_dir("s1"))) as pid:

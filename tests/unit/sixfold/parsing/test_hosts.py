@@ -1,4 +1,4 @@
-"""Addresses and zones as people write them, and what a machine refuses."""
+"""Addresses and zones as users write them, and what a machine rejects."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""A compressed file reads as its original, and no flipped bit in it goes unnoticed."""
+"""A compressed file reads as its original, and every flipped bit in it is detected."""
 
 import base64
 import random

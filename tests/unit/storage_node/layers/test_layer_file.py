@@ -1,4 +1,4 @@
-"""Layer files: what was written is found again, and any damage is noticed or does no harm."""
+"""Layer files return what was written, and any corruption is detected or harmless."""
 
 import random
 from collections.abc import Sequence
@@ -99,15 +99,18 @@ def test_every_flipped_bit_is_noticed_or_harmless() -> None:
                 noticed += 1
                 continue
             if at in _count_of_block(content):
-                continue  # test_a_rotten_count_is_noticed
+                continue  # test_a_corrupt_count_is_detected
             assert found == one_by_one == pages, f"byte {at} bit {bit}"
-            unchecked = range(10, 32)  # test_a_rotten_header_is_noticed
+            unchecked = range(10, 32)  # test_a_corrupt_header_is_detected
             assert at in unchecked or (reader.kind, reader.lsn_from, reader.lsn_to) == (KIND_DELTA, 3, 99)
     assert noticed > 4000
 
 
 def _count_of_block(content: bytes) -> range:
-    """Where the last index block tells its number of entries: it ends before sparse index and footer."""
+    """Return the offset of the last index block's entry count.
+
+    That block ends before the sparse index and the footer.
+    """
     end = len(content) - 48 - 4
     return range(end - 8, end - 4)
 

@@ -1,4 +1,4 @@
-"""Direct reads of the local cache use bounded memory, and survive a disk that does not answer."""
+"""Direct reads of the local cache use bounded memory, and survive an unresponsive disk."""
 
 import asyncio
 import errno

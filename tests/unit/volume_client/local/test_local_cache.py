@@ -1,4 +1,4 @@
-"""The local cache answers only with a page's newest content, whatever has happened while it was not in use."""
+"""The local cache returns only a page's newest content, whatever has happened while it was not in use."""
 
 import asyncio
 import os
@@ -38,7 +38,7 @@ async def _open(world: World, files: SimCacheFiles) -> tuple[Volume, LocalCache]
 
 
 async def _read_run(store: Volume | ReadSnapshot) -> bytes:
-    """As the mount reads."""
+    """Read as the mount does."""
     fetched = asyncio.Event()
     store.runs.prefetch([RUN], keep=True, then=fetched.set)
     await fetched.wait()
@@ -103,7 +103,7 @@ def test_the_cache_of_another_cluster_is_dropped() -> None:
 
 
 def test_a_cache_of_an_annulled_lsn_is_dropped() -> None:
-    """This happens if storage was put back from a copy, and the instance's folder was not."""
+    """This happens if storage was restored from a copy, but the instance's directory was not."""
 
     async def scene(world: World) -> None:
         files = await _filled(world)

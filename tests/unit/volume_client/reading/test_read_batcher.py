@@ -1,4 +1,4 @@
-"""Whatever is committed, evicted and on its way meanwhile: a read gives the newest committed content."""
+"""A read returns the newest committed content, despite concurrent commits, evictions and fetches."""
 
 import asyncio
 import random
@@ -22,7 +22,7 @@ _SMALL = 4
 
 
 class Storage:
-    """Knows every version, and gives back what was durable when it was asked, later."""
+    """A storage stub that knows every version, and later returns what was durable at the time of the request."""
 
     def __init__(self, rng: random.Random, pages_per_group: int) -> None:
         self.versions: dict[PageNumber, list[Version]] = {}

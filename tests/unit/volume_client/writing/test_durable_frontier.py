@@ -1,4 +1,4 @@
-"""PGCL and VDL against counting the acknowledgements by hand."""
+"""PGCL and VDL against a naive count of the acknowledgements."""
 
 import pytest
 from hypothesis import given, settings
@@ -43,7 +43,7 @@ def _one(lsn: int) -> SentCommit:
 
 
 class ByHand:
-    """Every acknowledgement ever heard, counted anew each time."""
+    """The reference model, which recounts all acknowledgements each time."""
 
     def __init__(self) -> None:
         self.heard: list[tuple[GroupId, str, int]] = []
@@ -138,11 +138,11 @@ def test_commits_are_sent_in_order_and_groups_added_once() -> None:
         frontier.add_group(GroupId(0), quorum_set("a b c d e f"), Lsn(0))
 
 
-# A group whose members change
+# Membership changes
 
 
 class Changing:
-    """One group, its commits of one record each, and what is heard of it: `a12 b9`."""
+    """One group with commits of one record each. Acknowledgements are written as `a12 b9`."""
 
     def __init__(self, words: str = "a b c d e f", commits: range = range(0)) -> None:
         self.frontier = DurableFrontier(Lsn(_OPENED_AT))
@@ -153,7 +153,7 @@ class Changing:
             self.frontier.on_sent(_one(lsn))
 
     def hear(self, acknowledged: str) -> list[int]:
-        """The commits that this completes."""
+        """Deliver acknowledgements, and return the commits that they complete."""
         before = self.vdl
         for each in acknowledged.split():
             self.frontier.on_acknowledged(GroupId(0), each[0], Lsn(int(each[1:])))
@@ -227,10 +227,10 @@ def test_removing_a_member_completes_the_commits_that_waited_for_it() -> None:
 
 
 def test_all_scls_are_forgotten_after_a_missed_change_of_members() -> None:
-    """F may have lost its segment meanwhile, and have been filled again: what it once had says nothing."""
+    """F may have lost its segment and been refilled in the meantime, so its earlier SCL is meaningless."""
     group = Changing(commits=range(11, 13))
     assert group.hear("a12 b12 c11 d11 f12") == [11]
-    group.epoch = 2  # `a b c d e +f`, of which nothing was heard
+    group.epoch = 2  # `a b c d e +f`, which the writer has missed
     assert group.change("a b c d e f") == []
     assert group.scl == dict.fromkeys("abcdef", 0)
     assert (group.vdl, group.frontier.pgcl[GroupId(0)]) == (11, 11)
@@ -270,7 +270,7 @@ _shapes = st.sampled_from(
 def test_the_vdl_agrees_with_a_naive_count_while_members_change(
     played: list[str | tuple[str, int]],
 ) -> None:
-    """And the frontier falls behind no count: it is the best that was ever counted."""
+    """The frontier is also never behind a count: it is the maximum of all counts so far."""
     group = Changing(commits=range(11, 26))
     now: QuorumSet = quorum_set("a b c d e f")
     heard = dict.fromkeys("abcdef", 10)

@@ -1,4 +1,4 @@
-"""A commit's frames, decoded again, are the changes it was given: numbered without a gap, chained a group."""
+"""A commit's frames decode to its changes, numbered without gaps and chained within each group."""
 
 import pytest
 from hypothesis import given, settings

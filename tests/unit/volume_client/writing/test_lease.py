@@ -1,4 +1,4 @@
-"""A lease is over when a newer writer may have acknowledged something, and never later."""
+"""A lease expires before a newer writer can acknowledge anything."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -13,7 +13,7 @@ from volume.quorum import READ_QUORUM
 from volume_client.writing.lease import Lease
 
 _S: Final = 1_000_000
-"""Beats carry microseconds."""
+"""Heartbeats carry microseconds."""
 
 
 def _after(heartbeats: str, words: str = "a b c d e f") -> Lease:
@@ -80,12 +80,12 @@ def test_a_lease_from_the_control_plane_outlasts_a_change_of_members() -> None:
     assert lease.until_s == 5 + LEASE_S
 
 
-# The promise that a lease is, in a small world
+# The lease's guarantee, on a small model
 
 
 @dataclass
 class Storage:
-    """What a segment of group 0 remembers (storage_node/node.py): to whom it is promised, and a lease."""
+    """The state of a segment of group 0 (storage_node/node.py): its promised epoch, and a lease."""
 
     promised: int = 1
     lease_until_s: float = 0.0
@@ -97,18 +97,20 @@ class Storage:
         return True
 
     def promise(self, epoch: int, now_s: float) -> float:
-        """How long the older writer may still read."""
+        """Return how long the older writer may still read."""
         self.promised = epoch
         return max(0.0, self.lease_until_s - now_s)
 
 
 @dataclass
 class World:
+    """The model of a writer's lease, its segments, and the messages in flight."""
+
     now_s: float = 10.0
     storage: dict[str, Storage] = field(default_factory=lambda: {node: Storage() for node in "abcdef"})
     lease: Lease = field(default_factory=Lease)
     coming: list[tuple[str, int]] = field(default_factory=list)
-    """Confirmations on their way back: they may arrive at any time."""
+    """The confirmations in flight, which may arrive at any time."""
 
     def send_heartbeat(self, heard_by: set[str], on_the_way_s: float) -> None:
         end_us = int((self.now_s + LEASE_S) * _S)
@@ -124,7 +126,7 @@ class World:
         self.coming = [each for each in self.coming if each[0] not in of]
 
     def open_by_a_newer_writer(self, asked: list[str]) -> float:
-        """Until when it waits."""
+        """Return the time until which the newer writer waits."""
         return self.now_s + max(self.storage[node].promise(2, self.now_s) for node in asked)
 
 
@@ -139,7 +141,7 @@ def test_once_a_newer_writer_has_waited_the_older_one_reads_no_more(
     after: list[tuple[set[str], set[str], float]],
     asked: list[str],
 ) -> None:
-    """Whichever three have promised, and however late any answer comes."""
+    """This holds whichever three segments have promised, and however late any response arrives."""
     world = World()
 
     def go_on(heartbeats: list[tuple[set[str], set[str], float]]) -> None:

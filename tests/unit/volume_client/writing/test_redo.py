@@ -1,4 +1,4 @@
-"""Whatever is committed: applied to the pages as they were, the records give the pages as they are."""
+"""For any commit, applying its records to the old pages yields the new pages."""
 
 import pytest
 from hypothesis import given, settings
@@ -21,7 +21,7 @@ pages = st.dictionaries(
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(pages, st.sets(st.integers(1, 3))), max_size=8), st.sampled_from([1, 2, 256]))
 def test_records_give_the_pages(commits: list[tuple[dict, set]], whole_one_in: int) -> None:
-    """Some pages are forgotten after each commit, as a small cache does it."""
+    """Some pages are evicted after each commit, as with a small cache."""
     cache, known, lsn = PageCache(1 << 20, Lsn(0)), {}, 0
     maker = Redo(cache, 0)
     with pytest.MonkeyPatch.context() as patch:

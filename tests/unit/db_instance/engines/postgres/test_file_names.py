@@ -1,4 +1,4 @@
-"""Which of PostgreSQL's files may be refused when room is short."""
+"""Which of PostgreSQL's files may be refused when disk space is low."""
 
 from functools import reduce
 

@@ -1,4 +1,4 @@
-"""What PostgreSQL's instance hears of it, without a server."""
+"""How an instance observes PostgreSQL, without a real server."""
 
 import asyncio
 from pathlib import Path
@@ -11,7 +11,7 @@ from tests.harness.engine_host import EngineHost
 
 
 def _host(folder: Path) -> EngineHost:
-    """Its volume says that a server is ready, but nobody answers."""
+    """Its volume says that a server is ready, but none responds."""
     host = EngineHost(folder)
     (host.volume / "data").mkdir()
     (host.volume / "data" / "postmaster.pid").write_text("\n" * 7 + "ready\n")

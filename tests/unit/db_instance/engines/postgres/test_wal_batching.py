@@ -83,7 +83,10 @@ def test_bulk_wal_and_a_closed_connection_are_not_held(connection, event):
 
 
 class Workload(RealClock):
-    """Virtual time, in which clients commit at a fixed interval. `waiting`: that many wait for the reader after a commit."""
+    """A workload in virtual time, whose clients commit at a fixed interval.
+
+    `waiting` clients wait for the reader after a commit.
+    """
 
     def __init__(self, connection, interval_ms, waiting=None):
         self.held_s = self.total_s = 0.0

@@ -20,7 +20,7 @@ def _query(text):
 
 
 def _in_pieces(take, data, size):
-    """What is passed on."""
+    """Return the bytes that are forwarded."""
     passed = rest = b""
     for at in range(0, len(data), size):
         rest += data[at : at + size]
