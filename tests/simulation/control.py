@@ -1,6 +1,6 @@
-"""The real control plane in the simulated cluster: its metadata outlive its processes.
+"""The real control plane in the simulation. Its metadata survives its processes.
 
-The metadata store is the real one, on a folder in memory: SQLite's own durability is not on trial here.
+The metadata store is the real one, in an in-memory directory: SQLite's own durability is not under test.
 """
 
 import tempfile
@@ -37,7 +37,7 @@ _IN_MEMORY: Final = Path("/dev/shm")
 
 
 class _Metadata(Metadata):
-    """Tells of the epochs it grants."""
+    """Metadata that records the newest epoch that it has granted."""
 
     newest_epoch = 0
 
@@ -49,12 +49,17 @@ class _Metadata(Metadata):
 
 
 class Control:
+    """The control plane's machine, on which its process is started and killed."""
+
     def __init__(self, network: Network, rng, nodes: Sequence[tuple[str, str]], segment_size: int) -> None:  # type: ignore[no-untyped-def]
         self.process: Process | None = None
         self.epoch = 0
-        """The newest one granted."""
+        """The newest granted epoch."""
         self.instances: Sequence[Instance] = ()
-        """One of them is appointed to write. Without any, each instance that opens the volume may write it."""
+        """One of them is promoted to writer.
+
+        Without any, every instance that opens the volume may write it.
+        """
         self.start_more: Callable[[Host, RpcClients, NodePoller, Volumes], None] = lambda *_: None
         """Starts the parts that only one simulation needs."""
         self.serves = False
@@ -73,7 +78,7 @@ class Control:
         await self.process.spawn(self._serve)
 
     async def _serve(self) -> None:
-        """As control_plane/wiring.py does it."""
+        """Wire the components as control_plane/wiring.py does."""
         assert self.process is not None
         host = self._network.host("control", self.process)
         clock = SimClock()
@@ -105,7 +110,7 @@ class Control:
         self.serves = True
 
     async def stop(self) -> None:
-        """kill -9."""
+        """Kill the process, as with SIGKILL."""
         if self.process is None:
             return
         process, self.process = self.process, None
@@ -130,12 +135,12 @@ class Control:
         return self._metadata.newest_epoch if self._metadata is not None else self.epoch
 
     def groups(self) -> tuple[Group, ...]:
-        """Of the main volume; none while there is none, or the control plane is down."""
+        """Return the groups of the main volume; none if it does not exist or the control plane is down."""
         if self._metadata is None or self._metadata._state is None:
             return ()
         volumes = self._metadata._state.volumes()
         return volumes[0].groups if volumes else ()
 
     def members(self, group: GroupId) -> list[tuple[int, str]]:
-        """(slot, node) of those that vote."""
+        """Return the slot and node of each voting member."""
         return [(member.slot, member.node) for member in self.groups()[group].voters]

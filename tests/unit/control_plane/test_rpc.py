@@ -1,4 +1,4 @@
-"""The control plane over real gRPC on loopback, with one storage node standing for all six."""
+"""The control plane over real gRPC on loopback, with one storage node that represents all six."""
 
 import json
 from collections.abc import AsyncIterator
@@ -45,6 +45,8 @@ async def node_status(request: bytes) -> bytes:
 
 
 class Control:
+    """A client of the control plane under test."""
+
     def __init__(self, transport: SocketTransport, address: str, metadata: Metadata) -> None:
         self._transport = transport
         self._address = address
@@ -103,7 +105,7 @@ async def test_a_writer_opens_the_volume_and_learns_where_it_is(control: Control
     ]
     assert all(each.address for each in group.member)
     seen = pb.Volume.FromString(await control.ask("GetVolume", pb.GetVolumeRequest().SerializeToString()))
-    volume.ClearField("lease_left_ms")  # that is for the one who opens
+    volume.ClearField("lease_left_ms")  # only the opener gets this
     assert 0 < volume.clock_s <= seen.clock_s
     seen.clock_s = volume.clock_s
     assert seen == volume

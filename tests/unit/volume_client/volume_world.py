@@ -1,4 +1,4 @@
-"""Volumes on real storage nodes and a real control plane, in made-up time."""
+"""Volumes on real storage nodes and a real control plane, in virtual time."""
 
 import asyncio
 import random
@@ -47,6 +47,8 @@ SEGMENT_BYTES = 1 << 24
 
 
 class World:
+    """Seven storage nodes and a control plane with the volume `main`, on a simulated network."""
+
     def __init__(self) -> None:
         self.rng = random.Random(1)
         self.network = Network(self.rng)
@@ -57,7 +59,7 @@ class World:
         self.pages: dict[Lsn, bytes] = {}
         """What page 1 held after each `commit`."""
         self.times_us: dict[Lsn, int] = {}
-        """When that was."""
+        """The time of each `commit`."""
 
     async def start(self) -> None:
         for name, az in ZONES.items():
@@ -89,7 +91,7 @@ class World:
         await observer.look(1.0)
         await self.volumes.create_main(SEGMENT_BYTES)
         await self.metadata.change(rules.put_nodes, everybody, [])
-        await asyncio.sleep(2 * LEASE_S)  # what was granted before the start is over
+        await asyncio.sleep(2 * LEASE_S)  # leases from before the start have expired
         await observer.look(1.0)
 
     async def start_node(self, name: str, az: str, host: str = "") -> None:
@@ -100,7 +102,7 @@ class World:
         node.start()
 
     async def restart_node(self, name: str) -> None:
-        """Its process ends, and another one takes its place."""
+        """Stop the node's process, and start a new one."""
         await self.nodes.pop(name).stop()
         self.network.kill(name)
         self.disks[name] = self.disks[name].kill()
@@ -128,7 +130,7 @@ class World:
     async def open(
         self, instance: str, volume: str = "main", cache_bytes: int = 1 << 20, *, alone: bool = True
     ) -> Volume:
-        """`alone`: wait until older writers' leases are over."""
+        """With `alone`, wait until the leases of older writers have expired."""
         control, _ = self.control_of(instance, volume)
         settings = VolumeSettings(az="az1", cache_bytes=cache_bytes)
         opened = await Volume.open(control, SimClock(), self.rng, settings)
@@ -144,13 +146,13 @@ class World:
         await volume.durable(lsn)
 
     async def hangs(self, volume: Volume) -> None:
-        """A commit finds no write quorum."""
+        """Check that a commit finds no write quorum."""
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(LEASE_S):
                 await self.commit(volume)
 
     def cut(self, instance: str, *others: str) -> None:
-        """The instance and these hear nothing of each other."""
+        """Partition the instance from these hosts, in both directions."""
         for other in others:
             self.network.cut(instance, other)
             self.network.cut(other, instance)
@@ -174,7 +176,7 @@ class World:
         )
 
     async def tell(self, *names: str) -> None:
-        """These members learn who the members are; without names all."""
+        """Send the membership to these members or, without names, to all."""
         volume, group = (await self.metadata.state()).volume("main"), await self.group()
         by_id = {node.id: node for node in (await self.metadata.state()).nodes}
         asked = [member for member in group.members if not names or member.node in names]
@@ -206,7 +208,7 @@ def commit(volume: Volume) -> Lsn:
     return volume.commit({ONE: page(f"after {volume.last_lsn}")})
 
 
-# What a test looks at from inside
+# Accessors for a volume's internal state
 
 
 def members(volume: Volume) -> QuorumSet:
@@ -214,12 +216,12 @@ def members(volume: Volume) -> QuorumSet:
 
 
 def scl(volume: Volume) -> dict[str, Lsn]:
-    """The SCLs of group 0 as the writer has heard them."""
+    """Return the SCLs of group 0 that the writer knows."""
     return volume._log.frontier.scl[GROUP]
 
 
 def holds(volume: Volume) -> bool:
-    """Is its lease running?"""
+    """Does the writer hold its lease?"""
     return SimClock().monotonic() < volume.answers_until_s
 
 

@@ -1,4 +1,4 @@
-"""The control plane and instances that do as they are told: who writes after which fault."""
+"""The failover controller with scripted instances: which instance writes after which fault."""
 
 import asyncio
 import random
@@ -36,7 +36,7 @@ NODE_STATUS = STORAGE.method(storage_pb2.NodeStatusRequest)
 
 @dataclass
 class FakeInstance:
-    """Takes the role that it is told, unless it is broken."""
+    """An instance that takes its assigned role, unless a test breaks it."""
 
     id: str
     alive: bool = True
@@ -71,17 +71,17 @@ class FakeInstance:
 
 
 class Network:
-    """Leads to the instances, by their names."""
+    """A transport that routes calls to the instances by name."""
 
     def __init__(self) -> None:
         self.instances: dict[str, FakeInstance] = {}
         self.checkpoints: list[str] = []
         self.silent: set[str] = set()
-        """Instances that the control plane cannot hear."""
+        """The instances that the control plane cannot reach."""
         self.hearing: set[str] = set()
-        """Storage nodes that hear the writer."""
+        """The storage nodes that receive the writer's heartbeats."""
         self.overdue: set[str] = set()
-        """Storage nodes at which its lease ends soon."""
+        """The storage nodes at which the writer's lease expires soon."""
         self.asked_storage = 0
         self.storage_answers = asyncio.Event()
         self.storage_answers.set()
@@ -124,6 +124,8 @@ class Network:
 
 
 class Cluster:
+    """A failover controller with its metadata and instances."""
+
     def __init__(self, folder: Path, local: ProcessSupervisor | None = None) -> None:
         self.network = Network()
         self.metadata = Metadata(SqliteStore(folder / "metadata.db"))
@@ -155,7 +157,7 @@ class Cluster:
         await wait_until_async(condition, 30, interval_s=0.01)
 
     async def until_writes(self, id: str) -> None:
-        """It was told so, and the metadata know that it serves."""
+        """Wait until the instance is assigned as the writer, and the metadata records that it serves."""
         await self.until(lambda: self.network.instances[id].role == "writer")
 
         async def has_served():
@@ -207,7 +209,7 @@ async def test_the_next_writer_gets_no_clients_while_it_still_serves_as_a_reader
 
 
 async def _add_storage(cluster: Cluster) -> None:
-    """Six nodes that can say whether they hear db1, which has opened the volume."""
+    """Add six nodes that report whether they receive heartbeats from db1, which has opened the volume."""
     nodes = [Node(NodeId(f"s{slot}"), f"az{slot // 2 + 1}", f"s{slot}") for slot in range(6)]
     await cluster.metadata.change(rules.put_nodes, nodes, [])
     members = [SlotHolder(slot, node.id) for slot, node in enumerate(nodes)]
@@ -221,7 +223,7 @@ async def test_a_silent_writer_is_replaced_once_storage_does_not_hear_it_either(
     cluster.network.silent = {"db1"}
     await cluster.until(lambda: cluster.network.asked_storage > 12)
     assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
-    cluster.network.hearing.remove("s0")  # three hear it, and that is not enough for a lease
+    cluster.network.hearing.remove("s0")  # three nodes are not enough for a lease
     await cluster.until_writes("db2")
 
 
@@ -336,7 +338,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_pr
 
 
 async def test_it_continues_after_an_error(tmp_path: Path) -> None:
-    """Here, the list of processes is missing for a moment."""
+    """Here, the list of processes is briefly missing."""
     control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
     folder = DataDirectory(tmp_path)
     folder.save(DeploymentSpec("main", 1 << 20, 5440, "127.0.0.1:5440", (control,)))
