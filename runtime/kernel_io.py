@@ -26,8 +26,8 @@ assert _EVENT.size == 32
 _PREAD: Final = 0
 _FDATASYNC: Final = 3
 _NO_WAIT: Final = 8
-_TELL_EVENTFD: Final = 1
-_UNDER_WAY_MAX: Final = 64
+_SIGNAL_EVENTFD: Final = 1
+_IN_FLIGHT_MAX: Final = 64
 
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """The numbers of the system calls io_setup, io_destroy, io_getevents and io_submit, which the C library lacks."""
@@ -47,11 +47,11 @@ class KernelIo:
         self._syscall = ctypes.CDLL(None, use_errno=True).syscall
         self._syscall.restype = ctypes.c_long
         self._context = ctypes.c_ulong(0)
-        self._call(setup, _UNDER_WAY_MAX, ctypes.byref(self._context))
+        self._call(setup, _IN_FLIGHT_MAX, ctypes.byref(self._context))
         self._eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._iocb = ctypes.create_string_buffer(_IOCB.size)
         self._iocbs = (ctypes.c_void_p * 1)(ctypes.addressof(self._iocb))
-        self._events = ctypes.create_string_buffer(_UNDER_WAY_MAX * _EVENT.size)
+        self._events = ctypes.create_string_buffer(_IN_FLIGHT_MAX * _EVENT.size)
         self._waiting: dict[int, Callable[[int], None]] = {}
         self._count = 0
         weakref.finalize(self, _release, self._syscall, destroy, self._context, self._eventfd)
@@ -81,17 +81,17 @@ class KernelIo:
     def _begin(
         self, opcode: int, flags: int, fd: int, transfer: tuple[int, int, int], done: Callable[[int], None]
     ) -> None:
-        if len(self._waiting) >= _UNDER_WAY_MAX:
+        if len(self._waiting) >= _IN_FLIGHT_MAX:
             raise OSError(errno.EAGAIN, "too many requests are under way")
         self._count += 1
-        fields = (self._count, 0, flags, opcode, 0, fd, *transfer, 0, _TELL_EVENTFD, self._eventfd)
+        fields = (self._count, 0, flags, opcode, 0, fd, *transfer, 0, _SIGNAL_EVENTFD, self._eventfd)
         _IOCB.pack_into(self._iocb, 0, *fields)
         self._call(self._submit, self._context, 1, self._iocbs)
         self._waiting[self._count] = done
 
     def _on_done(self) -> None:
         os.eventfd_read(self._eventfd)
-        count = self._call(self._getevents, self._context, 0, _UNDER_WAY_MAX, self._events, None)
+        count = self._call(self._getevents, self._context, 0, _IN_FLIGHT_MAX, self._events, None)
         for at in range(count):
             number, _, result, _ = _EVENT.unpack_from(self._events, at * _EVENT.size)
             self._waiting.pop(number)(result)

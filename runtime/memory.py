@@ -8,7 +8,7 @@ from runtime import linux
 from runtime.clock import until_tick
 from volume.limits import MIB
 
-_LOOK_S: Final = 4.0
+_POLL_S: Final = 4.0
 _IDLE_CPU_S: Final = 0.1
 """A process is idle if it has used less CPU time than this between two polls."""
 
@@ -23,7 +23,7 @@ async def release_when_idle() -> None:
     released_at_cpu_s = -_IDLE_CPU_S
     while True:
         before_s = time.process_time()
-        await asyncio.sleep(until_tick(_LOOK_S))
+        await asyncio.sleep(until_tick(_POLL_S))
         cpu_s = time.process_time()
         if cpu_s - before_s < _IDLE_CPU_S < cpu_s - released_at_cpu_s:
             linux.release_free_memory()

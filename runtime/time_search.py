@@ -23,7 +23,7 @@ class _StepBack(NamedTuple):
     from_us: int
     to_us: int
 
-    def suspects_leader(self, period: int, begin_us: int, end_us: int) -> bool:
+    def may_explain_gap(self, period: int, begin_us: int, end_us: int) -> bool:
         """Return whether this gap between two commits of a period may be the forward jump that matches this step."""
         overlaps = end_us > self.to_us if period < self.period else begin_us < self.from_us
         return overlaps and end_us - begin_us >= self.from_us - self.to_us > JUMP_US
@@ -50,7 +50,7 @@ async def stamp_at(neighbors_of: NeighborsOf, newest: int, time_us: int, until_u
         if wall_us(before) == time_us:
             return before
         gap = period, wall_us(before), wall_us(after) if after else until_us
-        is_doubted = any(step.suspects_leader(*gap) for step in steps) and (after or time_us <= until_us)
+        is_doubted = any(step.may_explain_gap(*gap) for step in steps) and (after or time_us <= until_us)
         (doubted if is_doubted else trusted).append(before)
     if len(trusted) == 1 or not (trusted or doubted):
         return max(trusted, default=0)

@@ -13,7 +13,7 @@ from runtime import logs
 from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
-from runtime.disk import RealDisk, held
+from runtime.disk import RealDisk, locked_directory
 from runtime.encryption.master_key import add_encryption_option, cluster_key
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
@@ -56,7 +56,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
     with ExitStack() as until_stopped:
         try:
             # Take the lock first: opening removes incomplete files, which a node that is still running may be writing.
-            until_stopped.enter_context(held(arguments.dir))
+            until_stopped.enter_context(locked_directory(arguments.dir))
             key = cluster_key(arguments.encryption)
             disk = disk_for(RealDisk(arguments.dir), key)
             node = StorageNode(

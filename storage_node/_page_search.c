@@ -254,9 +254,9 @@ static bool begin_with(Search *search, PyObject *newer) {
     PyObject *number, *changes, *bytes;
     for (Py_ssize_t at = 0; PyDict_Next(newer, &at, &number, &changes);) {
         u64 first_lsn, last_lsn;
-        int need_nothing_before;
+        int is_self_contained;
         Input records;
-        if (!PyArg_ParseTuple(changes, "KKpS", &first_lsn, &last_lsn, &need_nothing_before, &bytes) || !open_input(bytes, &records)) return false;
+        if (!PyArg_ParseTuple(changes, "KKpS", &first_lsn, &last_lsn, &is_self_contained, &bytes) || !open_input(bytes, &records)) return false;
         Page *page = wanted_page(search, PyLong_AsUnsignedLongLong(number));
         if (!page || PyList_Append(search->kept, bytes) < 0) return false;
         add_changes(search, page, records, last_lsn);

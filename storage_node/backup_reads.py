@@ -26,8 +26,8 @@ class BackupReads:
     def __init__(self, keyring: Keyring) -> None:
         self.keyring: Final = keyring
         self._kept = deque[Chunk](maxlen=_KEPT_BYTES // CHUNK_BYTES)
-        self._coming: dict[ChunkId, asyncio.Task[Chunk | VolumeError]] = {}
-        self._turns = asyncio.Semaphore(_AT_ONCE)
+        self._in_flight: dict[ChunkId, asyncio.Task[Chunk | VolumeError]] = {}
+        self._concurrency = asyncio.Semaphore(_AT_ONCE)
 
     def archive(self, url: str) -> BackupStore:
         return BackupStore(self.keyring.open(url))
@@ -53,23 +53,23 @@ class BackupReads:
                 raise StoreUnavailable(f"read {wanted[0].file.source.url}: no answer yet") from None
 
     def _begin(self, id: ChunkId) -> asyncio.Task[Chunk | VolumeError]:
-        if id not in self._coming:
-            if len(self._coming) >= _WAITING_MAX:
+        if id not in self._in_flight:
+            if len(self._in_flight) >= _WAITING_MAX:
                 raise VolumeBusy(f"read {id.file.source.url}: {_WAITING_MAX} reads wait for it")
-            self._coming[id] = asyncio.create_task(self._fetch(id))
-        return self._coming[id]
+            self._in_flight[id] = asyncio.create_task(self._fetch(id))
+        return self._in_flight[id]
 
     async def _fetch(self, id: ChunkId) -> Chunk | VolumeError:
         source = id.file.source
         try:
-            async with self._turns:
+            async with self._concurrency:
                 data = await self.archive(source.url).layer_bytes(
                     source.layer, id.number * CHUNK_BYTES, CHUNK_BYTES
                 )
         except VolumeError as error:
             return error
         finally:
-            del self._coming[id]
+            del self._in_flight[id]
         chunk = id.file.chunks[id.number] = Chunk(data)
         self._kept.append(chunk)
         return chunk
@@ -78,5 +78,5 @@ class BackupReads:
         self._kept.clear()
 
     def close(self) -> None:
-        for task in self._coming.values():
+        for task in self._in_flight.values():
             task.cancel()

@@ -16,14 +16,14 @@ from volume.redo_record import split_records
 _ENTRIES_MAX: Final = 2_000_000
 """More index entries would take seconds to read, and their pages might not fit into one message."""
 
-_ENTRIES_A_STEP: Final = 2000
-_FRAMES_A_STEP: Final = 50
+_ENTRIES_PER_STEP: Final = 2000
+_FRAMES_PER_STEP: Final = 50
 
 
 async def pages_changed(segment: SegmentStore, since: Lsn, required_scl: Lsn) -> set[PageNumber]:
     """Return the pages with a record above `since`. Raises NotYetComplete, LsnCollected, CorruptPage."""
     layers, doing = segment.layers, f"find changes of {segment.id} since lsn {since}"
-    if segment.place.filling or segment.chain.durable_scl < required_scl:
+    if segment.group_slot.filling or segment.chain.durable_scl < required_scl:
         raise NotYetComplete(f"{doing}: it is complete to {segment.chain.durable_scl} of {required_scl}")
     if not segment.chain.timeline.counts(since):
         raise LsnCollected(f"{doing}: this LSN is annulled")
@@ -43,7 +43,7 @@ async def _in_frames(frames: list[bytes]) -> set[PageNumber]:
     found = set[PageNumber]()
     for count, frame in enumerate(frames, 1):
         found.update(page for page, _ in split_records(frame, HEADER_SIZE))
-        if count % _FRAMES_A_STEP == 0:
+        if count % _FRAMES_PER_STEP == 0:
             await asyncio.sleep(0)
     return found
 
@@ -52,7 +52,7 @@ async def _in_delta(segment: SegmentStore, name: str, since: Lsn) -> set[PageNum
     found, entries = set[PageNumber](), None
     while any(info.name == name for info in segment.layers.layers):
         entries = entries or segment.layers.reader(name).entries()
-        if not (some := list(islice(entries, _ENTRIES_A_STEP))):
+        if not (some := list(islice(entries, _ENTRIES_PER_STEP))):
             return found
         found.update(entry.page for entry in some if entry.lsn > since)
         await asyncio.sleep(0)

@@ -16,16 +16,16 @@ from storage_node.segment_store import SegmentStore
 from volume.ids import Lsn
 
 _SAMPLE_PAGES: Final = 64
-_PAGES_A_STEP: Final = 64
+_PAGES_PER_STEP: Final = 64
 
-WORTH_SHARE: Final = 0.15
+REWRITE_SHARE_MIN: Final = 0.15
 """A layer is rewritten only if this share of it has become cold or hot. That bounds how often it is rewritten."""
 
-Pace = Callable[[], Awaitable[None]]
+Throttle = Callable[[], Awaitable[None]]
 """A throttle that is awaited after each small step of work. It sleeps when a pause is due."""
 
 
-class Holder(NamedTuple):
+class LayerHolder(NamedTuple):
     """A segment and one of its layers. Forks share layer files with their source, so a file can have several holders."""
 
     segment: SegmentStore
@@ -61,7 +61,7 @@ def read_lsns(segment: SegmentStore) -> list[Lsn]:
     return [NEWEST, *sorted(lsn for lsn in segment.retention.kept.points if segment.layers.retains(lsn))]
 
 
-def reads_through(holders: Sequence[Holder]) -> Iterator[tuple[SegmentStore, Lsn, Sequence[LayerInfo]]]:
+def reads_through(holders: Sequence[LayerHolder]) -> Iterator[tuple[SegmentStore, Lsn, Sequence[LayerInfo]]]:
     """For each read that searches the layer, yield its segment, its LSN, and the layers that it searches first."""
     for segment, info in holders:
         for lsn in read_lsns(segment):
@@ -80,16 +80,16 @@ def _index_of(info: LayerInfo, newest_first: Sequence[LayerInfo]) -> int | None:
     return None
 
 
-def seems_colder(holders: Sequence[Holder]) -> bool:
+def seems_colder(holders: Sequence[LayerHolder]) -> bool:
     """Estimate from a sample of its pages whether a bulk delta is worth rewriting. Raises CorruptPage."""
     with holders[0].segment.detecting_corruption():
         entries = list(holders[0].reader.entries())
     sample = entries[:: max(1, len(entries) // _SAMPLE_PAGES)]
-    needed = (holders[0].cold_share + WORTH_SHARE) * len(sample)
+    needed = (holders[0].cold_share + REWRITE_SHARE_MIN) * len(sample)
     return len(_overwritten(holders, sample, needed)) >= needed
 
 
-async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
+async def cold_chunks(holders: Sequence[LayerHolder], pace: Throttle) -> set[int] | None:
     """Return the numbers of the layer's cold chunks, or None if a holder has dropped it meanwhile. Raises CorruptPage."""
     reader = holders[0].reader
     if not any(reads_through(holders)):
@@ -99,8 +99,8 @@ async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
     with holders[0].segment.detecting_corruption():
         entries = list(reader.entries())
     cold, hot = set[int](), set[int]()
-    for at in range(0, len(entries), _PAGES_A_STEP):
-        portion = entries[at : at + _PAGES_A_STEP]
+    for at in range(0, len(entries), _PAGES_PER_STEP):
+        portion = entries[at : at + _PAGES_PER_STEP]
         overwritten = set(_overwritten(holders, portion, 1))
         for entry in portion:
             (cold if entry in overwritten else hot).update(chunks_of(entry.offset, entry.size))
@@ -110,7 +110,9 @@ async def cold_chunks(holders: Sequence[Holder], pace: Pace) -> set[int] | None:
     return cold - hot - set(chunks_of(reader.index_offset, reader.content.size))
 
 
-def _overwritten(holders: Sequence[Holder], entries: list[IndexEntry], needed: float) -> list[IndexEntry]:
+def _overwritten(
+    holders: Sequence[LayerHolder], entries: list[IndexEntry], needed: float
+) -> list[IndexEntry]:
     """Return the entries whose pages every read resolves in newer layers. Stop early once fewer than `needed` remain."""
     for segment, lsn, newer in reads_through(holders):
         with segment.detecting_corruption():

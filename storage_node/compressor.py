@@ -14,9 +14,9 @@ from typing import Final
 from runtime.logs import get_logger
 from storage_node import layer_changes
 from storage_node.cold_chunks import (
-    WORTH_SHARE,
-    Holder,
-    Pace,
+    REWRITE_SHARE_MIN,
+    LayerHolder,
+    Throttle,
     cold_chunks,
     read_lsns,
     reads_through,
@@ -48,13 +48,13 @@ _LayerKey = tuple[GroupId, Identity]
 class Compressor:
     """Finds the layers of a node that are worth rewriting, and rewrites them. The compactor calls it when it is idle."""
 
-    def __init__(self, host: SegmentHost, pace: Pace, is_calm: Callable[[SegmentStore], bool]) -> None:
+    def __init__(self, host: SegmentHost, pace: Throttle, is_calm: Callable[[SegmentStore], bool]) -> None:
         """`is_calm` returns whether a segment has flushed no new delta for a while."""
         self._host = host
         self._pace = pace
         self._is_calm = is_calm
         self._plan_at_s = 0.0
-        self._planned: list[list[Holder]] = []
+        self._planned: list[list[LayerHolder]] = []
         self._sampled: dict[_LayerKey, frozenset[int]] = {}
         """For bulk deltas: how many newer layers each read searched when their pages were last sampled."""
 
@@ -77,7 +77,7 @@ class Compressor:
 
     async def _plan(self) -> None:
         """List the layers that may need a step, each with all its holders."""
-        holders = defaultdict[_LayerKey, list[Holder]](list)
+        holders = defaultdict[_LayerKey, list[LayerHolder]](list)
         searched = set[_LayerKey]()
         for segment in list(self._host.segments.values()):
             if segment.failed is None:
@@ -91,12 +91,12 @@ class Compressor:
         self._sampled = {key: value for key, value in self._sampled.items() if key in holders}
         self._planned = [each for key, each in holders.items() if _may_need_step(each, key in searched)]
 
-    async def _examine(self, holders: list[Holder]) -> bool:
+    async def _examine(self, holders: list[LayerHolder]) -> bool:
         """Rewrite the layer if that is worthwhile. Raises CorruptPage, OSError."""
         if not all(holder.is_current and self._may_compress(holder.segment) for holder in holders):
             return False
-        if _are_divided(holders):
-            await self._reunite(min(holders, key=lambda holder: holder.info.size_bytes))
+        if _have_different_files(holders):
+            await self._deduplicate(min(holders, key=lambda holder: holder.info.size_bytes))
             return True
         size = holders[0].reader.content.size
         if size > min(_LAYER_BYTES_MAX, self._host.spare_bytes) or not self._is_promising(holders):
@@ -104,7 +104,7 @@ class Compressor:
         before = holders[0].cold_share
         if (cold := await cold_chunks(holders, self._pace)) is None:
             return False
-        if abs(len(cold) / len(chunks_of(0, size)) - before) < WORTH_SHARE:
+        if abs(len(cold) / len(chunks_of(0, size)) - before) < REWRITE_SHARE_MIN:
             return False
         await self._rewrite(holders[0], cold)
         return True
@@ -113,10 +113,11 @@ class Compressor:
         """Return whether all members can read the format, and no restore is running. During a restore, peers request
         layers by name, so names must not change."""
         return (
-            not segment.layers.remote and self._host.formats.readable_in(segment.place) >= COMPRESSED_FORMAT
+            not segment.layers.remote
+            and self._host.formats.readable_in(segment.group_slot) >= COMPRESSED_FORMAT
         )
 
-    def _is_promising(self, holders: list[Holder]) -> bool:
+    def _is_promising(self, holders: list[LayerHolder]) -> bool:
         """A cheap test before the search for cold chunks. Raises CorruptPage."""
         depths = frozenset(len(newer) for _, _, newer in reads_through(holders))
         if not depths:
@@ -131,7 +132,7 @@ class Compressor:
         self._sampled[key] = depths
         return holders[0].reader.format == LOG_FORMAT and seems_colder(holders)
 
-    async def _rewrite(self, holder: Holder, cold: Set[int]) -> None:
+    async def _rewrite(self, holder: LayerHolder, cold: Set[int]) -> None:
         """Write the layer with these chunks compressed, and distribute the new file. Raises CorruptPage, OSError."""
         (segment, info), key, original_crc = holder, _key_of(holder), holder.original[-1]
         self._host.disk.remove(_UNFINISHED)  # a leftover file may be a hard link to a layer
@@ -152,12 +153,12 @@ class Compressor:
             await self._distribute(key, writer.crc)
         except CorruptPage as error:
             if holder.is_current:
-                segment.fail(str(error), SegmentHealth.DAMAGED, error)
+                segment.fail(str(error), SegmentHealth.CORRUPT, error)
             raise
         finally:
             self._remove_unfinished()
 
-    async def _reunite(self, best: Holder) -> None:
+    async def _deduplicate(self, best: LayerHolder) -> None:
         """Make all holders share this holder's file. Raises OSError."""
         try:
             self._host.disk.link(best.segment.layers.folder.path(best.info.name), _UNFINISHED)
@@ -188,8 +189,8 @@ class Compressor:
             self._host.disk.remove(_UNFINISHED)
 
 
-def _holders_in(segment: SegmentStore) -> list[Holder]:
-    return [Holder(segment, info) for info in segment.layers.local]
+def _holders_in(segment: SegmentStore) -> list[LayerHolder]:
+    return [LayerHolder(segment, info) for info in segment.layers.local]
 
 
 def _searched_in(segment: SegmentStore) -> set[str]:
@@ -200,30 +201,30 @@ def _searched_in(segment: SegmentStore) -> set[str]:
     return {info.name for lsn in read_lsns(segment) for info in layers.seen_at(lsn, timeline)}
 
 
-def _key_of(holder: Holder) -> _LayerKey:
+def _key_of(holder: LayerHolder) -> _LayerKey:
     return holder.segment.id.group, holder.original
 
 
-def _may_need_step(holders: list[Holder], is_searched: bool) -> bool:
+def _may_need_step(holders: list[LayerHolder], is_searched: bool) -> bool:
     if not all(holder.is_current for holder in holders):
         return False
-    if _are_divided(holders):
+    if _have_different_files(holders):
         return True
     if is_searched:
         return holders[0].reader.format == LOG_FORMAT or _is_read_slowly(holders)
-    return holders[0].cold_share <= 1 - WORTH_SHARE
+    return holders[0].cold_share <= 1 - REWRITE_SHARE_MIN
 
 
-def _are_divided(holders: list[Holder]) -> bool:
+def _have_different_files(holders: list[LayerHolder]) -> bool:
     """Return whether the holders have different files, because only some have switched to a compressed one."""
     files = {holder.reader.file.number for holder in holders}
     return len(files) > 1 and any(holder.compressed for holder in holders)
 
 
-def _is_read_slowly(holders: list[Holder]) -> bool:
+def _is_read_slowly(holders: list[LayerHolder]) -> bool:
     """Return whether reads have decompressed much of the layer.
 
     It may be hot again, because a fork of an earlier time reads its source's history.
     """
     files = list(filter(None, (holder.compressed for holder in holders)))
-    return bool(files) and sum(file.expanded_bytes for file in files) >= WORTH_SHARE * files[0].size
+    return bool(files) and sum(file.expanded_bytes for file in files) >= REWRITE_SHARE_MIN * files[0].size

@@ -35,7 +35,7 @@ events = get_logger("storage_node.copying")
 _LIST_S: Final = 20.0
 """The timeout for listing layers. The peer may have to flush a layer first."""
 
-_REST_FACTOR: Final = 7
+_SLEEP_FACTOR: Final = 7
 """While clients are served, copying sleeps seven times as long as it works."""
 
 _SYNC_BYTES: Final = 2 * MIB
@@ -71,22 +71,22 @@ class Copier:
     async def copy(self, source: Member, segment: SegmentStore) -> bool:
         """Replace the segment's layers with the peer's, if those are further ahead. Return False if they are not."""
         listed = await self._list(source, segment, LSN_ZERO)
-        reach = _reach_of(listed)
-        await segment.install(reach.timeline, reach.known_vdl)
-        if reach.timeline.epoch != segment.chain.timeline.epoch or reach.complete <= segment.chain.scl:
+        coverage = _coverage_of(listed)
+        await segment.install(coverage.timeline, coverage.known_vdl)
+        if coverage.timeline.epoch != segment.chain.timeline.epoch or coverage.complete <= segment.chain.scl:
             segment.on_copy_planned(fits=True)
             return False
         copied = await self._copy_all(source, segment, listed)
-        return await layer_changes.adopt(segment, copied, reach)
+        return await layer_changes.adopt(segment, copied, coverage)
 
-    async def mend(self, source: Member, segment: SegmentStore) -> bool:
+    async def repair(self, source: Member, segment: SegmentStore) -> bool:
         """Replace corrupt layers with the peer's, which must cover at least as much log. Return False if they do not."""
         listed = await self._list(source, segment, segment.flushed_lsn)
-        reach = _reach_of(listed)
-        if not reach.covers(segment.flushed_lsn):
+        coverage = _coverage_of(listed)
+        if not coverage.covers(segment.flushed_lsn):
             return False  # another peer may be further ahead, or this one may catch up
         copied = await self._copy_all(source, segment, listed)
-        if not await layer_changes.repair(segment, copied, reach):
+        if not await layer_changes.repair(segment, copied, coverage):
             return False
         events.info("segment.mended", segment=str(segment.id), source=source.node, layers=len(copied))
         return True
@@ -117,7 +117,9 @@ class Copier:
                 for each in status.segment
             )
 
-        others = [peer for peer in segment.place.peers if not peer.filling and peer.slot != segment.id.slot]
+        others = [
+            peer for peer in segment.group_slot.peers if not peer.filling and peer.slot != segment.id.slot
+        ]
         return sum(await asyncio.gather(*map(serves, others)))
 
     async def _list(self, source: Member, segment: SegmentStore, up_to: Lsn) -> pb.ListLayersReply:
@@ -136,9 +138,9 @@ class Copier:
         now = asyncio.get_running_loop().time()
         here = self._host.local_layers()
         missing = (layer.size for layer in listed.layer if _identity(layer) not in here)
-        fill = CopyProgress(source.node, sum(missing), now)
+        progress = CopyProgress(source.node, sum(missing), now)
         stream = StorageClient(self._transport, source.address).open_stream(pb.CopyLayerRequest)
-        self.progress[segment] = fill
+        self.progress[segment] = progress
         copied: dict[str, LayerAttributes] = {}
         syncing: asyncio.Task[None] | None = None
         try:
@@ -149,15 +151,15 @@ class Copier:
                 segment.on_copy_planned(fits=wanted <= self._host.spare_bytes)
                 if segment.lacks_room:
                     raise VolumeBusy(
-                        f"copy {fill.bytes_total} bytes of {segment.id}: the disk has no room for them"
+                        f"copy {progress.bytes_total} bytes of {segment.id}: the disk has no room for them"
                     )
                 name = segment.layers.folder.new_name("copied", Lsn(0), Lsn(0))
-                copied[name] = _sealed(layer)
+                copied[name] = _attributes_of(layer)
                 if await self._link(segment, name, layer, here):
                     continue
                 file = segment.layers.folder.create(name)
                 try:
-                    await self._copy_layer(stream, segment, layer, file, fill)
+                    await self._copy_layer(stream, segment, layer, file, progress)
                     # The disk syncs one layer while the next one arrives.
                     if syncing is not None:
                         await syncing
@@ -180,7 +182,7 @@ class Copier:
             segment=str(segment.id),
             source=source.node,
             layers=len(copied),
-            bytes=fill.bytes_done,
+            bytes=progress.bytes_done,
             seconds=round(asyncio.get_running_loop().time() - now, 3),
         )
         return copied
@@ -212,7 +214,7 @@ class Copier:
             for offset in range(0, file.size, LAYER_CHUNK_BYTES):
                 began = loop.time()
                 found = extend_checksum(found, on_disk.read(offset, LAYER_CHUNK_BYTES))
-                await self.give_way(loop.time() - began)
+                await self.throttle(loop.time() - began)
         finally:
             file.close()
         return found == crc
@@ -233,7 +235,7 @@ class Copier:
         )
         loop = asyncio.get_running_loop()
         crc = 0
-        portions = _Portions(file)
+        syncer = _IncrementalSync(file)
         try:
             await stream.send(request.SerializeToString())
             while file.size < layer.size:
@@ -245,15 +247,15 @@ class Copier:
                 file.append(chunk)
                 crc = extend_checksum(crc, chunk)
                 fill.bytes_done += len(chunk)
-                await portions.sync_if_due(served=self._busy)
+                await syncer.sync_if_due(served=self._busy)
                 fill.bytes_per_s = round(fill.bytes_done / max(loop.time() - fill.started_s, 0.001))
-                await self.give_way(loop.time() - began)
+                await self.throttle(loop.time() - began)
         except TimeoutError:
             raise DeadlineExceeded(
                 f"copy layer {layer.name}: nothing came for {CALL_TIMEOUT_S:.0f} s"
             ) from None
         finally:
-            await portions.settle()
+            await syncer.wait_for_sync()
         if crc != layer.crc or file.size != layer.size:
             raise CorruptPage(f"copy layer {layer.name} of {segment.id}: checksum differs")
 
@@ -263,22 +265,22 @@ class Copier:
         finally:
             file.close()
 
-    async def give_way(self, worked_s: float) -> None:
+    async def throttle(self, worked_s: float) -> None:
         """Sleep while clients are being served. This node and the peer may even share a machine."""
         served = self._host.served
         self._busy, self._served_before = served != self._served_before, served
-        await asyncio.sleep(_REST_FACTOR * worked_s if self._busy else 0)
+        await asyncio.sleep(_SLEEP_FACTOR * worked_s if self._busy else 0)
 
 
 def _identity(layer: pb.Layer) -> Identity:
     return layer.kind, Lsn(layer.lsn_from), Lsn(layer.lsn_to), layer.size, layer.crc
 
 
-def _sealed(layer: pb.Layer) -> LayerAttributes:
+def _attributes_of(layer: pb.Layer) -> LayerAttributes:
     return LayerAttributes(layer.crc, Lsn(layer.commit_lsn), layer.commit_us, layer.emptied)
 
 
-def _reach_of(listed: pb.ListLayersReply) -> Coverage:
+def _coverage_of(listed: pb.ListLayersReply) -> Coverage:
     return Coverage(
         Lsn(listed.complete_lsn),
         Timeline.decode(listed.timeline),
@@ -289,7 +291,7 @@ def _reach_of(listed: pb.ListLayersReply) -> Coverage:
     )
 
 
-class _Portions:
+class _IncrementalSync:
     """Syncs a growing file incrementally: while the next part arrives, or, if clients are being served, before it."""
 
     def __init__(self, file: File) -> None:
@@ -301,13 +303,13 @@ class _Portions:
         """Start a sync if enough was appended. Raises OSError, also if an earlier sync has failed."""
         if self._file.size - self._synced < (_SYNC_BYTES if served else _SYNC_AHEAD_BYTES):
             return
-        await self.settle()
+        await self.wait_for_sync()
         self._synced = self._file.size
         self._syncing = asyncio.ensure_future(self._file.sync())
         if served:
-            await self.settle()
+            await self.wait_for_sync()
 
-    async def settle(self) -> None:
+    async def wait_for_sync(self) -> None:
         """Wait for a sync in progress, so that the file can be closed. Raises OSError."""
         if self._syncing is not None:
             await asyncio.wait([self._syncing])
@@ -317,8 +319,8 @@ class _Portions:
 
 def pick_source(segment: SegmentStore, rng: random.Random) -> Member | None:
     """Return a random voting peer, or None if there is none. Peers in our own zone are twice as likely."""
-    own = segment.place.membership.of(segment.place.node)
-    voters = [member for member in segment.place.peers if not member.filling]
+    own = segment.group_slot.membership.of(segment.group_slot.node)
+    voters = [member for member in segment.group_slot.peers if not member.filling]
     if not voters:
         return None
     weights = [2 if own is not None and member.az == own.az else 1 for member in voters]

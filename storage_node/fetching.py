@@ -51,7 +51,7 @@ class LayerFetcher:
         self._rng = rng
         self._wanted = Signal()
         self._incoming: dict[SegmentStore, File] = {}
-        self._silent: set[str] = set()
+        self._unresponsive: set[str] = set()
         """The peers that have timed out, and are not asked again in this round."""
 
     def wake(self) -> None:
@@ -67,7 +67,7 @@ class LayerFetcher:
             pause_s = _OPENING_S
             while self._waiting() or not self._restorer.is_idle:
                 await asyncio.sleep(pause_s * self._rng.uniform(0.8, 1.2))
-                self._silent.clear()
+                self._unresponsive.clear()
                 for segment in self._waiting():
                     await self._fetch_all(segment)
                 pause_s = min(2 * pause_s, _RETRY_S_MAX) if self.problems else _OPENING_S
@@ -114,13 +114,13 @@ class LayerFetcher:
     async def _download(self, segment: SegmentStore, info: LayerInfo, source: RemoteLayer) -> None:
         if self._host.spare_bytes < info.size_bytes:
             raise VolumeBusy(f"the disk of {self._host.id} has no room for {info.size_bytes} more bytes")
-        for peer in segment.place.peers:
-            if peer.node not in self._silent:
+        for peer in segment.group_slot.peers:
+            if peer.node not in self._unresponsive:
                 try:
                     return await self._write(segment, partial(self._copier.copy_one, peer, segment, info))
                 except VolumeError as error:
                     if isinstance(error, DeadlineExceeded):
-                        self._silent.add(peer.node)
+                        self._unresponsive.add(peer.node)
         await self._write(segment, partial(self._from_backup, source))
 
     async def _write(self, segment: SegmentStore, fill: Callable[[File], Awaitable[None]]) -> None:
@@ -141,6 +141,6 @@ class LayerFetcher:
             file.append(data)
             crc = extend_checksum(crc, data)
             await file.sync()
-            await self._copier.give_way(clock.monotonic() - began_s)
+            await self._copier.throttle(clock.monotonic() - began_s)
         if crc != source.layer.crc:
             raise source.damaged("checksum differs")

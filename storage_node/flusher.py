@@ -25,20 +25,20 @@ if all of them flushed in the same second, commits would stall."""
 _NODE_FLUSH_BYTES: Final = HOT_BYTES_MAX // 2
 _HOT_LOG_FLUSH_BYTES: Final = 2 * HOT_BYTES_MAX
 
-_REST_S: Final = 5.0
-_REST_GROWTH_BYTES: Final = MIB // 4
-_REST_FLUSH_BYTES: Final = 4 * MIB
+_IDLE_S: Final = 5.0
+_IDLE_GROWTH_BYTES: Final = MIB // 4
+_IDLE_FLUSH_BYTES: Final = 4 * MIB
 """A segment that has hardly grown for a while flushes at this size, so that an idle node uses little memory."""
 
-_REST_FLUSH_RECORDS: Final = 4096
+_IDLE_FLUSH_RECORDS: Final = 4096
 """An idle node flushes this many records, however small. They may empty pages, whose space only compaction frees."""
 
-_REST_SURPLUS_BYTES: Final = 32 * MIB
+_IDLE_SURPLUS_BYTES: Final = 32 * MIB
 """A few frames can retain a whole hot log file, although the rest of it is in layers or belongs to deleted volumes. An
 idle node flushes all segments if the files are this much larger than the log in memory."""
 
 _MEMORY_WAIT_S: Final = 5.0
-_LOOK_EVERY_BYTES: Final = MIB
+_CHECK_EVERY_BYTES: Final = MIB
 """The node recomputes its segments' total memory after this much log. With many segments, doing so per frame would be
 slow."""
 
@@ -51,7 +51,7 @@ class Flusher:
         self._share = rng.uniform(_FLUSH_SHARE_MIN, 1.0)
         self._flushed_at = WeakKeyDictionary[SegmentStore, float]()
         self._size_since = WeakKeyDictionary[SegmentStore, tuple[int, float]]()
-        self._bytes_since_look = 0
+        self._bytes_since_check = 0
 
     @property
     def hot_bytes(self) -> int:
@@ -62,16 +62,16 @@ class Flusher:
 
     def admits(self, size: int) -> bool:
         """Count this much log, and return whether memory has space for it. If not, call `wait_for_memory`."""
-        self._bytes_since_look += size
-        if self._bytes_since_look >= _LOOK_EVERY_BYTES and self.hot_bytes <= HOT_BYTES_MAX:
-            self._bytes_since_look = 0
-        return self._bytes_since_look < _LOOK_EVERY_BYTES
+        self._bytes_since_check += size
+        if self._bytes_since_check >= _CHECK_EVERY_BYTES and self.hot_bytes <= HOT_BYTES_MAX:
+            self._bytes_since_check = 0
+        return self._bytes_since_check < _CHECK_EVERY_BYTES
 
     async def wait_for_memory(self, frames: list[tuple[FrameHeader, bytes]]) -> None:
         """Wait until memory has space for these frames. Raises VolumeBusy on timeout."""
         if self.admits(sum(len(frame) for _, frame in frames)):
             return
-        self._bytes_since_look = 0
+        self._bytes_since_check = 0
         try:
             async with asyncio.timeout(_MEMORY_WAIT_S):
                 while self.hot_bytes > HOT_BYTES_MAX:
@@ -108,7 +108,7 @@ class Flusher:
         live = [each for each in self._host.segments.values() if each.failed is None and each.can_flush]
         log_bytes = self._host.log.size_bytes
         if log_bytes > _HOT_LOG_FLUSH_BYTES or (
-            self._host.rests and log_bytes > self.hot_bytes + _REST_SURPLUS_BYTES
+            self._host.is_idle and log_bytes > self.hot_bytes + _IDLE_SURPLUS_BYTES
         ):
             return live
         due = [
@@ -116,20 +116,20 @@ class Flusher:
             for segment in live
             if segment.memory.size_bytes >= self._share * _SEGMENT_FLUSH_BYTES
             or segment.memory.record_count >= self._share * _SEGMENT_FLUSH_RECORDS
-            or self._rests_with_much_log(segment)
-            or (self._host.rests and segment.memory.record_count >= _REST_FLUSH_RECORDS)
+            or self._is_idle_with_much_log(segment)
+            or (self._host.is_idle and segment.memory.record_count >= _IDLE_FLUSH_RECORDS)
         ]
         if not due and live and self.hot_bytes > _NODE_FLUSH_BYTES:
             due = [max(live, key=lambda segment: segment.memory.size_bytes)]
         return due
 
-    def _rests_with_much_log(self, segment: SegmentStore) -> bool:
+    def _is_idle_with_much_log(self, segment: SegmentStore) -> bool:
         size, now_s = segment.memory.size_bytes, self._host.clock.monotonic()
         before, since_s = self._size_since.get(segment, (0, now_s))
-        if abs(size - before) > _REST_GROWTH_BYTES:
+        if abs(size - before) > _IDLE_GROWTH_BYTES:
             self._size_since[segment] = size, now_s
             return False
-        return size >= _REST_FLUSH_BYTES and now_s - since_s >= _REST_S
+        return size >= _IDLE_FLUSH_BYTES and now_s - since_s >= _IDLE_S
 
     def release_log(self) -> None:
         """Remove the hot log files whose frames are all in layers."""

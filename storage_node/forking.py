@@ -16,7 +16,7 @@ from volume.ids import Epoch, Lsn, VolumeId
 from volume.limits import BATCH_S
 from volume.timeline import Timeline
 
-_LOOKS: Final = 10
+_POLLS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +49,10 @@ def _check_source(source: SegmentStore, origin: SegmentOrigin) -> None:
 async def prepare_source(source: SegmentStore, origin: SegmentOrigin, flusher: Flusher) -> None:
     """Ensure that the source's layers contain all log up to the fork point. Raises NotYetComplete, StaleTimeline,
     LsnCollected."""
-    for _ in range(_LOOKS):  # the writer may be deferring this node's last frames
+    for _ in range(_POLLS):  # the writer may be deferring this node's last frames
         if source.chain.durable_scl >= origin.end:
             break
-        await asyncio.sleep(2 * BATCH_S / _LOOKS)
+        await asyncio.sleep(2 * BATCH_S / _POLLS)
     _check_source(source, origin)
     if source.flushed_lsn < origin.end:  # the source must flush its log first
         await flusher.flush(source)

@@ -39,13 +39,13 @@ _EVERY_S: Final = 0.25
 _QUIET_EVERY_S: Final = 4.0
 """The maximum interval between two requests, which is reached while replies bring nothing."""
 
-_RESTING_EVERY_S: Final = 16.0
+_IDLE_EVERY_S: Final = 16.0
 """The maximum interval while no log arrives and all peers respond."""
 
 _TIMEOUT_S: Final = 0.5
 """The initial timeout of a request. After it, another peer is asked, because a client may be waiting for the log."""
 
-_SILENT_SHARE: Final = 0.2
+_UNRESPONSIVE_SHARE: Final = 0.2
 """The share of rounds in which peers that did not respond the last time may be asked again."""
 
 _ASKS_MAX: Final = 64
@@ -65,11 +65,11 @@ class Gossip:
         self._transport = transport
         self._rng = rng
         self._wake = Signal()
-        self._gained = True
+        self._made_progress = True
         """True if the last round has made progress."""
         self._timeout_s = _TIMEOUT_S
         """The current timeout. It grows while no peer responds in time, since all of them may be busy."""
-        self._silent: set[tuple[str, str]] = set()
+        self._unresponsive: set[tuple[str, str]] = set()
         """The peers that did not respond the last time."""
         self._copying: dict[SegmentStore, asyncio.Task[None]] = {}
         self._filled: set[SegmentStore] = set()
@@ -85,8 +85,8 @@ class Gossip:
     async def run(self) -> None:
         every_s = _EVERY_S
         while True:
-            longest_s = _RESTING_EVERY_S if self._host.rests and not self._silent else _QUIET_EVERY_S
-            every_s = _EVERY_S if self._is_worth_it() else min(2 * every_s, longest_s)
+            longest_s = _IDLE_EVERY_S if self._host.is_idle and not self._unresponsive else _QUIET_EVERY_S
+            every_s = _EVERY_S if self._expects_progress() else min(2 * every_s, longest_s)
             await self._wake.wait(every_s * self._rng.uniform(0.5, 1.5))
             peers = sorted({peer for s in self._host.segments.values() for peer in _nodes_of(s)})
             if peers:
@@ -98,17 +98,19 @@ class Gossip:
 
         Peers whose formats are unknown come first.
         """
-        answering = [peer for peer in peers if peer not in self._silent]
+        answering = [peer for peer in peers if peer not in self._unresponsive]
         answering = [peer for peer in answering if not self._host.formats.has_heard(peer[0])] or answering
-        return self._rng.choice(answering if answering and self._rng.random() > _SILENT_SHARE else peers)
+        return self._rng.choice(
+            answering if answering and self._rng.random() > _UNRESPONSIVE_SHARE else peers
+        )
 
-    def _is_worth_it(self) -> bool:
+    def _expects_progress(self) -> bool:
         """Return whether the last round has made progress, or something is known to be missing."""
-        return self._gained or self.lacks_log()
+        return self._made_progress or self.lacks_log()
 
     def lacks_log(self) -> bool:
         """Return whether some segment has a gap in its log, or corrupt layers."""
-        return any(s.chain.has_gap or _is_damaged(s) for s in self._host.segments.values())
+        return any(s.chain.has_gap or _is_corrupt(s) for s in self._host.segments.values())
 
     async def run_copies(self) -> None:
         """Fill replacements and repair corrupt segments, until cancelled."""
@@ -117,7 +119,7 @@ class Gossip:
                 if self._copying or any(map(self._needs_layers, self._host.segments.values())):
                     await asyncio.sleep(_COPY_EVERY_S * self._rng.uniform(0.5, 1.5))
                 else:
-                    await asyncio.sleep(until_tick(_QUIET_COPY_EVERY_S * (2 if self._host.rests else 1)))
+                    await asyncio.sleep(until_tick(_QUIET_COPY_EVERY_S * (2 if self._host.is_idle else 1)))
                 for segment in filter(self._needs_layers, self._host.segments.values()):
                     self._begin_copy(segment)
         finally:
@@ -127,8 +129,8 @@ class Gossip:
 
     def _needs_layers(self, segment: SegmentStore) -> bool:
         """Return whether the segment must be filled or repaired."""
-        fills = segment.place.filling and segment.failed is None and segment not in self._filled
-        return fills or _is_damaged(segment)
+        fills = segment.group_slot.filling and segment.failed is None and segment not in self._filled
+        return fills or _is_corrupt(segment)
 
     def _begin_copy(self, segment: SegmentStore, source: Member | None = None) -> None:
         """Start to copy layers from `source`, or from some voting peer, unless too many copies are in progress."""
@@ -139,7 +141,7 @@ class Gossip:
             return
         if source is None:
             # The first peer is the same for all volumes, so that a fork's peer shares files with its source's peer.
-            same = random.Random(f"{segment.place.node} {segment.id.group}")
+            same = random.Random(f"{segment.group_slot.node} {segment.id.group}")
             source = pick_source(segment, self._rng if segment in self._tried else same)
             self._tried.add(segment)
         if source is not None:
@@ -147,13 +149,13 @@ class Gossip:
 
     async def _copy(self, source: Member, segment: SegmentStore) -> None:
         try:
-            if _is_damaged(segment):
-                taken = await self.copier.mend(source, segment)
+            if _is_corrupt(segment):
+                taken = await self.copier.repair(source, segment)
             else:
                 taken = await self.copier.copy(source, segment)
                 self._filled.add(segment)  # if the peer has no layers that we lack, its log is enough
             if taken:
-                await self._host.settle([segment])
+                await self._host.sync_segments([segment])
                 self._host.notify_watchers(segment)
             self.now()  # fetch the log that follows the layers
         except VolumeError as error:
@@ -174,21 +176,21 @@ class Gossip:
 
     def _waits_for_layers(self, segment: SegmentStore) -> bool:
         """Return whether the segment needs a peer's layers before log is useful to it."""
-        return segment in self._copying or (segment.place.filling and segment not in self._filled)
+        return segment in self._copying or (segment.group_slot.filling and segment not in self._filled)
 
     async def _exchange_with(self, node: str, address: str) -> None:
-        self._gained = False
+        self._made_progress = False
         for _ in range(_ROUNDS_MAX):
             shared = [s for s in self._host.segments.values() if (node, address) in _nodes_of(s)]
             self._rng.shuffle(shared)
             try:
                 gained = await self._ask(node, address, shared[:_ASKS_MAX])
-                self._silent.discard((node, address))
+                self._unresponsive.discard((node, address))
                 if not gained:
                     return
-                self._gained = True
+                self._made_progress = True
             except VolumeError:
-                self._silent.add((node, address))
+                self._unresponsive.add((node, address))
                 return  # the next round asks another peer
             except OSError as error:
                 events.error("gossip.disk_failed", source=address, reason=str(error))
@@ -204,17 +206,19 @@ class Gossip:
                 scl=segment.chain.scl,
                 timeline_epoch=segment.chain.timeline.epoch,
                 known_vdl=segment.chain.known_vdl,
-                membership_epoch=segment.place.membership.epoch,
-                no_frames=self._host.comes_by_stream(segment),
+                membership_epoch=segment.group_slot.membership.epoch,
+                no_frames=self._host.is_streaming(segment),
             )
             for segment in segments
-            if segment.failed is None and not segment.place.removed and not self._waits_for_layers(segment)
+            if segment.failed is None
+            and not segment.group_slot.removed
+            and not self._waits_for_layers(segment)
         ]
         if not asks and self._host.formats.has_heard(node):
             return False
         request = pb.GossipRequest(ask=asks, node=self._host.id, layer_format=LAYER_FORMAT)
         reply = await self._call(address, request)
-        self._gained |= not self._host.formats.has_heard(node)
+        self._made_progress |= not self._host.formats.has_heard(node)
         self._host.formats.hear(node, reply.layer_format)
         wanted = {(ask.volume, ask.group) for ask in asks if not ask.no_frames}
         gained = lacks = False
@@ -236,17 +240,17 @@ class Gossip:
     async def _take(self, address: str, segment: SegmentStore, answer: pb.GossipAnswer) -> bool:
         """Apply the reply for one segment. Return True if its log has advanced the SCL."""
         before = segment.chain.scl
-        if answer.membership.epoch > segment.place.membership.epoch:
+        if answer.membership.epoch > segment.group_slot.membership.epoch:
             told = answer.membership
             newer = membership_of(told.epoch, told.member, f"gossip of {segment.id}")
             await self._host.join(segment, newer, segment.chain.promised)
-            if segment.place.removed:
+            if segment.group_slot.removed:
                 return False
         if answer.timeline:
             await segment.install(Timeline.decode(answer.timeline), Lsn(answer.known_vdl))
         segment.on_peer_status(Lsn(answer.known_vdl))
         if answer.log_start > segment.chain.scl:
-            peers = (peer for peer in segment.place.peers if peer.address == address)
+            peers = (peer for peer in segment.group_slot.peers if peer.address == address)
             self._begin_copy(segment, next(peers, None))
         elif answer.frames:
             await self._host.take_from_peer(segment, split_frames(answer.frames))
@@ -255,7 +259,7 @@ class Gossip:
     def on_peer_request(self, node: str, layer_format: int) -> None:
         """Learn a peer's format from its request. A peer that started after us counts as unresponsive, so we rarely ask
         it."""
-        if any(peer.node == node for s in self._host.segments.values() for peer in s.place.peers):
+        if any(peer.node == node for s in self._host.segments.values() for peer in s.group_slot.peers):
             self._host.formats.hear(node, layer_format)
 
     def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
@@ -265,7 +269,7 @@ class Gossip:
         room = GOSSIP_REPLY_BYTES_MAX
         for ask in asks:
             segment = self._host.segments.get((VolumeId(ask.volume), GroupId(ask.group)))
-            if segment is None or segment.failed is not None or segment.place.removed:
+            if segment is None or segment.failed is not None or segment.group_slot.removed:
                 continue
             chain = segment.chain
             answer = reply.answer.add(
@@ -273,9 +277,9 @@ class Gossip:
             )
             if ask.for_backup:
                 answer.flushed_lsn = segment.flushed_lsn
-            if segment.place.membership.epoch > ask.membership_epoch:
+            if segment.group_slot.membership.epoch > ask.membership_epoch:
                 answer.membership.CopyFrom(
-                    membership_message(segment.volume, segment.id.group, segment.place.membership)
+                    membership_message(segment.volume, segment.id.group, segment.group_slot.membership)
                 )
             if chain.timeline.epoch > ask.timeline_epoch:
                 answer.timeline = chain.timeline.encode()
@@ -287,9 +291,13 @@ class Gossip:
         return reply
 
 
-def _is_damaged(segment: SegmentStore) -> bool:
-    return segment.condition.health is SegmentHealth.DAMAGED
+def _is_corrupt(segment: SegmentStore) -> bool:
+    return segment.condition.health is SegmentHealth.CORRUPT
 
 
 def _nodes_of(segment: SegmentStore) -> list[tuple[str, str]]:
-    return [(peer.node, peer.address) for peer in segment.place.peers] if not segment.place.removed else []
+    return (
+        [(peer.node, peer.address) for peer in segment.group_slot.peers]
+        if not segment.group_slot.removed
+        else []
+    )

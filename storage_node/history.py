@@ -19,7 +19,7 @@ from volume.ids import Lsn
 from volume.redo_record import NO_COMMIT, Commit
 from volume.timeline import Timeline
 
-_FRAMES_A_PORTION = 8
+_FRAMES_PER_STEP = 8
 
 
 class CommitBound(NamedTuple):
@@ -53,7 +53,7 @@ async def last_commit(
             commits = commits_in(record for record in frame_records(frame) if counts(record.lsn))
             if found := list(filter(bound.allows, commits)):
                 return found[-1]
-        if count % _FRAMES_A_PORTION == 0:
+        if count % _FRAMES_PER_STEP == 0:
             await asyncio.sleep(0)
     return _last_in_layers(segment.layers, bound, timeline, commits_of or commit_reader(segment, timeline))
 
@@ -93,14 +93,14 @@ async def next_stamp_in(
     for count, frame in enumerate(frames):
         if found := first_of(commits_in(it for it in frame_records(frame) if timeline.counts(it.lsn))):
             return found
-        if count % _FRAMES_A_PORTION == 0:
+        if count % _FRAMES_PER_STEP == 0:
             await asyncio.sleep(0)
     return 0
 
 
 def newest_time_us(segment: SegmentStore) -> int:
     """Return the newest commit stamp that the segment has, even if that commit is annulled."""
-    for frame in reversed([*segment.memory.frames, *segment.chain.held_frames]):
+    for frame in reversed([*segment.memory.frames, *segment.chain.buffered_frames]):
         if commits := commits_in(frame_records(frame)):
             return max(commit.time_us for commit in commits)
     return max((info.commit_us for info in segment.layers.layers), default=0)

@@ -30,7 +30,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Final
 
-from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile, tell_end
+from runtime.disk import TOO_MANY_FILES, Disk, File, UncachedFile, call_when_synced
 from runtime.logs import get_logger
 from storage_node.bulk_file import BulkFile
 from storage_node.layers.layer_file import HOT_LOG_MAGIC, LAYER_MAGIC
@@ -177,7 +177,7 @@ class HotLog:
             log = self._file_for((header.volume, header.group), bulk)
             log.file.append(frame)
             if log is self._writing and len(frame) <= _SMALL_FRAME_BYTES:
-                log.file.write_zeros_ahead()
+                log.file.preallocate()
         except OSError as error:
             self.failed = error
             raise
@@ -226,7 +226,7 @@ class HotLog:
             return None
         if self._dirty or self._in_sync or self._new_names:
             return None
-        log.file.write_zeros_ahead()
+        log.file.preallocate()
         return log.file
 
     def on_appended(
@@ -247,7 +247,7 @@ class HotLog:
         self._writing = None  # the segment's next frames must be in a later file
         return log.bulk if self.failed is None else None
 
-    def sync_at_once(self) -> bool:
+    def sync_inline(self) -> bool:
         """Sync all appended frames inline if the disk is fast. Return False if that was not done. Raises OSError."""
         if self.failed is not None:
             raise self.failed
@@ -257,7 +257,7 @@ class HotLog:
             return True
         began = self._now()
         try:
-            if not self._dirty[0].sync_at_once():
+            if not self._dirty[0].sync_inline():
                 return False
         except OSError as error:
             self.failed = error
@@ -318,7 +318,7 @@ class HotLog:
                 self._in_sync[0].begin_sync(done)
             else:
                 self._sync_task = asyncio.create_task(self._sync_files(new_names))
-                tell_end(self._sync_task, done)
+                call_when_synced(self._sync_task, done)
         except Exception as error:
             done(error)
 

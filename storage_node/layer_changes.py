@@ -25,7 +25,7 @@ async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -
     """Complete a compaction plan: add its image or, without one, remove its inputs. Do nothing if the inputs are
     already gone."""
     async with segment.lock:
-        segment.check_not_given_up()
+        segment.check_not_dropped()
         if not segment.layers.holds(done.inputs):
             return
         gone: list[str] = []
@@ -70,7 +70,7 @@ async def inherit(
     if len(needed) > len(segment.layers.remote):  # without files, the directory does not exist yet
         await segment.disk.sync_folder(segment.folder)
     if bad := await segment.layers.open(needed, retained_from=lsn):
-        source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.DAMAGED)
+        source.fail(f"layers damaged: {', '.join(bad)}", SegmentHealth.CORRUPT)
         raise CorruptPage(f"fork {source.id}: {source.failed}")
     _begin_at(segment, lsn, end, timeline)
 
@@ -87,7 +87,7 @@ async def link_image(
         try:
             await segment.layers.add_linked(name, LayerAttributes(image.crc, *image.commit, image.emptied))
         except CorruptPage as error:
-            owner.fail(f"layer damaged: {error}", SegmentHealth.DAMAGED, error)
+            owner.fail(f"layer damaged: {error}", SegmentHealth.CORRUPT, error)
             return
         segment.layer_lookups = 0
         await segment.save()
@@ -125,7 +125,7 @@ async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
 
 
 @runs_to_its_end
-async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], reach: Coverage) -> bool:
+async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage) -> bool:
     """Replace the layers of a healthy segment with copied ones that are further ahead.
 
     If the segment has caught up meanwhile, or has another timeline, remove the copies and return False.
@@ -137,30 +137,30 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], re
             segment.layers.folder.discard(copied)
             raise
         chain = segment.chain
-        if reach.complete <= chain.scl or reach.timeline.epoch != chain.timeline.epoch:
+        if coverage.complete <= chain.scl or coverage.timeline.epoch != chain.timeline.epoch:
             segment.layers.folder.retire(copied)
             return False
         opened = await segment.layers.folder.open_copied(copied)
-        gone = await _replace_layers(segment, opened, reach)
-        if reach.complete > chain.scl:
-            segment.memory = MemoryTable(chain.jump(reach.complete))
+        gone = await _replace_layers(segment, opened, coverage)
+        if coverage.complete > chain.scl:
+            segment.memory = MemoryTable(chain.jump(coverage.complete))
         segment.layers.folder.retire(gone)
         return True
 
 
 @runs_to_its_end
-async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], reach: Coverage) -> bool:
+async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage) -> bool:
     """Replace the layers of a corrupt segment with copied ones.
 
     The segment keeps the log above them, so its SCL does not fall below the log that it has acknowledged. If the copies
     end too early, or belong to an older timeline, remove them and return False.
     """
     async with segment.lock:
-        chain, complete, timeline = segment.chain, reach.complete, reach.timeline
+        chain, complete, timeline = segment.chain, coverage.complete, coverage.timeline
         if (
-            segment.condition.health is not SegmentHealth.DAMAGED
+            segment.condition.health is not SegmentHealth.CORRUPT
             or timeline.epoch < chain.timeline.epoch
-            or not reach.covers(segment.flushed_lsn)
+            or not coverage.covers(segment.flushed_lsn)
         ):
             segment.layers.folder.retire(copied)
             return False
@@ -172,16 +172,16 @@ async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], r
         elif complete > chain.scl:
             memory = MemoryTable(chain.jump(complete))
         # Below the peer's VDL, its layers may be images, which have no log that this segment could report.
-        chain.learn_vdl(reach.known_vdl)
+        chain.learn_vdl(coverage.known_vdl)
         segment.memory = memory
-        gone = await _replace_layers(segment, opened, reach)
-        if segment.condition.may_become(SegmentHealth.SOUND):  # no worse failure has occurred meanwhile
+        gone = await _replace_layers(segment, opened, coverage)
+        if segment.condition.may_become(SegmentHealth.HEALTHY):  # no worse failure has occurred meanwhile
             segment.condition = Condition()
         segment.layers.folder.retire(gone)
         return segment.failed is None
 
 
-async def _replace_layers(segment: SegmentStore, opened: OpenLayers, reach: Coverage) -> list[str]:
+async def _replace_layers(segment: SegmentStore, opened: OpenLayers, coverage: Coverage) -> list[str]:
     """Durably replace the layers, and return the names of the old ones. Raises SegmentFailed.
 
     Their log may be acknowledged only afterwards: until the manifest lists the new layers, a crash would lose it.
@@ -189,7 +189,7 @@ async def _replace_layers(segment: SegmentStore, opened: OpenLayers, reach: Cove
     layers = segment.layers
     gone = [*layers.replace(opened), *(info.name for info in segment.missing)]
     segment.missing = ()
-    segment.flushed_lsn, layers.inherited_end = reach.complete, reach.inherited_end
-    layers.retained_from, layers.kept_points = reach.retained_from, reach.kept_points
+    segment.flushed_lsn, layers.inherited_end = coverage.complete, coverage.inherited_end
+    layers.retained_from, layers.kept_points = coverage.retained_from, coverage.kept_points
     await segment.save()
     return gone

@@ -4,7 +4,7 @@ import errno
 import json
 from typing import Any, Final
 
-from runtime.disk import UNFINISHED, Disk, UncachedFile
+from runtime.disk import TEMPORARY_SUFFIX, Disk, UncachedFile
 from volume.errors import CorruptRecord, SegmentFailed, UnknownFormat, VolumeError
 from volume.page import checksum
 
@@ -68,7 +68,7 @@ async def clear_folder(disk: Disk, folder: str) -> None:
             disk.remove(f"{folder}/{MANIFEST}")
             await disk.sync_folder(folder)
         for name in disk.list(folder):
-            if name.endswith(".layer") or name == MANIFEST + UNFINISHED:
+            if name.endswith(".layer") or name == MANIFEST + TEMPORARY_SUFFIX:
                 disk.remove(f"{folder}/{name}")
         disk.remove_folder(folder)
     except OSError as error:

@@ -103,7 +103,7 @@ class StorageNode:
             if segment_of is not None and header.epoch <= segment_of.chain.timeline.epoch:
                 segment_of.offer(header, frame)  # frames of newer epochs belong to an earlier segment
         # Data that a killed process has written is readable, but may not be durable yet.
-        await self.host.settle(self.host.segments.values())
+        await self.host.sync_segments(self.host.segments.values())
         events.info("node.opened", node=self.id, segments=len(self.host.segments), frames_replayed=frames)
 
     async def _claim(self) -> None:
@@ -165,15 +165,15 @@ class StorageNode:
         async with self._changing:
             known = self.host.segments.get((volume, id.group))
             if known is not None and (
-                known.id != id or known.condition.health not in (SegmentHealth.SOUND, SegmentHealth.DAMAGED)
+                known.id != id or known.condition.health not in (SegmentHealth.HEALTHY, SegmentHealth.CORRUPT)
             ):
                 # The control plane has abandoned the existing segment. A new one replaces it.
-                if membership.epoch < known.place.membership.epoch + (not known.place.removed):
+                if membership.epoch < known.group_slot.membership.epoch + (not known.group_slot.removed):
                     raise StaleMembership(f"create {id} in membership epoch {membership.epoch}")
                 await self._forget(known)
                 known = None
             if known is not None:
-                if membership.epoch > known.place.membership.epoch:
+                if membership.epoch > known.group_slot.membership.epoch:
                     await known.join(membership, known.chain.promised)
                 return
             segment = SegmentStore(self.host.disk, self.id, volume, id, membership)
@@ -199,17 +199,17 @@ class StorageNode:
                 # A segment with a corrupt manifest, or an interrupted removal, may have left files.
                 await clear_folder(self.host.disk, f"segments/{volume}-{group}")
                 return
-            if membership_epoch < segment.place.membership.epoch:
+            if membership_epoch < segment.group_slot.membership.epoch:
                 raise StaleMembership(
-                    f"drop {segment.id} in membership epoch {membership_epoch}: it is {segment.place.membership.epoch}"
+                    f"drop {segment.id} in membership epoch {membership_epoch}: it is {segment.group_slot.membership.epoch}"
                 )
-            if membership_epoch == segment.place.membership.epoch and not segment.place.removed:
+            if membership_epoch == segment.group_slot.membership.epoch and not segment.group_slot.removed:
                 raise InvalidRequest(f"drop {segment.id}: it is a member in epoch {membership_epoch}")
             await self._forget(segment)
             events.info("segment.dropped", node=self.id, volume=volume, segment=str(segment.id))
 
     async def _forget(self, segment: SegmentStore) -> None:
-        segment.fail("given up", SegmentHealth.GIVEN_UP)
+        segment.fail("given up", SegmentHealth.DROPPED)
         self.host.remove(segment)
         await self.gossip.forget(segment)
         await segment.erase()
@@ -239,7 +239,7 @@ class StorageNode:
         read_floor: Lsn,
     ) -> list[SegmentStore]:
         """Accept a writer's frames, and return the segments that they are for. The caller makes them durable with
-        `settle`."""
+        `sync_segments`."""
         touched: dict[SegmentKey, SegmentStore] = {}
         for header, frame in frames:
             segment = self.host.segments.get((volume, header.group))
@@ -247,7 +247,7 @@ class StorageNode:
                 raise CorruptRecord(f"append to volume {volume}: a frame of volume {header.volume}")
             if segment is None:
                 continue  # this node has no such segment: the frame is not acknowledged
-            if segment.failed is None and not segment.place.removed:
+            if segment.failed is None and not segment.group_slot.removed:
                 segment.chain.check_writer(epoch)
                 self.host.append(segment, header, frame)
             touched[segment.key] = segment
@@ -263,15 +263,15 @@ class StorageNode:
     async def _housekeeping(self) -> None:
         """Check the free space, sync log for which no sync was requested, and flush the segments that are due."""
         while True:
-            rested = self.host.rests
-            if await self.host.wait_for_log(until_tick(RESTING_TICK_S if rested else _IDLE_TICK_S)):
+            was_idle = self.host.is_idle
+            if await self.host.wait_for_log(until_tick(RESTING_TICK_S if was_idle else _IDLE_TICK_S)):
                 await asyncio.sleep(_TICK_S)
-            if rested and (not self.host.rests or self.gossip.lacks_log()):
+            if was_idle and (not self.host.is_idle or self.gossip.lacks_log()):
                 self.gossip.now()  # its next round may be far off
             self.host.lacks_room = self.host.free_bytes < RESERVE_BYTES
             if self.host.has_room_again():
                 self._restart("the disk was full, and has room again")
-            await self.host.settle_what_was_left()
+            await self.host.sync_leftovers()
             for segment in self.host.segments.values():
-                segment.peer_log.tidy()
+                segment.peer_log.evict_if_unused()
             await self.flusher.flush_what_is_due()

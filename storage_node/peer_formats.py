@@ -12,16 +12,16 @@ from storage_node.segment.group_slot import GroupMembership
 from volume.errors import UnknownFormat
 
 
-def _meant(told: int) -> int:
+def _effective_format(announced: int) -> int:
     """Return the newest layer format of a node that has announced this number. Older releases announce none."""
-    return max(told, PAGES_FORMAT)
+    return max(announced, PAGES_FORMAT)
 
 
-def check_can_copy(told: int, formats: Iterable[int]) -> None:
+def check_can_copy(announced: int, formats: Iterable[int]) -> None:
     """Reject a node of an older release before it copies layers that it cannot read. Raises UnknownFormat."""
-    if (newest := max(formats, default=0)) > _meant(told):
+    if (newest := max(formats, default=0)) > _effective_format(announced):
         raise UnknownFormat(
-            f"copy layers of format {newest} to a node that knows {_meant(told)}: upgrade that node"
+            f"copy layers of format {newest} to a node that knows {_effective_format(announced)}: upgrade that node"
         )
 
 
@@ -29,14 +29,16 @@ class PeerFormats:
     """The newest layer format that each peer has announced."""
 
     def __init__(self) -> None:
-        self._told: dict[str, int] = {}
+        self._announced: dict[str, int] = {}
 
     def hear(self, node: str, layer_format: int) -> None:
-        self._told[node] = layer_format
+        self._announced[node] = layer_format
 
     def has_heard(self, node: str) -> bool:
-        return node in self._told
+        return node in self._announced
 
     def readable_in(self, place: GroupMembership) -> int:
         """Return the newest layer format that all members of the group can read."""
-        return min([LAYER_FORMAT, *(_meant(self._told.get(peer.node, 0)) for peer in place.peers)])
+        return min(
+            [LAYER_FORMAT, *(_effective_format(self._announced.get(peer.node, 0)) for peer in place.peers)]
+        )

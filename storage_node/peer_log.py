@@ -14,7 +14,7 @@ from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.redo_record import encode_record
 
 
-class _Kept(NamedTuple):
+class _CachedFrames(NamedTuple):
     """The cached frames of one layer, in the timeline of one epoch."""
 
     layer: str
@@ -31,7 +31,7 @@ class PeerLog:
         self._layers = layers
         self._volume = volume
         self._group = group
-        self._kept: _Kept | None = None
+        self._kept: _CachedFrames | None = None
         self._asked = False
 
     def frames_after(self, lsn: Lsn, chain: Chain) -> list[bytes]:
@@ -45,15 +45,17 @@ class PeerLog:
                 return found
         return []
 
-    def _read(self, layer: str, chain: Chain) -> _Kept:
+    def _read(self, layer: str, chain: Chain) -> _CachedFrames:
         self._kept = None  # free the old frames before loading the next ones
         counts = chain.timeline.counts
         records = [encode_record(each) for each in self._layers.deltas.records_of(layer) if counts(each.lsn)]
         epoch = chain.timeline.epoch
         frames = seal_frames(self._volume, self._group, epoch, records, chain.known_vdl)
-        return _Kept(layer, epoch, [frame for _, frame in frames], [last_lsn for last_lsn, _ in frames])
+        return _CachedFrames(
+            layer, epoch, [frame for _, frame in frames], [last_lsn for last_lsn, _ in frames]
+        )
 
-    def tidy(self) -> None:
+    def evict_if_unused(self) -> None:
         """Free the cached frames if no peer has requested them since the last call. The node calls this periodically."""
         if not self._asked:
             self._kept = None

@@ -20,7 +20,7 @@ from storage_node.layers.remote import RemoteLayer
 from storage_node.segment_host import SegmentHost
 from storage_node.segment_store import SegmentStore
 from volume.errors import ArchiveDamaged, SegmentFailed, VolumeError
-from volume.frame import portions
+from volume.frame import split_by_size
 from volume.ids import LSN_ZERO, Lsn, PageNumber, SegmentId, VolumeId
 from volume.limits import MIB
 from volume.quorum_set import QuorumSet
@@ -52,13 +52,13 @@ class Restorer:
         self._host = host
         self._reads = reads
         self._add = add
-        self._making: dict[SegmentKey, asyncio.Task[VolumeError | None]] = {}
-        self._turn = asyncio.Lock()
+        self._restoring: dict[SegmentKey, asyncio.Task[VolumeError | None]] = {}
+        self._one_at_a_time = asyncio.Lock()
         """Only one segment at a time has its log in memory."""
 
     @property
     def is_idle(self) -> bool:
-        return all(task.done() for task in self._making.values())
+        return all(task.done() for task in self._restoring.values())
 
     async def make(
         self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: BackupOrigin
@@ -66,17 +66,17 @@ class Restorer:
         """Start or poll the restore of a segment. Return True once it exists; otherwise the work continues, and the
         caller retries."""
         key = volume, id.group
-        if key not in self._making:
+        if key not in self._restoring:
             if key in self._host.segments:
                 return True
             segment = SegmentStore(self._host.disk, self._host.id, volume, id, membership)
-            self._making[key] = asyncio.create_task(self._make(segment, origin))
-        task = self._making[key]
+            self._restoring[key] = asyncio.create_task(self._make(segment, origin))
+        task = self._restoring[key]
         await asyncio.wait([task], timeout=_WAIT_S)
         if not task.done():
             return False
-        if self._making.get(key) is task:
-            del self._making[key]
+        if self._restoring.get(key) is task:
+            del self._restoring[key]
         if (error := task.result()) is not None:
             raise error
         return True
@@ -84,18 +84,18 @@ class Restorer:
     async def abandon(self, key: SegmentKey) -> None:
         """Wait until no restore writes to this segment's directory, because the control plane drops or recreates the
         segment."""
-        if (task := self._making.pop(key, None)) is not None:
+        if (task := self._restoring.pop(key, None)) is not None:
             await asyncio.wait([task])
 
     def close(self) -> None:
-        for task in self._making.values():
+        for task in self._restoring.values():
             task.cancel()
 
     async def _make(self, segment: SegmentStore, origin: BackupOrigin) -> VolumeError | None:
         end = origin.recipe.end
         base = [RemoteLayer(origin.url, layer) for layer in origin.recipe.layers if layer.lsn_from < end]
         try:
-            async with self._turn:
+            async with self._one_at_a_time:
                 log = _log_above_base(segment, origin, self._reads.archive(origin.url))
                 await layer_changes.restore(segment, base, log, origin.lsn, end, origin.timeline)
             await segment.save()
@@ -110,11 +110,11 @@ class Restorer:
 
 
 async def _log_above_base(
-    segment: SegmentStore, origin: BackupOrigin, archive: BackupStore
+    segment: SegmentStore, origin: BackupOrigin, backup: BackupStore
 ) -> AsyncIterator[SortedLog]:
     restore_plan = origin.recipe
     last = restore_plan.complete
-    async for sections in _log_in_portions(restore_plan, archive):
+    async for sections in _log_in_portions(restore_plan, backup):
         by_page: dict[PageNumber, list[bytes]] = {}
         begins = LSN_ZERO
         for records in sections:
@@ -136,13 +136,13 @@ async def _log_above_base(
 
 
 async def _log_in_portions(
-    restore_plan: GroupRestorePlan, archive: BackupStore
+    restore_plan: GroupRestorePlan, backup: BackupStore
 ) -> AsyncIterator[list[list[tuple[PageNumber, bytes]]]]:
     """For each delta layer to be written, yield the records of its sections."""
-    for portion in portions(restore_plan.sections, _DELTA_BYTES, lambda section: section.size):
+    for portion in split_by_size(restore_plan.sections, _DELTA_BYTES, lambda section: section.size):
         found = []
         for at in range(0, len(portion), _SECTIONS_AT_ONCE):
-            found += await asyncio.gather(*map(archive.records, portion[at : at + _SECTIONS_AT_ONCE]))
+            found += await asyncio.gather(*map(backup.records, portion[at : at + _SECTIONS_AT_ONCE]))
         yield found
 
 

@@ -24,7 +24,7 @@ class Retention:
         """The writer no longer reads below this LSN."""
         self.window_from = NEWEST
         """The start of the volume's retention window. NEWEST means that it retains no history."""
-        self._pressed_from = LSN_ZERO
+        self._disk_limit_from = LSN_ZERO
         """The disk has no space for history below this LSN, even if the retention window starts earlier."""
         self._pins: dict[str, tuple[Lsn, float]] = {}
         self._knows_pins = True
@@ -64,14 +64,14 @@ class Retention:
         """
         ends = (info.lsn_to for info in layers.layers if info.kind == "image")
         begins = min((lsn for lsn in ends if lsn > layers.retained_from), default=None)
-        if begins is None or begins > self.read_floor or begins <= self._pressed_from:
+        if begins is None or begins > self.read_floor or begins <= self._disk_limit_from:
             return None
-        self._pressed_from = begins
+        self._disk_limit_from = begins
         return begins
 
     @property
     def kept(self) -> RetainedHistory:
-        since = min(self.read_floor, max(self.window_from, self._pressed_from))
+        since = min(self.read_floor, max(self.window_from, self._disk_limit_from))
         return RetainedHistory(
             since if self._knows_pins else LSN_ZERO, frozenset(lsn for lsn, _ in self._pins.values())
         )

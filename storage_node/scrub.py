@@ -37,17 +37,17 @@ events = get_logger("storage_node.scrub")
 EVERY_S: Final = 86_400.0
 """Corruption should be found before a second copy is corrupted, which takes months."""
 
-_REST_FACTOR: Final = 3
+_SLEEP_FACTOR: Final = 3
 """While clients are served, a scrub sleeps three times as long as it works."""
 
-_SLOW_REST_FACTOR: Final = 19
+_SLOW_SLEEP_FACTOR: Final = 19
 """The daily scrub uses a twentieth of a core, because no user waits for it. It takes half a day instead of half an hour."""
 
 _SLICE_BYTES: Final = 256 * KIB
 _SLICE_STEPS: Final = 64
 """A slice of work ends after this many bytes or steps, which is about a millisecond. Then other tasks run."""
 
-_LOOK_EVERY_S: Final = 0.1
+_POLL_S: Final = 0.1
 _NO_PROGRESS_S: Final = 60.0
 _REPAIR_S_MAX: Final = 1800.0
 """How long a scrub waits for the repair of a segment: without any progress, and in total."""
@@ -130,7 +130,7 @@ class Scrubber:
         for segment, infos in segments.items():
             done_after = report.bytes_done + sum(info.size_bytes for info in infos)
             if self._is_here(segment):
-                await segment.check_manifest(partial(self._write_again, _name(segment)))
+                await segment.check_manifest(partial(self._rewrite, _name(segment)))
                 await self._check_layers(segment, infos)
             report.bytes_done = done_after
         events.info(
@@ -145,7 +145,7 @@ class Scrubber:
         )
 
     def _is_here(self, segment: SegmentStore) -> bool:
-        return self._host.segments.get(segment.key) is segment and not segment.place.removed
+        return self._host.segments.get(segment.key) is segment and not segment.group_slot.removed
 
     # The file that names the node
 
@@ -158,7 +158,7 @@ class Scrubber:
             problem = str(error)
         if problem:
             writing = self._host.disk.replace(name, content)
-            await self._write_again(self._host.id, f"file {name}: {problem}", writing)
+            await self._rewrite(self._host.id, f"file {name}: {problem}", writing)
 
     # The hot log
 
@@ -177,7 +177,7 @@ class Scrubber:
             return
         why_not = "" if await self._remove(log) else "segments still need the file"
         for line in lines:
-            self._note_end(line, "its log was written to layers, and the file was removed", why_not)
+            self._record_outcome(line, "its log was written to layers, and the file was removed", why_not)
 
     async def _remove(self, log: LogFile) -> bool:
         """Flush the file's log to layers, and remove the file. A segment with a gap below this log must fill it first."""
@@ -192,7 +192,7 @@ class Scrubber:
             if not log.released:
                 if self._clock.monotonic() > deadline:
                     return False
-                await self._clock.sleep(_LOOK_EVERY_S)
+                await self._clock.sleep(_POLL_S)
         return True
 
     # Segments
@@ -209,17 +209,17 @@ class Scrubber:
         line = self._found(f"{_name(segment)}: {problem}")
         why_not = await self._repair(segment, error)
         how = "replaced by a peer's layers" if self._is_here(segment) else "another node has the segment now"
-        self._note_end(line, how, why_not)
+        self._record_outcome(line, how, why_not)
 
     async def _error_in(self, segment: SegmentStore, info: LayerInfo) -> Exception | None:
         try:
-            found = await self._read_back(UncachedFile(segment.layers.folder.open_file(info.name)), info)
+            found = await self._verify_file(UncachedFile(segment.layers.folder.open_file(info.name)), info)
         except OSError as error:
             found = error
         # If compaction has removed the layer meanwhile, its corruption does not matter.
         return found if info in segment.layers.layers else None
 
-    async def _read_back(self, file: Readable, info: LayerInfo) -> Exception | None:
+    async def _verify_file(self, file: Readable, info: LayerInfo) -> Exception | None:
         """Verify a layer's file, unless this scrub has already done so. Return its error, or None."""
         try:
             if file.number not in self._checked:
@@ -258,18 +258,18 @@ class Scrubber:
             others = await self._count_other_copies(segment)
             if others < WRITE_QUORUM:
                 return f"the segment still serves, because only {others} other copies do"
-            segment.fail(str(error), SegmentHealth.DAMAGED, error)
+            segment.fail(str(error), SegmentHealth.CORRUPT, error)
         now = self._clock.monotonic()
         give_up, deadline, copied = now + _REPAIR_S_MAX, now + _NO_PROGRESS_S, 0
         while self._is_here(segment) and segment.failed is not None:
-            if segment.condition.health is not SegmentHealth.DAMAGED:
+            if segment.condition.health is not SegmentHealth.CORRUPT:
                 return segment.failed
-            now, fill = self._clock.monotonic(), self._copier.progress.get(segment)
-            if fill is not None and fill.bytes_done != copied:
-                copied, deadline = fill.bytes_done, now + _NO_PROGRESS_S
+            now, progress = self._clock.monotonic(), self._copier.progress.get(segment)
+            if progress is not None and progress.bytes_done != copied:
+                copied, deadline = progress.bytes_done, now + _NO_PROGRESS_S
             if now > min(deadline, give_up):
                 return "no peer has sent its layers in time"
-            await self._clock.sleep(_LOOK_EVERY_S)
+            await self._clock.sleep(_POLL_S)
         return ""
 
     async def _count_other_copies(self, segment: SegmentStore) -> int:
@@ -283,13 +283,13 @@ class Scrubber:
 
     # The report
 
-    async def _write_again(self, owner: str, problem: str, writing: Awaitable[None]) -> None:
+    async def _rewrite(self, owner: str, problem: str, writing: Awaitable[None]) -> None:
         line, why_not = self._found(f"{owner}: {problem}"), ""
         try:
             await writing
         except (SegmentFailed, OSError) as error:
             why_not = str(error)
-        self._note_end(line, "written again from memory", why_not)
+        self._record_outcome(line, "written again from memory", why_not)
 
     def _found(self, line: str) -> str:
         self.damage += 1
@@ -298,7 +298,7 @@ class Scrubber:
             self.report.found.append(line)
         return line
 
-    def _note_end(self, line: str, how: str, why_not: str) -> None:
+    def _record_outcome(self, line: str, how: str, why_not: str) -> None:
         """Record `how` the corruption was repaired, or `why_not`."""
         found = self.report.found
         if why_not:
@@ -320,7 +320,7 @@ class Scrubber:
             return
         served = self._host.served
         busy, self._served_before = served != self._served_before, served
-        factor = _SLOW_REST_FACTOR if self._slow else _REST_FACTOR if busy else 0
+        factor = _SLOW_SLEEP_FACTOR if self._slow else _SLEEP_FACTOR if busy else 0
         await self._clock.sleep(factor * (self._clock.monotonic() - self._slice_began))
         self._slice_began = self._clock.monotonic()
         self._slice_bytes = self._slice_steps = 0

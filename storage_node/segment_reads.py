@@ -68,6 +68,6 @@ def frames_after(segment: SegmentStore, lsn: Lsn, room: int = GOSSIP_REPLY_BYTES
         with segment.detecting_corruption():
             found = segment.peer_log.frames_after(lsn, segment.chain)
     if not found:
-        found = [*segment.memory.frames_after(lsn), *segment.chain.held_frames]
+        found = [*segment.memory.frames_after(lsn), *segment.chain.buffered_frames]
     ends = list(accumulate(map(len, found)))
     return b"".join(found[: bisect_left(ends, room) + 1]), log_start

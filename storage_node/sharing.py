@@ -45,11 +45,11 @@ class LayerSharing:
         Call this before the segment drops layers: only the inputs prove that an image fits.
         """
         offers = self._shared_by(owner).offers if _can_share(owner) else []
-        for taker, image in list(offers):
-            if self._is_allowed(owner, taker, image):
-                offers.remove((taker, image))
-                fits = partial(self._can_link, owner, taker, image)
-                await self._host.guard(taker, layer_changes.link_image(taker, owner, image, fits))
+        for recipient, image in list(offers):
+            if self._is_allowed(owner, recipient, image):
+                offers.remove((recipient, image))
+                fits = partial(self._can_link, owner, recipient, image)
+                await self._host.guard(recipient, layer_changes.link_image(recipient, owner, image, fits))
 
     def on_files_replaced(self) -> None:
         """Invalidate the cache, because segments may now share files although their own layers have not changed."""
@@ -83,27 +83,28 @@ class LayerSharing:
                 ends = (_common_end(segment, info, other, its_info) for info, its_info in common)
                 yield other, next(filter(None, ends), LSN_ZERO)
 
-    def _is_allowed(self, owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
-        """Return whether the image's log is also durable for `taker`, and all members of its group can read the format."""
+    def _is_allowed(self, owner: SegmentStore, recipient: SegmentStore, image: LayerInfo) -> bool:
+        """Return whether the image's log is also durable for `recipient`, and all members of its group can read the format."""
         return (
             _can_share(owner)
-            and _can_share(taker)
+            and _can_share(recipient)
             and image in owner.layers.layers
-            and image.lsn_to <= taker.chain.known_vdl
-            and owner.layers.reader(image.name).file_format <= self._host.formats.readable_in(taker.place)
+            and image.lsn_to <= recipient.chain.known_vdl
+            and owner.layers.reader(image.name).file_format
+            <= self._host.formats.readable_in(recipient.group_slot)
         )
 
-    def _can_link(self, owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
-        return self._is_allowed(owner, taker, image) and image_fits(owner, taker, image)
+    def _can_link(self, owner: SegmentStore, recipient: SegmentStore, image: LayerInfo) -> bool:
+        return self._is_allowed(owner, recipient, image) and image_fits(owner, recipient, image)
 
 
-def image_fits(owner: SegmentStore, taker: SegmentStore, image: LayerInfo) -> bool:
-    """Return whether `taker` would produce the same image from its own layers."""
-    inputs, files = replaced_by(image, _seen_now(taker), taker.counted_end), owner.layers.by_file()
+def image_fits(owner: SegmentStore, recipient: SegmentStore, image: LayerInfo) -> bool:
+    """Return whether `recipient` would produce the same image from its own layers."""
+    inputs, files = replaced_by(image, _seen_now(recipient), recipient.counted_end), owner.layers.by_file()
     return (
         bool(inputs)
-        and all(taker.layers.folder.file_number(info) in files for info in inputs)
-        and _timelines_agree(owner, taker, image.lsn_to)
+        and all(recipient.layers.folder.file_number(info) in files for info in inputs)
+        and _timelines_agree(owner, recipient, image.lsn_to)
     )
 
 

@@ -49,7 +49,7 @@ class StatusReport:
     def _add_state(self, status: pb.SegmentStatus, segment: SegmentStore) -> None:
         node, chain = self._node, segment.chain
         status.scl, status.known_vdl = chain.durable_scl, chain.known_vdl
-        status.promised_epoch, status.membership_epoch = chain.promised, segment.place.membership.epoch
+        status.promised_epoch, status.membership_epoch = chain.promised, segment.group_slot.membership.epoch
         status.state, status.failure = _STATES[segment.state], segment.failed or ""
         status.hot_bytes = segment.memory.size_bytes
         status.retained_from = segment.layers.retained_from
@@ -59,10 +59,10 @@ class StatusReport:
         status.remote_bytes = node.fetcher.bytes_left(segment)
         if status.remote_bytes and (problem := node.fetcher.problems.get(segment)):
             status.remote_problem, status.remote_damaged = str(problem), isinstance(problem, ArchiveDamaged)
-        if (fill := node.gossip.copier.progress.get(segment)) is not None:
-            status.fill.source = fill.source
-            status.fill.bytes_done, status.fill.bytes_total = fill.bytes_done, fill.bytes_total
-            status.fill.bytes_per_s = fill.bytes_per_s
+        if (progress := node.gossip.copier.progress.get(segment)) is not None:
+            status.fill.source = progress.source
+            status.fill.bytes_done, status.fill.bytes_total = progress.bytes_done, progress.bytes_total
+            status.fill.bytes_per_s = progress.bytes_per_s
 
 
 def _sums_of(segment: SegmentStore, shared_bytes: int) -> pb.SegmentStatus:

@@ -32,7 +32,7 @@ class VolumeRetention:
         return [
             segment.id.group
             for segment in own
-            if segment.failed is None and not segment.place.filling and segment.layers.retains(lsn)
+            if segment.failed is None and not segment.group_slot.filling and segment.layers.retains(lsn)
         ]
 
     def unpin(self, volume: VolumeId, holder: str) -> None:

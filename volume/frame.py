@@ -86,11 +86,11 @@ def seal_frames(
         return [(lsn_of(records[-1]), seal_frame(volume, group, epoch, records, vdl))]
     return [
         (lsn_of(portion[-1]), seal_frame(volume, group, epoch, portion, vdl))
-        for portion in portions(records, FRAME_BYTES_MAX, len)
+        for portion in split_by_size(records, FRAME_BYTES_MAX, len)
     ]
 
 
-def portions(items: Sequence[T], bytes_max: int, size_of: Callable[[T], int]) -> Iterator[Sequence[T]]:
+def split_by_size(items: Sequence[T], bytes_max: int, size_of: Callable[[T], int]) -> Iterator[Sequence[T]]:
     """Split the items, in order, into batches of at most `bytes_max`. A larger item forms its own batch."""
     start = size = 0
     for index, item in enumerate(items):

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from volume.errors import CorruptPage
 from volume.ids import PageNumber
 from volume.page import checksum
-from volume.page_block import DatedPage, unpack_blocks
+from volume.page_block import PageVersion, unpack_blocks
 from volume.page_parts import PageParts, assemble
 
 
@@ -20,7 +20,7 @@ class PackedPages(NamedTuple):
     """The pages that are sent individually. If a page's parts have no image, its records apply to its version in
     `blocks`."""
 
-    def unpack(self, pages: Iterable[PageNumber]) -> list[DatedPage]:
+    def unpack(self, pages: Iterable[PageNumber]) -> list[PageVersion]:
         """Verify and decompress `pages`, which must all have been requested. Raises CorruptPage."""
         if list(map(checksum, self.blocks)) != self.block_crcs:
             raise CorruptPage("read a block: its checksum differs")

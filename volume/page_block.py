@@ -29,7 +29,7 @@ PLACES: Final = tuple(
 )
 """Indexed by mask, which has a bit for each page of a block: the offsets of those pages from the block's first page."""
 
-DatedPage = tuple[Lsn, bytes]
+PageVersion = tuple[Lsn, bytes]
 """The LSN of a page's last change, and its content."""
 
 
@@ -64,7 +64,7 @@ def masks_of(pages: Iterable[int]) -> dict[int, int]:
     return masks
 
 
-def pack_block(pages: Mapping[PageNumber, DatedPage]) -> bytes:
+def pack_block(pages: Mapping[PageNumber, PageVersion]) -> bytes:
     """Encode a block. `pages` must all belong to it, and each must have been written."""
     first = block_of(min(pages))
     lsns, contents = [LSN_ZERO] * BLOCK_PAGES, []
@@ -76,7 +76,7 @@ def pack_block(pages: Mapping[PageNumber, DatedPage]) -> bytes:
     return _HEAD.pack(first, contents.count(ZERO_PAGE), *lsns) + packed
 
 
-def unpack_blocks(blocks: Iterable[bytes]) -> dict[PageNumber, DatedPage]:
+def unpack_blocks(blocks: Iterable[bytes]) -> dict[PageNumber, PageVersion]:
     """Decode all pages of the blocks. If several blocks contain a page, the last one wins.
 
     Raises CorruptPage if a block is malformed. Only a checksum can show that its content is correct.

@@ -40,14 +40,14 @@ def as_image(page: PageNumber, parts: PageParts) -> PageParts:
     return PageParts(parts.lsn, image, checksum(image))
 
 
-def are_long(records: bytes) -> bool:
+def records_are_long(records: bytes) -> bool:
     """Return whether a page's records are so long that the node should apply them instead of sending them."""
     return len(records) > _RECORDS_BYTES_MAX
 
 
-def shortened(page: PageNumber, parts: PageParts) -> PageParts:
+def materialize_if_long(page: PageNumber, parts: PageParts) -> PageParts:
     """Materialize the page as an image if its records are long. Raises CorruptPage."""
-    return as_image(page, parts) if are_long(parts.records) else parts
+    return as_image(page, parts) if records_are_long(parts.records) else parts
 
 
 def assemble(page: PageNumber, parts: PageParts, in_block: bytes = ZERO_PAGE) -> bytes:

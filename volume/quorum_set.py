@@ -32,7 +32,7 @@ class Member:
     """True for a replacement that has not caught up yet, and does not vote."""
 
 
-def problem_with(members: Collection[Member]) -> str:
+def membership_problem(members: Collection[Member]) -> str:
     """Return why these members do not form a valid group, or "" if they do."""
     if {member.slot for member in members} != set(range(COPIES)):
         return f"slots {sorted({member.slot for member in members})}: there are {COPIES}"
@@ -55,7 +55,7 @@ class QuorumSet:
     """True while a segment is being replaced."""
 
     def __post_init__(self) -> None:
-        assert not problem_with(self.members), problem_with(self.members)
+        assert not membership_problem(self.members), membership_problem(self.members)
         object.__setattr__(self, "is_changing", any(member.filling for member in self.members))
 
     def of(self, node: str) -> Member | None:

@@ -23,14 +23,14 @@ def _wake(waiter: asyncio.Future[None], _cause: object) -> None:
 class Lifetime:
     """The task scope of an open volume or read snapshot. A fatal error or `stop` ends it, which fails all waits."""
 
-    def __init__(self, rng: random.Random, ends_with: type[VolumeError]) -> None:
+    def __init__(self, rng: random.Random, fatal: type[VolumeError]) -> None:
         self.ended: asyncio.Future[VolumeError] = asyncio.get_running_loop().create_future()
         """Completes when the volume or read snapshot is no longer usable. Its result is the reason."""
         self._rng = rng
-        self._ends_with = ends_with
+        self._fatal = fatal
         """The class of errors that are fatal, and so are not retried."""
         self._tasks: set[asyncio.Task[None]] = set()
-        self._refused: dict[str, VolumeError] = {}
+        self._retrying: dict[str, VolumeError] = {}
         """The last error of each operation that is being retried."""
         self._waiters: dict[asyncio.Future[None], None] = {}
         self.ended.add_done_callback(self._wake_all)
@@ -42,7 +42,7 @@ class Lifetime:
     @property
     def waits_for(self) -> str:
         """An operation that is being retried, with its last error, as `sixfold status` shows it. Empty if there is none."""
-        return next((f"{what}: {error}" for what, error in self._refused.items()), "")
+        return next((f"{what}: {error}" for what, error in self._retrying.items()), "")
 
     def end(self, reason: VolumeError) -> None:
         if not self.ended.done():
@@ -69,7 +69,7 @@ class Lifetime:
         if not done.done():
             self.check()
 
-    async def persist(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def retry(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Retry `attempt` with jittered back-off until it succeeds. Raise the reason if the lifetime ends first."""
         delay, longest = _RETRY_S
         try:
@@ -77,14 +77,14 @@ class Lifetime:
                 self.check()
                 try:
                     return await attempt()
-                except self._ends_with as error:
+                except self._fatal as error:
                     self.end(error)
                 except VolumeError as error:
-                    self._refused[what] = error
+                    self._retrying[what] = error
                     await asyncio.sleep(delay * self._rng.uniform(0.5, 1.0))
                     delay = min(2 * delay, longest)
         finally:
-            self._refused.pop(what, None)
+            self._retrying.pop(what, None)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a background task. If it raises, the lifetime ends."""
@@ -97,7 +97,7 @@ class Lifetime:
         self._tasks.discard(task)
         if task.cancelled() or (error := task.exception()) is None:
             return
-        if isinstance(error, self._ends_with):
+        if isinstance(error, self._fatal):
             self.end(error)
         else:  # without this task, the volume would only appear to work
             events.error("volume.bug", exc_info=error)

@@ -27,13 +27,13 @@ from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
 from volume.quorum_set import Member, QuorumSet
 from volume.recovery import RecoveryResult, SegmentTail, recover
 from volume_client.control_client import VolumeControl, VolumeLayout
-from volume_client.segment_calls import Installed, SegmentCalls
+from volume_client.segment_calls import SegmentCalls, TimelineInstalled
 from volume_client.writing.commit_clock import CommitClock
 
 T = TypeVar("T")
 events = get_logger("volume_client.opening")
 
-_LATECOMERS_S: Final = 0.3
+_STRAGGLERS_S: Final = 0.3
 """How long to wait for the remaining segments after a quorum has responded, so that the writer starts with more copies."""
 
 _GROUPS_AT_ONCE: Final = 256
@@ -52,13 +52,13 @@ class OpenResult:
     recovered: RecoveryResult
     scl: dict[GroupId, dict[str, Lsn]]
     """The SCL of each segment that has installed the timeline, by group and node."""
-    leases_end_s: float
+    leases_expiry_s: float
     """When the leases of all older writers expire, by our monotonic clock."""
     commit_clock: CommitClock
 
-    async def until_leases_end(self, clock: Clock) -> None:
+    async def until_leases_expire(self, clock: Clock) -> None:
         """Wait until the leases of all older writers have expired. Until then, no client may see our commits."""
-        await clock.sleep(max(0.0, self.leases_end_s - clock.monotonic()))
+        await clock.sleep(max(0.0, self.leases_expiry_s - clock.monotonic()))
 
 
 async def open_volume(control: VolumeControl, clock: Clock) -> OpenResult:
@@ -76,17 +76,17 @@ async def open_volume(control: VolumeControl, clock: Clock) -> OpenResult:
     async def promise(group: GroupId, member: Member) -> SegmentTail | None:
         return await calls.promise(member, group, layout.groups[group].epoch)
 
-    async def install(group: GroupId, member: Member) -> Installed:
+    async def install(group: GroupId, member: Member) -> TimelineInstalled:
         return await calls.install_timeline(
             member, group, layout.groups[group].epoch, recovered.timeline, recovered.known_vdl
         )
 
-    promised = await _in_all(layout, promise, READ_QUORUM, _PHASE_S, _LATECOMERS_S)
+    promised = await _ask_all_groups(layout, promise, READ_QUORUM, _PHASE_S, _STRAGGLERS_S)
     tails = [tail for found in promised.values() for tail in found.values() if tail is not None]
     recovered = recover(tails, list(layout.groups), layout.epoch)
-    installed = await _in_all(layout, install, WRITE_QUORUM, _PHASE_S, _LATECOMERS_S)
+    installed = await _ask_all_groups(layout, install, WRITE_QUORUM, _PHASE_S, _STRAGGLERS_S)
     lease_left_s = max(each.lease_left_s for found in installed.values() for each in found.values())
-    leases_end_s = max(clock.monotonic() + lease_left_s, began_s + layout.lease_left_s)
+    leases_expiry_s = max(clock.monotonic() + lease_left_s, began_s + layout.lease_left_s)
     scl = {group: {node: each.scl for node, each in found.items()} for group, found in installed.items()}
     await _complete(layout, recovered, scl, install)
     now_s = clock.monotonic()
@@ -96,16 +96,16 @@ async def open_volume(control: VolumeControl, clock: Clock) -> OpenResult:
         vdl=recovered.vdl,
         vcl=recovered.vcl,
         took_ms=round(1000 * (now_s - began_s), 1),
-        leases_ms=round(1000 * max(0.0, leases_end_s - now_s), 1),
+        leases_ms=round(1000 * max(0.0, leases_expiry_s - now_s), 1),
     )
-    return OpenResult(layout, recovered, scl, leases_end_s, commit_clock)
+    return OpenResult(layout, recovered, scl, leases_expiry_s, commit_clock)
 
 
 async def _complete(
     layout: VolumeLayout,
     recovered: RecoveryResult,
     scl: dict[GroupId, dict[str, Lsn]],
-    install: Callable[[GroupId, Member], Awaitable[Installed]],
+    install: Callable[[GroupId, Member], Awaitable[TimelineInstalled]],
 ) -> None:
     """Wait until four slots of each group are complete up to its last record. `install` makes a segment fetch missing
     log."""
@@ -117,41 +117,41 @@ async def _complete(
             reached = (await install(group, member)).scl
         return reached
 
-    answers = await _in_all(layout, complete, WRITE_QUORUM, _COMPLETION_S, 0.0)
+    answers = await _ask_all_groups(layout, complete, WRITE_QUORUM, _COMPLETION_S, 0.0)
     for group, found in answers.items():
         scl[group] |= found
 
 
-async def _in_all(
+async def _ask_all_groups(
     layout: VolumeLayout,
     ask: Callable[[GroupId, Member], Awaitable[T]],
     needed: int,
     within_s: float,
-    latecomers_s: float,
+    stragglers_s: float,
 ) -> dict[GroupId, dict[str, T]]:
     groups = list(layout.groups.items())
     found: list[dict[str, T]] = []
     for at in range(0, len(groups), _GROUPS_AT_ONCE):
         found += await asyncio.gather(
             *(
-                _in_group(group, quorum, ask, needed, within_s, latecomers_s)
+                _ask_group(group, quorum, ask, needed, within_s, stragglers_s)
                 for group, quorum in groups[at : at + _GROUPS_AT_ONCE]
             )
         )
     return dict(zip(layout.groups, found, strict=True))
 
 
-async def _in_group(
+async def _ask_group(
     group: GroupId,
     quorum: QuorumSet,
     ask: Callable[[GroupId, Member], Awaitable[T]],
     needed: int,
     within_s: float,
-    latecomers_s: float,
+    stragglers_s: float,
 ) -> dict[str, T]:
     """Ask all members concurrently, and return their responses by node.
 
-    Wait until `needed` slots have responded, and then up to `latecomers_s` for the others.
+    Wait until `needed` slots have responded, and then up to `stragglers_s` for the others.
     """
     asked = {asyncio.ensure_future(ask(group, member)): member for member in quorum.members}
     found: dict[str, T] = {}
@@ -167,7 +167,7 @@ async def _in_group(
                     _take(task, member.node, found)
             slots = quorum.count(found)
             if slots >= needed:
-                deadline = min(deadline, loop.time() + latecomers_s)
+                deadline = min(deadline, loop.time() + stragglers_s)
     finally:
         # Also cancel tasks that are done. Otherwise asyncio logs their errors as never retrieved.
         for task in asked:

@@ -36,7 +36,7 @@ class PageCache:
         self._pages: OrderedDict[PageNumber, Version] = OrderedDict()
         self._held: dict[PageNumber, int] = {}
         self._runs = RunCache()
-        self._dropped = 0
+        self._evictions = 0
         """The number of single pages that `trim` has evicted so far. It is the clock that measures the age of runs."""
 
     @property
@@ -104,10 +104,10 @@ class PageCache:
         Return the new runs, which the caller must read and pass to `run_arrived`, and all runs in flight that overlap
         the pages. `part_at` gives the maximum length of a run that begins at a page.
         """
-        new, coming = [], []
+        new, in_flight = [], []
         for part in self._runs.split(pages):
             if isinstance(part, CachedRun):
-                coming += [part] if part.versions is None else []
+                in_flight += [part] if part.versions is None else []
                 continue
             while part:
                 size = part_at(part.start)
@@ -116,7 +116,7 @@ class PageCache:
                     run = CachedRun(some, {page for page in present if self._pages[page].lsn > self.vdl})
                     self._runs.add(run)
                     new.append(run)
-        return new, coming + new
+        return new, in_flight + new
 
     def expects(self, page: int) -> bool:
         """Return whether the page is in a run, which may still be in flight."""
@@ -126,7 +126,7 @@ class PageCache:
         """Store a run's pages; None means that the read has failed. A short run becomes single pages, which follow LRU
         order."""
         if versions is not None and len(run.pages) >= _SCAN_PAGES:
-            self._runs.fill(run, versions, self._dropped)
+            self._runs.fill(run, versions, self._evictions)
             return
         self._runs.remove(run)
         for page, version in zip(run.pages, versions or (), strict=False):
@@ -137,10 +137,10 @@ class PageCache:
         """Evict those of the pages that are still all zeros, since nothing will read them."""
         for page in pages:
             version = self._pages.get(page)
-            if version is not None and version.data == ZERO_PAGE and self._may_go(page, version):
+            if version is not None and version.data == ZERO_PAGE and self._is_evictable(page, version):
                 del self._pages[page]
 
-    def _may_go(self, page: PageNumber, version: Version) -> bool:
+    def _is_evictable(self, page: PageNumber, version: Version) -> bool:
         return version.lsn <= self.vdl and page not in self._held
 
     def hold(self, pages: Iterable[PageNumber]) -> None:
@@ -161,7 +161,7 @@ class PageCache:
         """Evict the least recently used pages until the cache is within its budget."""
         pages, runs = self._pages, self._runs
         while runs.arrived and (
-            runs.size_pages > self._pages_max // 2 or self._dropped - runs.arrived[0][0] > self._pages_max
+            runs.size_pages > self._pages_max // 2 or self._evictions - runs.arrived[0][0] > self._pages_max
         ):
             runs.drop_oldest()
         excess = len(pages) + runs.size_pages - self._pages_max
@@ -169,8 +169,8 @@ class PageCache:
         while excess > 0 and tries > 0:
             tries -= 1
             page, version = pages.popitem(last=False)
-            if self._may_go(page, version):
+            if self._is_evictable(page, version):
                 excess -= 1
-                self._dropped += 1
+                self._evictions += 1
             else:
                 pages[page] = version

@@ -21,7 +21,7 @@ from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.segment_calls import SegmentCalls
 
 _RENEW_S: Final = PIN_S / 4
-_TRY_AGAIN_S: Final = PIN_S / 20
+_RETRY_S: Final = PIN_S / 20
 
 _RELEASE_S: Final = 0.3
 """How long to wait for unresponsive nodes. A reader releases its pin before it is promoted, which must not be delayed."""
@@ -85,14 +85,14 @@ class Pin:
         while self._clock.monotonic() < kept_until_s:
             await self._clock.sleep(rest_s)
             began_s = self._clock.monotonic()
-            await self.learn_members()
+            await self.refresh_members()
             few = await self._renew()
-            rest_s = _TRY_AGAIN_S if few else _RENEW_S
+            rest_s = _RETRY_S if few else _RENEW_S
             if not few:
                 kept_until_s = began_s + PIN_S
         self.lost.set_result(None)
 
-    async def learn_members(self) -> None:
+    async def refresh_members(self) -> None:
         """Refresh the memberships from the control plane. If it does not respond, keep the known ones."""
         with suppress(VolumeError):
             self.layout = await self._control.look()

@@ -17,7 +17,7 @@ NO_EPOCH: Final = Epoch(0)
 """The epoch of a read snapshot. It needs none, because it only reads, and no writer can change its read point."""
 
 
-class Installed(NamedTuple):
+class TimelineInstalled(NamedTuple):
     """A segment's reply after it has installed a timeline."""
 
     scl: Lsn
@@ -52,7 +52,7 @@ class SegmentCalls:
 
     async def install_timeline(
         self, member: Member, group: GroupId, membership: int, timeline: Timeline, vdl: Lsn
-    ) -> Installed:
+    ) -> TimelineInstalled:
         """Make the timeline durable at this segment. Raises StaleEpoch, StaleMembership."""
         request = pb.InstallTimelineRequest(
             volume=self._volume,
@@ -65,7 +65,7 @@ class SegmentCalls:
             filling=member.filling,
         )
         reply = await self._node(member.address).ask(request, pb.InstallTimelineReply)
-        return Installed(Lsn(reply.scl), reply.lease_left_ms / 1000)
+        return TimelineInstalled(Lsn(reply.scl), reply.lease_left_ms / 1000)
 
     def open_log(self, address: str) -> Stream:
         """Open the stream that carries the log for all segments of a node."""

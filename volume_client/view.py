@@ -58,7 +58,7 @@ class ReadSnapshot:
         self.at = at
         self._pin = pin
         self._calls = SegmentCalls(control.transport, self.id)
-        self._lifetime = Lifetime(rng, ends_with=LsnCollected)
+        self._lifetime = Lifetime(rng, fatal=LsnCollected)
         stream_to = partial(NodeStream, control.transport, self.id, NO_EPOCH, at.timeline_epoch)
         self._chooser = SegmentChooser(stream_to, clock, az, self._candidates)
         self._cache = PageCache(cache_bytes, at.lsn)
@@ -111,10 +111,10 @@ class ReadSnapshot:
             try:
                 return await self._chooser.read(self._group_read(group, pages))
             except VolumeError:
-                await self._pin.learn_members()  # the segments may have moved to other nodes
+                await self._pin.refresh_members()  # the segments may have moved to other nodes
                 raise
 
-        return await self._lifetime.persist(f"read {len(pages)} pages of pg{group}", attempt)
+        return await self._lifetime.retry(f"read {len(pages)} pages of pg{group}", attempt)
 
     def _begin_fetch(
         self, group: GroupId, pages: list[PageNumber], done: Callable[[PagesAnswer], None]

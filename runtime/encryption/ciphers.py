@@ -44,39 +44,39 @@ class AeadCipher:
     has lost. A chunk's position is its associated data, so it decrypts only at that position.
     """
 
-    def __init__(self, key: Key, piece_bytes: int = 4096) -> None:
+    def __init__(self, key: Key, chunk_bytes: int = 4096) -> None:
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-        self._cipher, self._refusal = AESGCM(key.secret), InvalidTag
+        self._cipher, self._invalid_tag = AESGCM(key.secret), InvalidTag
         self._nonces = itertools.count(secrets.randbelow(2**96 - 2**64))
-        self._plain_bytes = piece_bytes
-        self._stored_bytes = piece_bytes + SEAL_BYTES
+        self._plain_bytes = chunk_bytes
+        self._stored_bytes = chunk_bytes + SEAL_BYTES
 
-    def seal(self, data: bytes, place: bytes = b"") -> bytes:
+    def seal(self, data: bytes, position: bytes = b"") -> bytes:
         nonce = next(self._nonces).to_bytes(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, data, place)
+        return nonce + self._cipher.encrypt(nonce, data, position)
 
-    def open(self, sealed: bytes | memoryview, place: bytes = b"") -> bytes | None:
+    def open(self, sealed: bytes | memoryview, position: bytes = b"") -> bytes | None:
         """Decrypt a chunk. Return None if it is corrupt, or belongs to another key or position."""
         try:
-            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], place)
-        except (self._refusal, ValueError):
+            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], position)
+        except (self._invalid_tag, ValueError):
             return None
 
-    def seal_pieces(self, data: bytes, offset: int = 0) -> bytes:
+    def seal_chunks(self, data: bytes, offset: int = 0) -> bytes:
         """Encrypt data as a sequence of chunks, starting at the plaintext `offset`. Only the sequence's last chunk may
         be short."""
         size = self._plain_bytes
-        places = enumerate(range(0, len(data), size), offset // size)
-        return b"".join([self.seal(data[at : at + size], number.to_bytes(8)) for number, at in places])
+        positions = enumerate(range(0, len(data), size), offset // size)
+        return b"".join([self.seal(data[at : at + size], number.to_bytes(8)) for number, at in positions])
 
-    def open_pieces(self, stored: bytes | memoryview, offset: int = 0) -> bytes:
-        """Reverse `seal_pieces`. A corrupt chunk reads as zeros, which the caller's checksums detect."""
+    def open_chunks(self, stored: bytes | memoryview, offset: int = 0) -> bytes:
+        """Reverse `seal_chunks`. A corrupt chunk reads as zeros, which the caller's checksums detect."""
         view, size, found = memoryview(stored), self._stored_bytes, []
         for number, at in enumerate(range(0, len(view), size), offset // self._plain_bytes):
-            piece = view[at : at + size]
-            found.append(self.open(piece, number.to_bytes(8)) or bytes(max(0, len(piece) - SEAL_BYTES)))
+            chunk = view[at : at + size]
+            found.append(self.open(chunk, number.to_bytes(8)) or bytes(max(0, len(chunk) - SEAL_BYTES)))
         return b"".join(found)
 
     def stored_range(self, offset: int, size: int) -> tuple[int, int]:

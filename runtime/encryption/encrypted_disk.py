@@ -104,8 +104,8 @@ class EncryptedFile:
         self._disk = disk
         self._cipher: FileCipher | None = None
         self.size, self.number = max(0, file.size - HEAD_BYTES), file.number
-        self.sync, self.begin_sync, self.sync_at_once = file.sync, file.begin_sync, file.sync_at_once
-        self.write_zeros_ahead, self.close = file.write_zeros_ahead, file.close
+        self.sync, self.begin_sync, self.sync_inline = file.sync, file.begin_sync, file.sync_inline
+        self.preallocate, self.close = file.preallocate, file.close
         if create and file.size:
             # The handle that created the file may be closed soon. Sharing its cipher needs no read, so a read error
             # cannot fail an append.

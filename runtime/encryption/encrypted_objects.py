@@ -14,7 +14,7 @@ KEY_OBJECT: Final = "key"
 """The object with the WrappedKey (master_key.py). It is the only one that is not encrypted this way, and listings omit
 it."""
 
-_PIECE_BYTES: Final = 16 * 1024
+_CHUNK_BYTES: Final = 16 * 1024
 
 
 class EncryptedObjectStore:
@@ -26,16 +26,16 @@ class EncryptedObjectStore:
         self._key = key
 
     def _cipher(self, name: str) -> AeadCipher:
-        return AeadCipher(self._key.derive(b"object " + name.encode()), _PIECE_BYTES)
+        return AeadCipher(self._key.derive(b"object " + name.encode()), _CHUNK_BYTES)
 
     async def put(self, name: str, data: bytes, *, replace: bool = False) -> None:
-        await self._objects.put(name, self._cipher(name).seal_pieces(data), replace=replace)
+        await self._objects.put(name, self._cipher(name).seal_chunks(data), replace=replace)
 
     async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
         cipher = self._cipher(name)
         start, length = cipher.stored_range(offset, size or 0)
         stored = await self._objects.get(name, start, None if size is None else length)
-        return cipher.open_pieces(stored, offset)[offset % _PIECE_BYTES :][:size]
+        return cipher.open_chunks(stored, offset)[offset % _CHUNK_BYTES :][:size]
 
     async def sizes(self, folder: str = "") -> dict[str, int]:
         stored = await self._objects.sizes(folder)
@@ -46,5 +46,5 @@ class EncryptedObjectStore:
 
 
 def _plain_size(stored: int) -> int:
-    pieces = -(-stored // (_PIECE_BYTES + SEAL_BYTES))
-    return max(0, stored - pieces * SEAL_BYTES)
+    chunks = -(-stored // (_CHUNK_BYTES + SEAL_BYTES))
+    return max(0, stored - chunks * SEAL_BYTES)

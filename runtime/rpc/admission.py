@@ -32,18 +32,18 @@ class Admission:
     """The admission control of one port: its TLS, its deployment ID, its policy and its pending connections."""
 
     def __init__(
-        self, tls: Tls | None = None, keeper: AdmissionPolicy | None = None, deployment: str = ""
+        self, tls: Tls | None = None, policy: AdmissionPolicy | None = None, deployment: str = ""
     ) -> None:
         """Without `tls`, every client is admitted unless it sends a different deployment ID."""
         self.deployment: Final = deployment
         self.tls: Final = tls
-        self.keeper: Final = keeper or AdmissionPolicy()
-        self.pending_connections: Final = PendingConnections(self.keeper.reject)
+        self.policy: Final = policy or AdmissionPolicy()
+        self.pending_connections: Final = PendingConnections(self.policy.reject)
 
     def begin_tls(self, connection: asyncio.Transport, above: asyncio.BaseProtocol) -> TlsLayer:
         assert self.tls is not None
         self.tls.refresh()
-        layer = TlsLayer(self.tls.server_context(self.keeper.admits_unauthenticated), above, lambda _: None)
+        layer = TlsLayer(self.tls.server_context(self.policy.admits_unauthenticated), above, lambda _: None)
         connection.set_protocol(layer)
         layer.connection_made(connection)
         return layer
@@ -55,7 +55,7 @@ class Admission:
         self.tls.refresh()
         name = who.name if who.is_encrypted else None
         if reason := self.tls.policy.refusal(name):
-            self.keeper.reject(who, reason)
+            self.policy.reject(who, reason)
             raise MachineRemoved(reason) if name else NotTrusted(reason)
         self.tls.watch(connection, name)
 

@@ -39,8 +39,8 @@ class Caller:
         return owner_of(self.address, self.called) if self.is_local else None
 
 
-NOBODY: Final = Caller()
-_current: Final = ContextVar("caller", default=NOBODY)
+NO_CALLER: Final = Caller()
+_current: Final = ContextVar("caller", default=NO_CALLER)
 
 
 def caller() -> Caller:

@@ -32,7 +32,7 @@ events = get_logger("runtime.calls")
 
 _HEAD: Final = struct.Struct("<QH")
 _ANSWER, _ERROR = range(2)
-_AT_ONCE_MAX: Final = 1000
+_IN_FLIGHT_MAX: Final = 1000
 
 
 def error_to_send(error: Exception, method: str) -> str:
@@ -45,7 +45,7 @@ def error_to_send(error: Exception, method: str) -> str:
     return f"Internal: {method}: {type(error).__name__}, see the log of the process that answered"
 
 
-def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
+def calls_handler(handlers: Mapping[str, Unary]) -> StreamHandler:
     """Return the server's handler for a stream of calls."""
 
     async def answer(stream: Stream, number: int, method: str, request: bytes) -> None:
@@ -62,7 +62,7 @@ def answering(handlers: Mapping[str, Unary]) -> StreamHandler:
         running: dict[int, asyncio.Task[None]] = {}
         try:
             while (data := await stream.receive()) is not None:
-                if len(data) < _HEAD.size or len(running) >= _AT_ONCE_MAX:
+                if len(data) < _HEAD.size or len(running) >= _IN_FLIGHT_MAX:
                     raise InvalidRequest(f"call: {len(data)} bytes, while {len(running)} calls are under way")
                 number, size = _HEAD.unpack_from(data)
                 name, request = data[_HEAD.size : _HEAD.size + size], data[_HEAD.size + size :]
@@ -89,21 +89,21 @@ class Calls:
         self._numbers = count()
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
         self._receiving = asyncio.create_task(self._receive())
-        self._under_way = 0
+        self._in_flight = 0
         self._was_used = True
-        self._is_given_up = False
+        self._closed_as_idle = False
         if unused_s:
             self._close_if_unused(unused_s)
 
     @property
-    def is_over(self) -> bool:
-        return self._is_given_up or self._receiving.done()
+    def is_closed(self) -> bool:
+        return self._closed_as_idle or self._receiving.done()
 
     def _close_if_unused(self, every_s: float) -> None:
-        if not self._under_way and not self._was_used:
-            self._is_given_up = True
+        if not self._in_flight and not self._was_used:
+            self._closed_as_idle = True
             self._receiving.cancel()
-        elif not self.is_over:
+        elif not self.is_closed:
             self._was_used = False
             asyncio.get_running_loop().call_later(until_tick(every_s), self._close_if_unused, every_s)
 
@@ -112,7 +112,7 @@ class Calls:
         DeadlineExceeded."""
         number, name = next(self._numbers), method.encode()
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._under_way += 1
+        self._in_flight += 1
         try:
             async with asyncio.timeout(timeout_s):
                 await self._stream.send(_HEAD.pack(number, len(name)) + name + request)
@@ -121,11 +121,11 @@ class Calls:
         except TimeoutError:
             raise DeadlineExceeded(f"{method}: no answer in time") from None
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
             self._was_used = True
             self._waiting.pop(number, None)
             if answer.cancelled() and self._stream.has_room:
-                self._stream.send_at_once(_HEAD.pack(number, 0))
+                self._stream.send_nowait(_HEAD.pack(number, 0))
 
     async def _receive(self) -> None:
         over: VolumeError = PeerUnavailable("call: the other end has closed the stream")

@@ -30,7 +30,7 @@ events = get_logger("runtime.grpc")
 _GRACE_S: Final = 1.0
 """The grace period for calls in flight when a server stops."""
 
-_MEMBERS_MAX: Final = 1000
+_AUTHENTICATED_MAX: Final = 1000
 _PROTOCOL_KEY: Final = "sixfold-protocol"
 _SERVER_OPTIONS: Final = (
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -64,14 +64,14 @@ class GrpcBridge:
 
     def __init__(self, handlers: Mapping[str, Unary], protocol: int, admission: Admission) -> None:
         self._handlers = handlers
-        self._door = admission
+        self._admission = admission
         self._protocol = str(protocol)
         self._starting = asyncio.Lock()
         self._server: Any = None
         self._socket_path = ""
         self._open_files = ExitStack()
         self._clients: dict[PipeEnd, asyncio.Task[None]] = {}
-        self._members: set[PipeEnd] = set()
+        self._authenticated: set[PipeEnd] = set()
         """The authenticated clients, whose connections are no longer pending."""
         self._callers: dict[str, tuple[PipeEnd, Caller | NotTrusted]] = {}
         """Keyed by the name of our end of the client's UNIX connection, which gRPC reports to the handler as the peer."""
@@ -81,7 +81,7 @@ class GrpcBridge:
         who = caller_at(connection)
         admitted: Caller | NotTrusted = who
         try:
-            self._door.admit(connection, who)
+            self._admission.admit(connection, who)
         except NotTrusted as error:
             admitted = error  # a removed machine gets this error; a plaintext client does not reach gRPC
         if admitted is not who and not who.is_encrypted:
@@ -92,16 +92,20 @@ class GrpcBridge:
         connection.set_protocol(client)
         client.connection_made(connection)
         self._clients[client] = asyncio.create_task(self._serve(client, admitted))
-        self._door.pending_connections.enter(connection.abort, who)
+        self._admission.pending_connections.enter(connection.abort, who)
         if admitted is who:
-            self._recognise(client, who)
+            self._mark_if_authenticated(client, who)
 
-    def _recognise(self, client: PipeEnd, who: Caller) -> None:
+    def _mark_if_authenticated(self, client: PipeEnd, who: Caller) -> None:
         """Remove a client from the pending connections if it is authenticated. A token arrives only with a call."""
-        pending_connections, end = self._door.pending_connections, client.transport.abort
-        if end in pending_connections and len(self._members) < _MEMBERS_MAX and self._door.keeper.knows(who):
+        pending_connections, end = self._admission.pending_connections, client.transport.abort
+        if (
+            end in pending_connections
+            and len(self._authenticated) < _AUTHENTICATED_MAX
+            and self._admission.policy.knows(who)
+        ):
             pending_connections.leave(end)
-            self._members.add(client)
+            self._authenticated.add(client)
 
     async def _serve(self, client: PipeEnd, who: Caller | NotTrusted) -> None:
         name = f"sixfold-{uuid.uuid4().hex}"
@@ -115,8 +119,8 @@ class GrpcBridge:
             events.warning("grpc.not_served", reason=str(error))
         finally:
             client.transport.abort()
-            self._door.pending_connections.leave(client.transport.abort)
-            self._members.discard(client)
+            self._admission.pending_connections.leave(client.transport.abort)
+            self._authenticated.discard(client)
             del self._clients[client], self._callers[name]
 
     async def _connect_as(self, name: str) -> PipeEnd:
@@ -138,7 +142,7 @@ class GrpcBridge:
             raise type(who)(str(who))
         scheme, _, token = authorization.partition(" ")
         if scheme.lower() == "bearer":
-            self._recognise(client, who := replace(who, token=token.strip()))
+            self._mark_if_authenticated(client, who := replace(who, token=token.strip()))
         return who
 
     async def _start(self) -> Any:

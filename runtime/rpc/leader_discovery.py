@@ -13,7 +13,7 @@ from typing import Final
 from runtime.addresses import address_argument, host_and_port
 from volume.errors import DeadlineExceeded, NotTrusted, PeerUnavailable, VolumeError
 
-WHO_ANSWERS: Final = "/sixfold.runtime.Streams/WhoAnswers"
+ADDRESS_METHOD: Final = "/sixfold.runtime.Streams/WhoAnswers"
 """The RPC method that returns a server's address. A standby control plane relays connections, so the leader answers."""
 
 _TIMEOUT_S: Final = 1.0
@@ -48,7 +48,7 @@ def control_argument(text: str) -> str:
     return ",".join(map(address_argument, found))
 
 
-class ControlPlanes:
+class LeaderClient:
     """A client for a set of control planes, which sends each request to the current leader."""
 
     def __init__(self, control: str, call: Call) -> None:
@@ -62,7 +62,7 @@ class ControlPlanes:
             return await self._call(addresses[0], method, request, timeout_s)
         try:
             async with asyncio.timeout(timeout_s):
-                if not (self._leader and await self._lives(self._leader, _TIMEOUT_S / 2)):
+                if not (self._leader and await self._is_alive(self._leader, _TIMEOUT_S / 2)):
                     self._leader = await self._find(addresses, timeout_s)
                 return await self._ask_leader(self._leader, method, request, timeout_s)
         except TimeoutError:
@@ -85,7 +85,7 @@ class ControlPlanes:
         seconds."""
         while True:
             await asyncio.sleep(_TIMEOUT_S)
-            if await self._lives(leader, _TIMEOUT_S):
+            if await self._is_alive(leader, _TIMEOUT_S):
                 continue
             try:
                 self._leader = await self._find(addresses_in(self._control), 2 * _TIMEOUT_S)
@@ -94,16 +94,16 @@ class ControlPlanes:
             if self._leader != leader:
                 return
 
-    async def _lives(self, address: str, timeout_s: float) -> bool:
+    async def _is_alive(self, address: str, timeout_s: float) -> bool:
         try:
-            await self._who_answers(address, timeout_s)
+            await self._leader_via(address, timeout_s)
         except VolumeError:
             return False
         return True
 
-    async def _who_answers(self, address: str, timeout_s: float) -> str:
+    async def _leader_via(self, address: str, timeout_s: float) -> str:
         try:
-            return (await self._call(address, WHO_ANSWERS, b"", timeout_s)).decode("ascii", "replace")
+            return (await self._call(address, ADDRESS_METHOD, b"", timeout_s)).decode("ascii", "replace")
         except (PeerUnavailable, DeadlineExceeded):
             raise
         except VolumeError:
@@ -114,7 +114,7 @@ class ControlPlanes:
 
         async def ask(address: str) -> str | VolumeError:
             try:
-                answer = await self._who_answers(address, timeout_s)
+                answer = await self._leader_via(address, timeout_s)
             except VolumeError as error:
                 return error
             return answer if answer in addresses else address

@@ -12,10 +12,10 @@ from typing import Final
 from runtime.rpc.callers import Caller
 
 PENDING_MAX: Final = 500
-STAY_S_MAX: Final = 10.0
+PENDING_S_MAX: Final = 10.0
 """Long enough for an unauthenticated client to fetch the CA's certificate, or to learn why its token is rejected."""
 
-End = Callable[[], None]
+CloseConnection = Callable[[], None]
 """Closes a connection. The callable also identifies that connection."""
 
 OnRefusal = Callable[[Caller, str], None]
@@ -26,16 +26,16 @@ class PendingConnections:
     """The connections of one port that have not authenticated yet, limited in number and in lifetime."""
 
     def __init__(self, on_refusal: OnRefusal = lambda who, reason: None, stay_s: float | None = None) -> None:
-        """`stay_s` overrides STAY_S_MAX."""
+        """`stay_s` overrides PENDING_S_MAX."""
         self._on_refusal = on_refusal
         self._stay_s = stay_s
-        self._pending: dict[End, tuple[Caller, asyncio.TimerHandle]] = {}
-        self._by_host: dict[str, list[End]] = {}
+        self._pending: dict[CloseConnection, tuple[Caller, asyncio.TimerHandle]] = {}
+        self._by_host: dict[str, list[CloseConnection]] = {}
         """Each host's connections, oldest first."""
 
-    def enter(self, end: End, who: Caller) -> None:
+    def enter(self, end: CloseConnection, who: Caller) -> None:
         late = "it has shown no certificate or valid token in time"
-        timer = asyncio.get_running_loop().call_later(self._stay_s or STAY_S_MAX, self._evict, end, late)
+        timer = asyncio.get_running_loop().call_later(self._stay_s or PENDING_S_MAX, self._evict, end, late)
         self._pending[end] = who, timer
         self._by_host.setdefault(who.host, []).append(end)
         if len(self._pending) > PENDING_MAX:
@@ -43,7 +43,7 @@ class PendingConnections:
             self._evict(oldest, "too many connections without a certificate or valid token")
 
     @contextmanager
-    def holding(self, end: End, who: Caller) -> Iterator[None]:
+    def holding(self, end: CloseConnection, who: Caller) -> Iterator[None]:
         """Count a connection as pending for the duration of the block."""
         self.enter(end, who)
         try:
@@ -51,10 +51,10 @@ class PendingConnections:
         finally:
             self.leave(end)
 
-    def __contains__(self, end: End) -> bool:
+    def __contains__(self, end: CloseConnection) -> bool:
         return end in self._pending
 
-    def leave(self, end: End) -> None:
+    def leave(self, end: CloseConnection) -> None:
         """Remove a connection that has closed or authenticated. This is idempotent."""
         if end not in self._pending:
             return
@@ -64,7 +64,7 @@ class PendingConnections:
         if not self._by_host[who.host]:
             del self._by_host[who.host]
 
-    def _evict(self, end: End, reason: str) -> None:
+    def _evict(self, end: CloseConnection, reason: str) -> None:
         self._on_refusal(self._pending[end][0], reason)
         self.leave(end)
         end()

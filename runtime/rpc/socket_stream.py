@@ -1,6 +1,6 @@
 """One end of a long-lived stream over a socket, plain or with TLS. stream_client.py opens it, stream_server.py accepts it.
 
-An end that receives nothing for SILENCE_S fails the stream. Measured against gRPC (a batch to six processes and back, 2
+An end that receives nothing for PEER_TIMEOUT_S fails the stream. Measured against gRPC (a batch to six processes and back, 2
 cores): 0.18 instead of 1.16 ms, and 0.6 instead of 2.7 ms of CPU time over all seven processes.
 """
 
@@ -15,13 +15,13 @@ from weakref import WeakKeyDictionary, WeakSet
 from runtime.clock import until_tick
 from runtime.fast_path import Channel
 from runtime.rpc.stream_format import END, ERROR, HEAD, MESSAGE, PING
-from runtime.rpc.transport import Taker
+from runtime.rpc.transport import InlineHandler
 from runtime.tls.layer import TlsLayer
 from volume.errors import InvalidRequest, PeerUnavailable, VolumeError, error_as_text, error_from_text
 from volume.limits import MESSAGE_BYTES_MAX, MIB
 
 PING_S: Final = 2.0
-SILENCE_S: Final = 8.0
+PEER_TIMEOUT_S: Final = 8.0
 """A peer that has sent nothing for this long, and so has missed four pings, is considered dead."""
 
 _UNREAD_BYTES_MAX: Final = 4 * MIB
@@ -67,13 +67,13 @@ class SocketStream(asyncio.BufferedProtocol):
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
         self._receiver: asyncio.Future[None] | None = None
-        self._taker: Taker | None = None
+        self._taker: InlineHandler | None = None
         self._room: asyncio.Future[None] | None = self._loop.create_future()
         """While this is not None, `send` waits for it: until the socket is connected, or its write buffer has drained."""
         self._reading = True
         self._ended = False
         self._broken: VolumeError | None = None
-        self._heard = self._loop.time()
+        self._last_received_s = self._loop.time()
         self._has_sent = False
         """Whether anything was sent since the last `_check_peer`."""
         self.connecting: asyncio.Future[None] | None = None
@@ -95,12 +95,12 @@ class SocketStream(asyncio.BufferedProtocol):
     def has_room(self) -> bool:
         return self._room is None and self._broken is None
 
-    def send_at_once(self, message: bytes) -> None:
+    def send_nowait(self, message: bytes) -> None:
         assert self._room is None and self._broken is None
         assert len(message) <= MESSAGE_BYTES_MAX
         self._write(MESSAGE, message)
 
-    async def receive(self, take: Taker | None = None) -> bytes | None:
+    async def receive(self, take: InlineHandler | None = None) -> bytes | None:
         if take is not None:
             self._offer(take)
         while not self._arrived:
@@ -115,7 +115,7 @@ class SocketStream(asyncio.BufferedProtocol):
                 self._receiver = self._taker = None
         return self._pop()
 
-    def _offer(self, take: Taker) -> None:
+    def _offer(self, take: InlineHandler) -> None:
         arrived = self._arrived
         while arrived:
             # The message leaves the queue first, because `take` may lend the socket to a fast path.
@@ -130,7 +130,9 @@ class SocketStream(asyncio.BufferedProtocol):
         self._arrived_bytes -= len(message)
         if not self._reading and self._arrived_bytes <= _UNREAD_BYTES_MAX and self._socket is not None:
             self._reading = True
-            self._heard = self._loop.time()  # reading was paused, so the silence was not the peer's fault
+            self._last_received_s = (
+                self._loop.time()
+            )  # reading was paused, so the silence was not the peer's fault
             self._socket.resume_reading()
         return message
 
@@ -188,7 +190,7 @@ class SocketStream(asyncio.BufferedProtocol):
         if self._broken is not None:
             self._socket.abort()
             return
-        self._heard = self._loop.time()
+        self._last_received_s = self._loop.time()
         self._check_later()
         if self.greeting:
             self._socket.write(self.greeting)
@@ -205,7 +207,7 @@ class SocketStream(asyncio.BufferedProtocol):
 
     def _split(self, size: int) -> None:
         """Queue the messages that are complete after `size` more bytes have arrived in the buffer of `get_buffer`."""
-        self._heard = self._loop.time()
+        self._last_received_s = self._loop.time()
         if self._large is not None:
             self._large_filled += size
             if self._large_filled == len(self._large):
@@ -303,8 +305,8 @@ class SocketStream(asyncio.BufferedProtocol):
         _spare.clear()
         if self._broken is not None:
             return
-        silent = self._loop.time() - self._heard
-        if silent >= SILENCE_S and self._reading:
+        silent = self._loop.time() - self._last_received_s
+        if silent >= PEER_TIMEOUT_S and self._reading:
             self.fail(PeerUnavailable(f"{self._doing}: no sign of life for {silent:.0f} s"))
             return
         if not self._has_sent:

@@ -14,9 +14,9 @@ from proto import runtime_pb2
 from runtime.addresses import host_and_port
 from runtime.deployment import ID_METHOD
 from runtime.rpc.admission import Admission, AdmissionPolicy
-from runtime.rpc.calls import Calls, answering
+from runtime.rpc.calls import Calls, calls_handler
 from runtime.rpc.grpc_bridge import GrpcBridge, call_once
-from runtime.rpc.leader_discovery import WHO_ANSWERS, ControlPlanes, names_several
+from runtime.rpc.leader_discovery import ADDRESS_METHOD, LeaderClient, names_several
 from runtime.rpc.stream_client import connect
 from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.tls_by_token import AUTHORITY_METHOD, TlsByToken, check_token
@@ -36,7 +36,9 @@ class GrpcServer:
     def __init__(self, handlers: Handlers, admission: Admission) -> None:
         self.address = ""
         self._bridge = GrpcBridge({**handlers.unary, _LOCATE: self._locate}, PROTOCOL, admission)
-        calls = answering({**handlers.unary, WHO_ANSWERS: self._tell_address, ID_METHOD: self._tell_id})
+        calls = calls_handler(
+            {**handlers.unary, ADDRESS_METHOD: self._get_address, ID_METHOD: self._get_deployment_id}
+        )
         own = {_CALLS: calls, AUTHORITY_METHOD: self._send_ca}
         self._streams = StreamServer({**handlers.stream, **own}, self._bridge.take, admission)
 
@@ -52,10 +54,10 @@ class GrpcServer:
             port=self._streams.port, process=self._streams.process
         ).SerializeToString()
 
-    async def _tell_address(self, _request: bytes) -> bytes:
+    async def _get_address(self, _request: bytes) -> bytes:
         return self.address.encode()
 
-    async def _tell_id(self, _request: bytes) -> bytes:
+    async def _get_deployment_id(self, _request: bytes) -> bytes:
         return self._streams.admission.deployment.encode()
 
     async def _send_ca(self, stream: Stream) -> None:
@@ -92,20 +94,20 @@ class SocketTransport:
             if tls is None and self._token.partition(".")[2]:
                 self._client_tls = TlsByToken(self._token)
         self._calls: dict[str, Calls] = {}
-        self._control_planes: dict[str, ControlPlanes] = {}
+        self._control_planes: dict[str, LeaderClient] = {}
 
     async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
         """Send one request. `address` may name several control planes (leader_discovery.py)."""
         if not names_several(address):
             return await self._call_one(address, method, request, timeout_s)
         if address not in self._control_planes:
-            self._control_planes[address] = ControlPlanes(address, self._call_one)
+            self._control_planes[address] = LeaderClient(address, self._call_one)
         return await self._control_planes[address].call(method, request, timeout_s)
 
     async def _call_one(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
         calls = self._calls.get(address)
-        if calls is None or calls.is_over:
-            self._calls = {other: each for other, each in self._calls.items() if not each.is_over}
+        if calls is None or calls.is_closed:
+            self._calls = {other: each for other, each in self._calls.items() if not each.is_closed}
             calls = self._calls[address] = Calls(self.open_stream(address, _CALLS), self._unused_s)
         return await calls.call(method, request, timeout_s)
 
@@ -114,10 +116,10 @@ class SocketTransport:
         return connect(address, method, locate, self._client_tls, self._token, self._deployment)
 
     async def serve(
-        self, address: str, handlers: Handlers, keeper: AdmissionPolicy | None = None
+        self, address: str, handlers: Handlers, policy: AdmissionPolicy | None = None
     ) -> GrpcServer:
         """Start a server. Raises OSError if the address is in use."""
-        server = GrpcServer(handlers, Admission(self.tls, keeper, self._deployment))
+        server = GrpcServer(handlers, Admission(self.tls, policy, self._deployment))
         await server.start(address)
         return server
 

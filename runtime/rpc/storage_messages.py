@@ -10,7 +10,7 @@ from volume.errors import InvalidRequest
 from volume.ids import GroupId, Lsn, PageNumber, VolumeId
 from volume.packed_pages import PackedPages
 from volume.page_parts import PageParts
-from volume.quorum_set import Member, QuorumSet, problem_with
+from volume.quorum_set import Member, QuorumSet, membership_problem
 from volume.recovery import SegmentTail
 from volume.timeline import Timeline
 
@@ -18,7 +18,7 @@ from volume.timeline import Timeline
 def membership_of(epoch: int, told: Iterable[pb.Member], doing: str) -> QuorumSet:
     """Decode a membership. Raises InvalidRequest unless the members form a valid group."""
     members = tuple(Member(each.slot, each.node, each.address, each.az, each.filling) for each in told)
-    problem = problem_with(members)
+    problem = membership_problem(members)
     if problem or epoch < 1:
         raise InvalidRequest(f"{doing}: {problem or 'no membership epoch'}")
     return QuorumSet(epoch, members)

@@ -9,7 +9,7 @@ from runtime.addresses import host_and_port
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.stream_format import ERROR, GRPC_SERVER, HEAD, RELAY_METHOD, WELCOME, hello_for
 from runtime.tls.directory import ClientTls
-from runtime.tls.layer import TlsLayer, explained
+from runtime.tls.layer import TlsLayer, explain_tls_error
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError, error_from_text
 from volume.limits import CONNECT_TIMEOUT_S
 
@@ -24,7 +24,7 @@ class _Handshake(asyncio.BufferedProtocol):
         self.done = asyncio.Event()
         self.refusal: VolumeError | None = None
         """Why one peer has rejected the other."""
-        self.has_shaken_hands = False
+        self.completed_tls_handshake = False
         self._stream = stream
         self._hello = hello
         self._tls = tls
@@ -33,7 +33,7 @@ class _Handshake(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
-        self.has_shaken_hands = isinstance(transport, TlsLayer)
+        self.completed_tls_handshake = isinstance(transport, TlsLayer)
         if self._tls is not None:
             name = transport.peer_name if isinstance(transport, TlsLayer) else None
             if refusal := self._tls.policy.refusal(name):
@@ -64,7 +64,7 @@ class _Handshake(asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         # WRONG_VERSION_NUMBER means that the peer does not speak TLS at all.
         if isinstance(error, ssl.SSLError) and error.reason != "WRONG_VERSION_NUMBER":
-            self.refusal = NotTrusted(explained(error))
+            self.refusal = NotTrusted(explain_tls_error(error))
         self.done.set()
 
     async def ask(self, host: str, port: int, context: ssl.SSLContext | None = None) -> bytes:
@@ -84,8 +84,8 @@ class _Handshake(asyncio.BufferedProtocol):
 async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.BaseProtocol) -> None:
     """Connect `end` to a server that attributes its bytes to the client at the address `caller`. Raises OSError,
     VolumeError."""
-    opening = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
-    if await opening.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
+    handshake = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
+    if await handshake.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
         raise PeerUnavailable(f"relay to {address}: the peer has hung up")
 
 
@@ -107,10 +107,10 @@ def connect(
 
     async def reach_with_tls(tls: ClientTls, host: str, port: int) -> bool:
         """Connect with TLS. Return False if the peer has no TLS, and the deployment still accepts plaintext."""
-        opening = _Handshake(stream, hello, tls)
-        if await opening.ask(host, port, await tls.client_context(address)) == WELCOME:
+        handshake = _Handshake(stream, hello, tls)
+        if await handshake.ask(host, port, await tls.client_context(address)) == WELCOME:
             return True
-        if opening.has_shaken_hands or not tls.policy.accepts_plain:
+        if handshake.completed_tls_handshake or not tls.policy.accepts_plain:
             raise PeerUnavailable(f"{doing}: the peer has hung up: it is stopping, or does not speak TLS")
         return False
 

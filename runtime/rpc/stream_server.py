@@ -1,6 +1,6 @@
 """Accepts the connections of a port. A client's first bytes show whether it speaks TLS, gRPC or our streams.
 
-Each connection starts as pending (pending_connections.py). It counts against _MEMBERS_MAX only once its client is
+Each connection starts as pending (pending_connections.py). It counts against _AUTHENTICATED_MAX only once its client is
 authenticated.
 """
 
@@ -20,13 +20,13 @@ from runtime.rpc.relayed import relayed
 from runtime.rpc.socket_stream import SocketStream
 from runtime.rpc.stream_format import GRPC_CLIENT, PING, RELAY_METHOD, read_hello
 from runtime.rpc.transport import StreamHandler
-from runtime.tls.layer import FIRST_BYTE, explained
+from runtime.tls.layer import FIRST_BYTE, explain_tls_error
 from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, VolumeError
 from volume.limits import CONNECT_TIMEOUT_S
 
 events = get_logger("runtime.stream")
 
-_MEMBERS_MAX: Final = 1000
+_AUTHENTICATED_MAX: Final = 1000
 
 
 class _Accepted(SocketStream):
@@ -35,7 +35,7 @@ class _Accepted(SocketStream):
     def __init__(self, server: "StreamServer") -> None:
         super().__init__("stream from a client")
         self._server = server
-        self._door = server.admission
+        self._admission = server.admission
         self._greeted = False
         self._is_foreign = False
         """True if the client has sent a different deployment ID, so none of its messages may reach the handler."""
@@ -45,7 +45,7 @@ class _Accepted(SocketStream):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         assert self._socket is not None
-        self._door.pending_connections.enter(self.cancel, caller_at(self._socket))
+        self._admission.pending_connections.enter(self.cancel, caller_at(self._socket))
 
     def _take(self, end: int, at: int = 0) -> int:
         if not self._greeted:
@@ -58,13 +58,13 @@ class _Accepted(SocketStream):
         """Handle the client's first bytes, and return how many were consumed. Raises VolumeError."""
         data = bytes(self._buffer[:end])
         assert self._socket is not None
-        if data[0] == FIRST_BYTE and self._door.tls is not None and self._before_tls is None:
+        if data[0] == FIRST_BYTE and self._admission.tls is not None and self._before_tls is None:
             self._before_tls = caller_at(self._socket)
-            self._socket = layer = self._door.begin_tls(self._socket, self)
+            self._socket = layer = self._admission.begin_tls(self._socket, self)
             layer.feed(data)
             return end
         if data.startswith(GRPC_CLIENT):
-            self._server.on_grpc_client(self._give_up_connection(), data)
+            self._server.on_grpc_client(self._detach_connection(), data)
             return end
         if (hello := read_hello(data)) is None:
             return 0
@@ -80,14 +80,14 @@ class _Accepted(SocketStream):
         return end
 
     def _serve(self, connection: asyncio.Transport, name: str, token: str) -> None:
-        self._door.admit(connection, who := caller_at(connection, token))
-        if self._door.keeper.knows(who):
-            self._server.add_member(self)
+        self._admission.admit(connection, who := caller_at(connection, token))
+        if self._admission.policy.knows(who):
+            self._server.add_authenticated(self)
         self._write(PING, b"")
         self._server.begin(self, name, who)
 
     def _on_packet(self, kind: int, payload: bytes) -> None:
-        own = self._door.deployment
+        own = self._admission.deployment
         if kind == PING and own and payload not in (b"", own.encode()) and self._socket is not None:
             self._is_foreign = True
             self.finish(wrong_deployment(caller_at(self._socket).called))
@@ -96,16 +96,16 @@ class _Accepted(SocketStream):
 
     def _take_relayed(self, connection: asyncio.Transport, address: str) -> None:
         """Accept a relayed client as a new connection, which negotiates its own TLS."""
-        self._door.admit(connection, relay := caller_at(connection))
+        self._admission.admit(connection, relay := caller_at(connection))
         if not relay.name:
-            self._door.keeper.reject(relay, reason := "only a machine may pass a connection on")
+            self._admission.policy.reject(relay, reason := "only a machine may pass a connection on")
             raise NotTrusted(reason)
-        inner = relayed(connection, address if self._door.keeper.may_relay(relay) else relay.address)
+        inner = relayed(connection, address if self._admission.policy.may_relay(relay) else relay.address)
         self._write(PING, b"")
-        self._give_up_connection().set_protocol(stream := self._server.accept())
+        self._detach_connection().set_protocol(stream := self._server.accept())
         stream.connection_made(inner)
 
-    def _give_up_connection(self) -> asyncio.Transport:
+    def _detach_connection(self) -> asyncio.Transport:
         """Fail this stream, and return its connection, which stays open."""
         assert self._socket is not None
         connection, self._socket = self._socket, None
@@ -124,7 +124,7 @@ class _Accepted(SocketStream):
 
     def connection_lost(self, error: Exception | None) -> None:
         if isinstance(error, ssl.SSLError) and self._before_tls is not None and not self._greeted:
-            self._door.keeper.reject(self._before_tls, explained(error))
+            self._admission.policy.reject(self._before_tls, explain_tls_error(error))
         super().connection_lost(error)
         self._server.forget(self)
 
@@ -144,7 +144,7 @@ class StreamServer:
         self._handlers = handlers
         self._listener: asyncio.Server | None = None
         self._streams: dict[_Accepted, asyncio.Task[None] | None] = {}
-        self._members: set[_Accepted] = set()
+        self._authenticated: set[_Accepted] = set()
         self.port = 0
         self.process = uuid.uuid4().hex
 
@@ -159,16 +159,16 @@ class StreamServer:
         asyncio.get_running_loop().call_later(CONNECT_TIMEOUT_S, stream.check_hello)
         return stream
 
-    def add_member(self, stream: _Accepted) -> None:
+    def add_authenticated(self, stream: _Accepted) -> None:
         """Count the stream as authenticated. Raises PeerUnavailable at the connection limit."""
-        if len(self._members) >= _MEMBERS_MAX:
+        if len(self._authenticated) >= _AUTHENTICATED_MAX:
             raise PeerUnavailable("open a stream: too many connections")
         self.admission.pending_connections.leave(stream.cancel)
-        self._members.add(stream)
+        self._authenticated.add(stream)
 
     def forget(self, stream: _Accepted) -> None:
         self.admission.pending_connections.leave(stream.cancel)
-        self._members.discard(stream)
+        self._authenticated.discard(stream)
         self._streams.pop(stream, None)
 
     def begin(self, stream: _Accepted, name: str, who: Caller) -> None:

@@ -21,7 +21,7 @@ def check_token(token: str) -> None:
         raise InvalidRequest("this is no token: a token is one word, SECRET.HASH; copy all of it")
 
 
-class _Unchecked:
+class _UnverifiedTls:
     """A `ClientTls` that does not verify the server. It is used only to fetch the CA's certificate."""
 
     policy = Policy()
@@ -33,7 +33,7 @@ class _Unchecked:
         pass
 
 
-class TlsByToken(_Unchecked):
+class TlsByToken(_UnverifiedTls):
     """A `ClientTls` that trusts only the CA whose hash is in the token."""
 
     def __init__(self, token: str) -> None:
@@ -53,7 +53,7 @@ class TlsByToken(_Unchecked):
 
 async def ca_at(address: str) -> str:
     """Fetch the CA certificate that this control plane presents. The result is unverified."""
-    stream = connect(address, AUTHORITY_METHOD, tls=_Unchecked())
+    stream = connect(address, AUTHORITY_METHOD, tls=_UnverifiedTls())
     try:
         told = (await stream.receive() or b"").decode("ascii")
         # Re-encoding ensures that the text contains only the bytes that are hashed.

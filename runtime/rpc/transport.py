@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-Taker = Callable[[bytes, bool], bool]
+InlineHandler = Callable[[bytes, bool], bool]
 """A callback that handles a message without blocking and returns True, or declines it. A declined message may be
 offered again. The second argument says whether the next message has already arrived."""
 
@@ -19,11 +19,11 @@ class Stream(Protocol):
         """True if `send` would not wait."""
         ...
 
-    def send_at_once(self, message: bytes) -> None:
+    def send_nowait(self, message: bytes) -> None:
         """Send without waiting. Call this only while `has_room` is true."""
         ...
 
-    async def receive(self, take: Taker | None = None) -> bytes | None:
+    async def receive(self, take: InlineHandler | None = None) -> bytes | None:
         """Return the next message, or None after the peer has closed the stream. Raises VolumeError if the stream has
         failed.
 

@@ -36,10 +36,10 @@ from volume.errors import InvalidRequest
 
 _DAY_S: Final = 86_400
 LIFETIME_S: Final = 365 * _DAY_S
-_YOUNG_S: Final = 30 * _DAY_S
+_RENEW_AFTER_S: Final = 30 * _DAY_S
 """A certificate is renewed once it is older than this, so a machine may be switched off for eleven months."""
 _CA_LIFETIME_S: Final = 30 * LIFETIME_S
-_EARLY_S: Final = LIFETIME_S
+_BACKDATE_S: Final = LIFETIME_S
 """Certificates are backdated by this much, so that one issued by a clock that runs ahead is still valid."""
 
 
@@ -121,7 +121,7 @@ def renew(authority: CertificateAuthority, certificate: str, name: str, now: flo
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
         raise InvalidRequest(f"renew a certificate: it is not that of {name} in this cluster") from None
     left_s = old.not_valid_after_utc.timestamp() - now
-    if left_s > LIFETIME_S - _YOUNG_S and old.not_valid_before_utc.timestamp() <= now:
+    if left_s > LIFETIME_S - _RENEW_AFTER_S and old.not_valid_before_utc.timestamp() <= now:
         return ""
     # The new certificate must not expire before the old one, because this clock may be the wrong one.
     return _issue(authority, old.public_key(), name, listed, now, max(LIFETIME_S, left_s), False)
@@ -175,7 +175,7 @@ def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plai
 def _draft(
     subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, now: float, lifetime_s: float
 ) -> x509.CertificateBuilder:
-    begin, end = (datetime.fromtimestamp(each, UTC) for each in (now - _EARLY_S, now + lifetime_s))
+    begin, end = (datetime.fromtimestamp(each, UTC) for each in (now - _BACKDATE_S, now + lifetime_s))
     draft = x509.CertificateBuilder(issuer, subject, key, x509.random_serial_number())
     draft = draft.not_valid_before(begin).not_valid_after(end)
     return draft.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)

@@ -79,7 +79,7 @@ class Tls:
         self._seen: list[tuple[int, int] | None] = []
         self._problem = ""
         self._watched: dict[asyncio.Transport, str | None] = {}
-        self._looks_in: asyncio.AbstractEventLoop | None = None
+        self._timer_loop: asyncio.AbstractEventLoop | None = None
         self._read()
 
     @classmethod
@@ -138,8 +138,8 @@ class Tls:
 
     def watch(self, connection: asyncio.Transport, name: str | None) -> None:
         self._watched[connection] = name
-        if self._looks_in is not asyncio.get_running_loop():
-            self._look_later()
+        if self._timer_loop is not asyncio.get_running_loop():
+            self._schedule_enforcement()
 
     def plain_callers(self, port: int) -> list[str]:
         """Return the hosts that have a plaintext connection to this local port."""
@@ -147,19 +147,19 @@ class Tls:
         plain = [each for each in plain if (own := each.get_extra_info("sockname")) and own[1] == port]
         return sorted({peer[0] for each in plain if (peer := each.get_extra_info("peername"))})
 
-    def _look_later(self) -> None:
-        self._looks_in = asyncio.get_running_loop()
-        self._looks_in.call_later(until_tick(LOOK_S), self._look)
+    def _schedule_enforcement(self) -> None:
+        self._timer_loop = asyncio.get_running_loop()
+        self._timer_loop.call_later(until_tick(LOOK_S), self._enforce_policy)
 
-    def _look(self) -> None:
+    def _enforce_policy(self) -> None:
         self.refresh()
         self._watched = {each: name for each, name in self._watched.items() if not each.is_closing()}
         for connection, name in self._watched.items():
             if self.policy.refusal(name):
                 connection.abort()
-        self._looks_in = None
+        self._timer_loop = None
         if self._watched:
-            self._look_later()
+            self._schedule_enforcement()
 
 
 def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLContext:

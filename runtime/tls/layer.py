@@ -22,7 +22,7 @@ _RECORD_BYTES: Final = 16 * 1024
 """The maximum payload of a TLS record. A write of this size is always accepted whole."""
 _PIECE_BYTES: Final = 6 * _RECORD_BYTES
 
-_THEIRS: Final = {
+_VERIFY_ERRORS: Final = {
     9: "its certificate is not valid yet: check the clocks",
     10: "its certificate has expired",
     **dict.fromkeys((18, 19, 20, 21), "its certificate is not of this cluster"),
@@ -30,7 +30,7 @@ _THEIRS: Final = {
 }
 """Explanations, keyed by OpenSSL's verification error code."""
 
-_OURS: Final = {
+_HANDSHAKE_ERRORS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no certificate",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it demands a certificate; only the control plane's port takes a token",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that our certificate has expired: `sixfold certificate` makes a new one",
@@ -38,12 +38,12 @@ _OURS: Final = {
 }
 
 
-def explained(error: ssl.SSLError) -> str:
+def explain_tls_error(error: ssl.SSLError) -> str:
     """Explain why TLS has failed. The text refers to the peer as "it"."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return _THEIRS.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
+        return _VERIFY_ERRORS.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
     reason = error.reason or "unknown"
-    return _OURS.get(reason, f"TLS with it has failed: {reason.lower().replace('_', ' ')}")
+    return _HANDSHAKE_ERRORS.get(reason, f"TLS with it has failed: {reason.lower().replace('_', ' ')}")
 
 
 class _PerThread(threading.local):
@@ -218,14 +218,14 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
 
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
         """Encrypt in chunks. Otherwise OpenSSL's buffer would be cleared and copied repeatedly as it grows."""
-        sealed = []
+        encrypted = []
         for whole in () if self._socket.is_closing() else parts:
             part = memoryview(whole)
             while part:
                 part = part[self._tls.write(part[:_PIECE_BYTES]) :]
-                sealed.append(self._outgoing.read())
-        if sealed:
-            self._socket.writelines(sealed)
+                encrypted.append(self._outgoing.read())
+        if encrypted:
+            self._socket.writelines(encrypted)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._socket.set_write_buffer_limits(high, low)

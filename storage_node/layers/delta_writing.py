@@ -21,8 +21,8 @@ from volume.redo_record import (
     whole_page_record,
 )
 
-_PAGES_A_PORTION: Final = 200
-_RECORDS_A_PORTION: Final = 256
+_PAGES_PER_STEP: Final = 200
+_RECORDS_PER_STEP: Final = 256
 
 _LONG_CHAIN: Final = 1024
 """If a page has this many records in a delta layer, the last one is stored as a full-page image."""
@@ -77,7 +77,7 @@ async def write_records(
         if len(records) >= _LONG_CHAIN:
             records = await _with_whole_page(page, records, page_before)
         writer.add(page, last, b"".join(records))
-        if count % _PAGES_A_PORTION == 0:
+        if count % _PAGES_PER_STEP == 0:
             await asyncio.sleep(0)
     writer.add_entries(later)
     writer.finish()
@@ -100,8 +100,8 @@ async def _with_whole_page(
     first = next((at for at in range(len(records) - 1, -1, -1) if is_whole(records[at])), None)
     try:
         content = page_before(page) if first is None else ZERO_PAGE
-        for start in range(first or 0, len(records), _RECORDS_A_PORTION):
-            content = apply_records(page, content, b"".join(records[start : start + _RECORDS_A_PORTION]))
+        for start in range(first or 0, len(records), _RECORDS_PER_STEP):
+            content = apply_records(page, content, b"".join(records[start : start + _RECORDS_PER_STEP]))
             await asyncio.sleep(0)
     except ChunksMissing:
         return records  # commits do not wait for a backup

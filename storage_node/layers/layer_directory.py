@@ -129,10 +129,12 @@ class LayerDirectory:
         """Open layers that are complete on disk: either all of them or none. Raises CorruptPage, UnknownFormat, OSError."""
         opened: OpenLayers = {}
         try:
-            for name, sealed in layers.items():
+            for name, attributes in layers.items():
                 reader = self._reader(name)
                 kind, size = _KIND_NAMES[reader.kind], reader.file.size
-                info = LayerInfo(name, kind, reader.lsn_from, reader.lsn_to, reader.page_count, size, *sealed)
+                info = LayerInfo(
+                    name, kind, reader.lsn_from, reader.lsn_to, reader.page_count, size, *attributes
+                )
                 opened[info] = reader
         except BaseException:
             for reader in opened.values():

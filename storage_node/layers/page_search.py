@@ -16,7 +16,7 @@ from volume.ids import LSN_ZERO, Lsn, PageNumber
 from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
 from volume.page_block import PLACES, block_of, head_of, masks_of, unpack_blocks
-from volume.page_parts import NEVER_WRITTEN, PageParts, are_long, shortened
+from volume.page_parts import NEVER_WRITTEN, PageParts, materialize_if_long, records_are_long
 from volume.redo_record import FLAG_WHOLE_PAGE, HEADER
 from volume.timeline import Timeline
 
@@ -46,9 +46,9 @@ class PageSearch:
     def begin_with(self, newer: Mapping[PageNumber, PageChanges]) -> None:
         """Add the changes that are in memory, up to the read's LSN."""
         self._changes = {page: [changes] for page, changes in newer.items()}
-        self._settle({page for page, changes in newer.items() if changes.need_nothing_before})
+        self._mark_complete({page for page, changes in newer.items() if changes.is_self_contained})
 
-    def look_in(self, layers: Iterable[LayerReader]) -> None:
+    def search_in(self, layers: Iterable[LayerReader]) -> None:
         """Search these layers, newest first. Raises CorruptPage, ChunksMissing."""
         lacking: list[ChunkId] = []
         for layer in layers:
@@ -71,7 +71,7 @@ class PageSearch:
 
     def _take_images(self, found: Sequence[tuple[IndexEntry, bytes]]) -> None:
         self._images |= {page: PageParts(lsn, blob, crc) for (page, crc, _, lsn, _, _), blob in found}
-        self._settle({entry.page for entry, _ in found})
+        self._mark_complete({entry.page for entry, _ in found})
 
     def _take_blocks(self, layer: LayerReader) -> None:
         if not layer.may_have(block_of(self._wanted[0]), self._wanted[-1]):
@@ -85,21 +85,21 @@ class PageSearch:
                 PageNumber(first + place) for first, mask in masks.items() for place in PLACES[mask]
             ]
 
-    def _settle(self, pages: set[PageNumber]) -> None:
+    def _mark_complete(self, pages: set[PageNumber]) -> None:
         if pages:
             self._wanted = [page for page in self._wanted if page not in pages]
 
     def _take_changes(self, layer: LayerReader, found: Iterable[tuple[IndexEntry, bytes]]) -> None:
         all_count = self._all_count(Lsn(layer.lsn_from + 1), layer.lsn_to)
-        settled = set()
+        complete = set()
         for entry, blob in found:
             changes = self._changes_in(blob, entry.lsn, all_count)
             if changes is None:
                 continue
             self._changes.setdefault(entry.page, []).append(changes)
-            if changes.need_nothing_before:
-                settled.add(entry.page)
-        self._settle(settled)
+            if changes.is_self_contained:
+                complete.add(entry.page)
+        self._mark_complete(complete)
 
     def _changes_in(self, blob: bytes, last: Lsn, all_count: bool) -> PageChanges | None:
         """Return the records in a delta layer's blob that the read needs. `last` is the LSN of the last record.
@@ -129,7 +129,7 @@ class PageSearch:
         for page, changes in self._changes.items():
             image = self._images.get(page) or self._in_block(page, changes[-1])
             parts = _with_changes(image, changes)
-            if are_long(parts.records):
+            if records_are_long(parts.records):
                 singles[page] = self.parts(page)
             elif parts.records:
                 singles[page] = parts
@@ -142,7 +142,7 @@ class PageSearch:
 
     def _in_block(self, page: PageNumber, oldest: PageChanges) -> PageParts:
         """Return the LSN of the version to which a page's changes apply, as parts without an image."""
-        if oldest.need_nothing_before or (block := self._block_by_page.get(page)) is None:
+        if oldest.is_self_contained or (block := self._block_by_page.get(page)) is None:
             return NEVER_WRITTEN
         head = head_of(block)
         return PageParts(head.lsns[page - head.first])
@@ -161,8 +161,8 @@ class PageSearch:
         changes = self._changes.get(page)
         if changes is None:
             return self._image(page)
-        image = NEVER_WRITTEN if changes[-1].need_nothing_before else self._image(page)
-        return shortened(page, _with_changes(image, changes))
+        image = NEVER_WRITTEN if changes[-1].is_self_contained else self._image(page)
+        return materialize_if_long(page, _with_changes(image, changes))
 
     def _image(self, page: PageNumber) -> PageParts:
         if page in self._images or page not in self._block_by_page:

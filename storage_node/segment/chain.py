@@ -29,7 +29,7 @@ class AcceptedFrames(NamedTuple):
     chained: list[bytes]
 
 
-class _Held(NamedTuple):
+class _BufferedFrame(NamedTuple):
     """An out-of-order frame that is buffered until the gap before it is filled."""
 
     prev_lsn: Lsn
@@ -55,25 +55,27 @@ class Chain:
         self.promised = promised
         self.timeline = timeline
         self.known_vdl = known_vdl
-        self._held: list[_Held] = []
-        self._held_bytes = 0
+        self._buffered: list[_BufferedFrame] = []
+        self._buffered_bytes = 0
 
     @property
     def has_gap(self) -> bool:
-        return bool(self._held)
+        return bool(self._buffered)
 
     @property
     def is_settled(self) -> bool:
         """True if everything is synced, no frame is buffered, and no LSN above the SCL is annulled."""
         annulled = self.timeline.annulled
         return (
-            self.durable_scl == self.scl and not self._held and (not annulled or annulled[-1][1] < self.scl)
+            self.durable_scl == self.scl
+            and not self._buffered
+            and (not annulled or annulled[-1][1] < self.scl)
         )
 
     @property
-    def held_frames(self) -> list[bytes]:
+    def buffered_frames(self) -> list[bytes]:
         """The buffered frames above a gap, ascending. They are in the hot log, too."""
-        return [held.frame for held in self._held]
+        return [held.frame for held in self._buffered]
 
     def check_writer(self, epoch: Epoch) -> None:
         """Reject a writer unless both the promise and the timeline are of its epoch. Raises StaleEpoch, StaleTimeline."""
@@ -111,29 +113,29 @@ class Chain:
             frame = clipped
             header = read_header(frame)
         if header.prev_lsn != self.scl:
-            return self._hold(header, frame)
+            return self._buffer(header, frame)
         self.scl = header.last_lsn
-        chained = [frame, *self._take_held()] if self._held else [frame]
+        chained = [frame, *self._take_buffered()] if self._buffered else [frame]
         return AcceptedFrames(frame, chained)
 
-    def _hold(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
-        if self._held_bytes + len(frame) > WAITING_BYTES_MAX:
+    def _buffer(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
+        if self._buffered_bytes + len(frame) > WAITING_BYTES_MAX:
             return NOTHING  # gossip fetches it again later
         # Skip the frame if a buffered one has the same start and ends no earlier. The list is sorted, because it may be
         # long.
-        at = bisect_left(self._held, (header.prev_lsn, header.last_lsn))
-        if at < len(self._held) and self._held[at].prev_lsn == header.prev_lsn:
+        at = bisect_left(self._buffered, (header.prev_lsn, header.last_lsn))
+        if at < len(self._buffered) and self._buffered[at].prev_lsn == header.prev_lsn:
             return NOTHING
-        self._held.insert(at, _Held(header.prev_lsn, header.last_lsn, frame))
-        self._held_bytes += len(frame)
+        self._buffered.insert(at, _BufferedFrame(header.prev_lsn, header.last_lsn, frame))
+        self._buffered_bytes += len(frame)
         return AcceptedFrames(frame, [])
 
-    def _take_held(self) -> list[bytes]:
+    def _take_buffered(self) -> list[bytes]:
         """Remove and return the buffered frames that now continue the chain."""
         chained = []
-        while self._held and self._held[0].prev_lsn <= self.scl:
-            held = self._held.pop(0)
-            self._held_bytes -= len(held.frame)
+        while self._buffered and self._buffered[0].prev_lsn <= self.scl:
+            held = self._buffered.pop(0)
+            self._buffered_bytes -= len(held.frame)
             if held.last_lsn <= self.scl:
                 continue
             frame: bytes | None = held.frame
@@ -163,17 +165,17 @@ class Chain:
         self.promised = max(self.promised, timeline.epoch)
         self.scl = counted_scl
         self.durable_scl = min(self.durable_scl, counted_scl)
-        held, self._held, self._held_bytes = self._held, [], 0
+        held, self._buffered, self._buffered_bytes = self._buffered, [], 0
         for old in held:
             frame = clip_frame(old.frame, lambda lsn: lsn > self.scl and timeline.counts(lsn))
             if frame is not None:
-                self._hold(read_header(frame), frame)
+                self._buffer(read_header(frame), frame)
 
     def jump(self, scl: Lsn) -> list[bytes]:
         """Advance the SCL to `scl`, up to which copied layers have the log. Return the buffered frames that follow."""
         assert scl > self.scl
         self.scl = self.durable_scl = scl
-        return self._take_held()
+        return self._take_buffered()
 
 
 class TailReport(NamedTuple):

@@ -12,27 +12,27 @@ from volume.errors import CorruptPage
 class SegmentHealth(Enum):
     """Whether a segment works, and otherwise what kind of failure it has."""
 
-    SOUND = auto()
-    DAMAGED = auto()
+    HEALTHY = auto()
+    CORRUPT = auto()
     """Some of its layers are corrupt. It is healthy again once a peer's layers have replaced them (copying.py)."""
     FULL = auto()
     """Its disk ran out of space. A restart of the node reloads it from the disk, which makes it healthy again."""
     FAILED = auto()
     """Its state in memory differs from that on disk. The control plane replaces the segment."""
-    GIVEN_UP = auto()
+    DROPPED = auto()
     """It is being removed. A new segment of the group may soon use its directory."""
 
 
 _MAY_BECOME: Final[Mapping[SegmentHealth, frozenset[SegmentHealth]]] = {
-    SegmentHealth.SOUND: frozenset(
-        {SegmentHealth.DAMAGED, SegmentHealth.FULL, SegmentHealth.FAILED, SegmentHealth.GIVEN_UP}
+    SegmentHealth.HEALTHY: frozenset(
+        {SegmentHealth.CORRUPT, SegmentHealth.FULL, SegmentHealth.FAILED, SegmentHealth.DROPPED}
     ),
-    SegmentHealth.DAMAGED: frozenset(
-        {SegmentHealth.SOUND, SegmentHealth.FULL, SegmentHealth.FAILED, SegmentHealth.GIVEN_UP}
+    SegmentHealth.CORRUPT: frozenset(
+        {SegmentHealth.HEALTHY, SegmentHealth.FULL, SegmentHealth.FAILED, SegmentHealth.DROPPED}
     ),
-    SegmentHealth.FULL: frozenset({SegmentHealth.GIVEN_UP}),
-    SegmentHealth.FAILED: frozenset({SegmentHealth.GIVEN_UP}),
-    SegmentHealth.GIVEN_UP: frozenset(),
+    SegmentHealth.FULL: frozenset({SegmentHealth.DROPPED}),
+    SegmentHealth.FAILED: frozenset({SegmentHealth.DROPPED}),
+    SegmentHealth.DROPPED: frozenset(),
 }
 """The allowed transitions. The first failure sticks, except that a corrupt segment can be repaired or fail in a worse
 way."""
@@ -42,7 +42,7 @@ way."""
 class Condition:
     """A segment's health, with the reason for a failure."""
 
-    health: SegmentHealth = SegmentHealth.SOUND
+    health: SegmentHealth = SegmentHealth.HEALTHY
     why: str = ""
     by_disk: bool = False
     """True if a disk error caused the failure."""
@@ -54,16 +54,16 @@ class Condition:
 def health_after(error: BaseException) -> SegmentHealth:
     """Return the health of a segment after this error during a write."""
     if isinstance(error, CorruptPage):
-        return SegmentHealth.DAMAGED
-    return SegmentHealth.FULL if is_out_of_room(error) else SegmentHealth.FAILED
+        return SegmentHealth.CORRUPT
+    return SegmentHealth.FULL if is_disk_full(error) else SegmentHealth.FAILED
 
 
-def is_out_of_room(error: BaseException) -> bool:
+def is_disk_full(error: BaseException) -> bool:
     return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
-def is_of_the_disk(error: BaseException | None) -> bool:
+def is_disk_error(error: BaseException | None) -> bool:
     """Return whether this is a disk error, or was caused by one."""
     if isinstance(error, OSError):
         return error.errno in (errno.EIO, errno.ENOSPC, errno.EROFS, errno.EDQUOT)
-    return error is not None and is_of_the_disk(error.__cause__ or error.__context__)
+    return error is not None and is_disk_error(error.__cause__ or error.__context__)

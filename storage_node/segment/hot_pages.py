@@ -9,7 +9,7 @@ from typing import Final
 
 from storage_node.segment.page_changes import changes_up_to
 from volume.ids import Lsn, PageNumber
-from volume.page_parts import PageParts, shortened
+from volume.page_parts import PageParts, materialize_if_long
 from volume.redo_record import lsn_of
 
 _PAGES_MAX: Final = 64
@@ -33,7 +33,7 @@ class HotPages:
         since = changes_up_to(records[bisect_right(records, known.lsn, key=lsn_of) :], read_lsn)
         if since is None:
             return known
-        found = shortened(page, known._replace(lsn=since.last_lsn, records=since.data))
+        found = materialize_if_long(page, known._replace(lsn=since.last_lsn, records=since.data))
         if not found.records:
             self.remember(page, found)
         return found

@@ -15,7 +15,7 @@ from volume.page_parts import PageParts
 from volume.redo_record import split_records
 from volume.timeline import Timeline
 
-_FRAMES_A_STEP: Final = 50
+_FRAMES_PER_STEP: Final = 50
 
 
 class MemoryTable:
@@ -56,7 +56,7 @@ class MemoryTable:
 
     def index_some(self) -> Lsn:
         """Index some more frames, for about a millisecond. Returns the last LSN that is indexed."""
-        frames = self.frames[self._indexed_frames : self._indexed_frames + _FRAMES_A_STEP]
+        frames = self.frames[self._indexed_frames : self._indexed_frames + _FRAMES_PER_STEP]
         indexed = self.indexed
         for frame in frames:
             for page, record in split_records(frame, HEADER_SIZE):

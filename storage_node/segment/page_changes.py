@@ -22,7 +22,7 @@ class PageChanges(NamedTuple):
 
     first_lsn: Lsn
     last_lsn: Lsn
-    need_nothing_before: bool
+    is_self_contained: bool
     """True if the first record is a full-page image, or the page's first record ever."""
     data: bytes
     """The encoded records, concatenated."""

@@ -26,12 +26,12 @@ def quorum_of_three() -> None:
 def acknowledged_before_the_sync() -> None:
     from storage_node.segment_host import SegmentHost
 
-    def settle_at_once(self: Any, segments: Any) -> bool:
+    def sync_segments_inline(self: Any, segments: Any) -> bool:
         for segment in segments:
             segment.chain.on_synced(segment.chain.scl)
         return True
 
-    SegmentHost.settle_at_once = settle_at_once  # type: ignore[method-assign]
+    SegmentHost.sync_segments_inline = sync_segments_inline  # type: ignore[method-assign]
 
 
 def log_joins_a_sync_that_has_begun() -> None:
@@ -177,7 +177,7 @@ def promises_of_two() -> None:
     import volume_client.opening as opening
 
     opening.READ_QUORUM = volume.recovery.READ_QUORUM = 2  # type: ignore[misc]
-    opening._LATECOMERS_S = 0.0  # type: ignore[misc]
+    opening._STRAGGLERS_S = 0.0  # type: ignore[misc]
     opening.WRITE_QUORUM = 2  # type: ignore[misc]
 
 
@@ -326,10 +326,10 @@ def leases_not_waited_for() -> None:
     """Neither those that storage has confirmed nor those of the control plane."""
     from volume_client.opening import OpenResult
 
-    async def until_leases_end(self: Any, clock: Any) -> None:
+    async def until_leases_expire(self: Any, clock: Any) -> None:
         return
 
-    OpenResult.until_leases_end = until_leases_end  # type: ignore[method-assign]
+    OpenResult.until_leases_expire = until_leases_expire  # type: ignore[method-assign]
 
 
 def unlogged_acknowledged_by_scl() -> None:

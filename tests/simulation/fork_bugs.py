@@ -104,8 +104,8 @@ def collection_below_an_image_of_the_future() -> None:
 def copies_forget_how_far_back_they_reach() -> None:
     from storage_node import copying
 
-    reach_of = copying._reach_of
-    copying._reach_of = lambda listed: dataclasses.replace(reach_of(listed), retained_from=0)
+    reach_of = copying._coverage_of
+    copying._coverage_of = lambda listed: dataclasses.replace(reach_of(listed), retained_from=0)
 
 
 def deleting_a_volume_clears_what_forks_share() -> None:

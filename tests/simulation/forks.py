@@ -437,7 +437,9 @@ class ForkWorld(UnwatchedWorld):
             holders = [
                 segment
                 for segment in self._segments(VolumeId(1), group)
-                if segment.failed is None and not segment.place.filling and segment.layers.retains(point.lsn)
+                if segment.failed is None
+                and not segment.group_slot.filling
+                and segment.layers.retains(point.lsn)
             ]
             assert pin.lost.done() or holders or self._away(group), f"lsn {point.lsn} was pinned, and is gone"
 
@@ -541,7 +543,7 @@ class ForkWorld(UnwatchedWorld):
             for name, node in self.nodes.items()
             if node.service is not None
             for key, segment in node.service.host.segments.items()
-            if segment.failed is None and not segment.place.filling
+            if segment.failed is None and not segment.group_slot.filling
         }
         wanted = {
             ((volume.id, group.id), str(member.node))

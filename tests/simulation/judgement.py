@@ -123,7 +123,7 @@ def _is_whole(world: World, group: Group) -> bool:
         if (
             segment is None
             or segment.failed is not None
-            or segment.place.membership.epoch != group.membership_epoch
+            or segment.group_slot.membership.epoch != group.membership_epoch
         ):
             return False
     return True

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from runtime.disk import QUICK_SYNC_S, File, tell_end
+from runtime.disk import QUICK_SYNC_S, File, call_when_synced
 from runtime.encryption.ciphers import Key
 from runtime.encryption.encrypted_disk import HEAD_BYTES, EncryptedDisk
 from runtime.fast_path import FileEnd
@@ -83,7 +83,7 @@ class SimFile:
             raise OSError(errno.ENOSPC, "no space left on the simulated disk", self._path)
         return offset
 
-    def write_zeros_ahead(self) -> None:
+    def preallocate(self) -> None:
         if self.size >= self._inode.zeros_end:
             self._inode.zeros_end = self.size + 2 * SECTOR_BYTES
 
@@ -95,9 +95,9 @@ class SimFile:
         await self._disk.sync_inode(self._path, self._inode)
 
     def begin_sync(self, done: OnSynced) -> None:
-        tell_end(asyncio.ensure_future(self.sync()), done)
+        call_when_synced(asyncio.ensure_future(self.sync()), done)
 
-    def sync_at_once(self) -> bool:
+    def sync_inline(self) -> bool:
         if is_done := self._disk.syncs_at_once():
             self.sync_now()
         return is_done

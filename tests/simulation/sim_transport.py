@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import Any, Final
 
-from runtime.rpc.transport import Handlers, Server, Stream, Taker
+from runtime.rpc.transport import Handlers, InlineHandler, Server, Stream
 from tests.simulation.process import Process, current_process
 from volume.errors import (
     DeadlineExceeded,
@@ -258,7 +258,7 @@ class _End:
         """With the time at which each arrives, if nothing is cut. An error is the status that ends the stream."""
         self._changed = asyncio.Event()
         self._pumping = False
-        self._receiver: tuple[asyncio.Future[None], Taker | None, Context] | None = None
+        self._receiver: tuple[asyncio.Future[None], InlineHandler | None, Context] | None = None
         """While `receive` waits. The context names its process, which takes nothing while it is paused or dead."""
         self.on_lent_readable: Callable[[], object] | None = None
         """While a fast path has the stream: called instead of the receiver."""
@@ -276,13 +276,13 @@ class _End:
             raise self.broken
         if not self._connection.open:
             raise PeerUnavailable(f"{self._connection.doing}: the stream has ended")
-        self.send_at_once(message)
+        self.send_nowait(message)
 
     @property
     def has_room(self) -> bool:
         return self.broken is None and self._connection.open and self.other.undelivered < _UNDELIVERED_MAX
 
-    def send_at_once(self, message: bytes) -> None:
+    def send_nowait(self, message: bytes) -> None:
         assert self.has_room and self.on_lent_readable is None
         self._write(message)
 
@@ -292,7 +292,7 @@ class _End:
         else:
             self.other.expect(message)
 
-    async def receive(self, take: Taker | None = None) -> bytes | None:
+    async def receive(self, take: InlineHandler | None = None) -> bytes | None:
         self._offer(take)
         while not self._arrived:
             if self.broken is not None:
@@ -311,7 +311,7 @@ class _End:
     def cancel(self) -> None:
         self._connection.fail("cancelled")
 
-    def _offer(self, take: Taker | None) -> None:
+    def _offer(self, take: InlineHandler | None) -> None:
         arrived = self._arrived
         while take and arrived and (message := arrived[0]) is not None:
             arrived.popleft()  # first, because `take` may lend the stream
@@ -340,7 +340,7 @@ class _End:
         else:
             asyncio.get_running_loop().call_later(0, self._on_readable, waiting, take, context=context)
 
-    def _on_readable(self, waiting: "asyncio.Future[None]", take: Taker | None) -> None:
+    def _on_readable(self, waiting: "asyncio.Future[None]", take: InlineHandler | None) -> None:
         if waiting.done():
             return
         try:

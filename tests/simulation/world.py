@@ -69,7 +69,7 @@ class Node:
         self.acknowledged = {
             segment.key: (segment.chain.durable_scl, segment.chain.timeline.epoch)
             for segment in segments
-            if segment.failed is None and not segment.place.removed
+            if segment.failed is None and not segment.group_slot.removed
         }
         self.damaged |= self.disk.faults.broken or self.disk.faults.full
 
@@ -258,7 +258,7 @@ class World:
                     f"{name} {segment.id} {segment.state}: scl {chain.durable_scl} of {chain.scl},"
                     f" vdl {chain.known_vdl}, epochs {chain.promised}/{chain.timeline.epoch},"
                     f" flushed {segment.flushed_lsn}, log from {segment.layers.log_start},"
-                    f" membership {segment.place.membership.epoch}"
+                    f" membership {segment.group_slot.membership.epoch}"
                 )
         return "\n  ".join(rows)
 

@@ -22,17 +22,17 @@ class EncryptedCacheFiles:
 
     def begin_read(self, offset: int, size: int, done: OnRead) -> None:
         def on_read(stored: bytes | memoryview | OSError) -> None:
-            done(stored if isinstance(stored, OSError) else self._pages.open_pieces(stored, offset))
+            done(stored if isinstance(stored, OSError) else self._pages.open_chunks(stored, offset))
 
         self._files.begin_read(*self._pages.stored_range(offset, size), on_read)
 
     async def read(self, offset: int, size: int) -> bytes:
-        return self._pages.open_pieces(
+        return self._pages.open_chunks(
             await self._files.read(*self._pages.stored_range(offset, size)), offset
         )
 
     async def write(self, pieces: Sequence[Piece]) -> None:
-        seal, place = self._pages.seal_pieces, self._pages.stored_range
+        seal, place = self._pages.seal_chunks, self._pages.stored_range
         await self._files.write([(place(at, 0)[0], seal(pages, at)) for at, pages in pieces])
 
     async def load_index(self) -> bytes:

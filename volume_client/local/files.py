@@ -65,7 +65,7 @@ class _DiskThreads:
                 self._unstarted -= 1
         loop = asyncio.get_running_loop()
         done: asyncio.Future[T | OSError] = loop.create_future()
-        timer = loop.call_later(self._timeout_s, _settle, done, TimeoutError("the disk does not answer"))
+        timer = loop.call_later(self._timeout_s, _resolve, done, TimeoutError("the disk does not answer"))
         self._calls.put((done, call))
         try:
             result = await done
@@ -86,10 +86,10 @@ def _perform(done: asyncio.Future[Any], call: Callable[[], Any]) -> None:
     except OSError as error:
         result = error
     with suppress(RuntimeError):  # the event loop is closed
-        done.get_loop().call_soon_threadsafe(_settle, done, result)
+        done.get_loop().call_soon_threadsafe(_resolve, done, result)
 
 
-def _settle(done: asyncio.Future[Any], result: object) -> None:
+def _resolve(done: asyncio.Future[Any], result: object) -> None:
     if not done.done():
         done.set_result(result)
 
@@ -126,7 +126,7 @@ class CacheDirectory:
 
     async def read(self, offset: int, size: int) -> bytes:
         done: asyncio.Future[bytes | OSError] = asyncio.get_running_loop().create_future()
-        self.begin_read(offset, size, lambda it: _settle(done, it if isinstance(it, OSError) else bytes(it)))
+        self.begin_read(offset, size, lambda it: _resolve(done, it if isinstance(it, OSError) else bytes(it)))
         if not isinstance(result := await done, OSError):
             return result
         if isinstance(result, TimeoutError):

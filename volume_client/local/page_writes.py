@@ -49,13 +49,13 @@ def _write_direct(fd: int, pieces: Sequence[Piece]) -> None:
     memory = mmap.mmap(-1, _DIRECT_BYTES_MAX, mmap.MAP_PRIVATE)  # O_DIRECT needs aligned memory
     with suppress(OSError):
         memory.madvise(mmap.MADV_HUGEPAGE)
-    for at, parts in _neighbours(pieces):
+    for at, parts in _coalesced(pieces):
         memory.seek(0)
         size = sum(map(memory.write, parts))
         os.pwrite(fd, memoryview(memory)[:size], at)
 
 
-def _neighbours(pieces: Sequence[Piece]) -> Iterator[tuple[int, list[bytes]]]:
+def _coalesced(pieces: Sequence[Piece]) -> Iterator[tuple[int, list[bytes]]]:
     """Coalesce adjacent pieces into groups that fit one write, and yield each with its offset."""
     start = end = 0
     parts: list[bytes] = []

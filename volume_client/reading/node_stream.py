@@ -26,7 +26,7 @@ from volume_client import native_pages
 from volume_client.reading.read_plan import GroupRead
 from volume_client.versions import Version, Versions
 
-_UNDER_WAY_MAX: Final = 10_000
+_IN_FLIGHT_MAX: Final = 10_000
 _UNUSED_S: Final = 32.0
 
 PagesAnswer = Versions | VolumeError
@@ -73,8 +73,8 @@ class NodeStream:
     def ask(self, wanted: GroupRead, on_answer: Callable[[PagesAnswer], None]) -> int:
         """Send a request, and return its ID. `on_answer` is called once, unless `forget` is called first."""
         self._last_id += 1
-        if len(self._waiting) >= _UNDER_WAY_MAX:
-            on_answer(VolumeBusy(f"read from {self._address}: {_UNDER_WAY_MAX} reads are under way"))
+        if len(self._waiting) >= _IN_FLIGHT_MAX:
+            on_answer(VolumeBusy(f"read from {self._address}: {_IN_FLIGHT_MAX} reads are under way"))
             return self._last_id
         request = pb.ReadPagesRequest(
             id=self._last_id,
@@ -91,7 +91,7 @@ class NodeStream:
         deadline = loop.time() + CALL_TIMEOUT_S
         self._waiting[self._last_id] = _Waiting(wanted.pages, on_answer, deadline)
         if self._timer is None:
-            self._timer = loop.call_at(deadline, self._give_up)
+            self._timer = loop.call_at(deadline, self._expire_requests)
         self._send(self._last_id, request.SerializeToString())
         return self._last_id
 
@@ -103,7 +103,7 @@ class NodeStream:
     def _send(self, id: int, request: bytes) -> None:
         stream = self._open()
         if stream.has_room:
-            stream.send_at_once(request)
+            stream.send_nowait(request)
             return
         self._unsent[id] = request
         if self._sender is None or self._sender.done():
@@ -122,13 +122,13 @@ class NodeStream:
             self.forget(id)
             waiting.on_answer(answer)
 
-    def _give_up(self) -> None:
+    def _expire_requests(self) -> None:
         """Fail the requests whose deadline has passed, and set the timer for the next deadline."""
         self._timer = None
         loop = asyncio.get_running_loop()
         for id, waiting in list(self._waiting.items()):
             if waiting.deadline > loop.time():
-                self._timer = loop.call_at(waiting.deadline, self._give_up)
+                self._timer = loop.call_at(waiting.deadline, self._expire_requests)
                 return
             self._answer(id, DeadlineExceeded(f"read from {self._address}: no answer in time"))
 

@@ -60,12 +60,12 @@ class ReadBatcher:
         self._begin_fetch = begin_fetch
         """Makes one attempt of `fetch`, without a task."""
         self._lifetime = lifetime
-        self._coming: dict[PageNumber, _Request] = {}
-        self._gathering: dict[GroupId, _Request] = {}
+        self._in_flight: dict[PageNumber, _Request] = {}
+        self._open_requests: dict[GroupId, _Request] = {}
         """The requests of this iteration of the event loop, which still accept more pages."""
         self._large = asyncio.Semaphore(_LARGE_REQUESTS_MAX)
-        self._coming_runs: dict[CachedRun, None] = {}
-        lifetime.ended.add_done_callback(self._give_up_runs)
+        self._runs_in_flight: dict[CachedRun, None] = {}
+        lifetime.ended.add_done_callback(self._fail_runs)
 
     def use(self, local: LocalCache, source: CacheSource) -> None:
         """Use the local cache until the volume or read snapshot is closed."""
@@ -97,10 +97,10 @@ class ReadBatcher:
         """
         awaited = []
         for pages in () if self._lifetime.ended.done() else runs:
-            new, coming = self.cache.expect(pages, self._request_pages_from)
-            awaited += coming
+            new, in_flight = self.cache.expect(pages, self._request_pages_from)
+            awaited += in_flight
             for run in new:
-                self._coming_runs[run] = None
+                self._runs_in_flight[run] = None
                 self._begin_run(run, keep)
         if then is not None:
             _call_after(awaited, then)
@@ -111,28 +111,28 @@ class ReadBatcher:
 
     def _begin_run(self, run: CachedRun, keep: bool) -> None:
         """Start to read a run. The first attempt needs no task, unless it may have to wait for other large requests."""
-        may_wait = len(run.pages) >= _LARGE_PAGES and len(self._coming_runs) > _LARGE_REQUESTS_MAX
+        may_wait = len(run.pages) >= _LARGE_PAGES and len(self._runs_in_flight) > _LARGE_REQUESTS_MAX
         if may_wait or (self.local and self.local.has_any(run.pages)):
-            self._lifetime.spawn(self._bring_run(run, keep))
+            self._lifetime.spawn(self._load_run(run, keep))
             return
         pages = cast("list[PageNumber]", list(run.pages))
         group = group_of(pages[0], self._pages_per_group)
         try:
             self._begin_fetch(group, self._as_stored(group, pages), partial(self._on_fetched, run, keep))
         except Exception:  # the task hits the same error and reports it; otherwise the run would never arrive
-            self._lifetime.spawn(self._bring_run(run, keep))
+            self._lifetime.spawn(self._load_run(run, keep))
 
     def _on_fetched(self, run: CachedRun, keep: bool, answer: Versions | VolumeError) -> None:
         if self._lifetime.ended.done():
             self._finish_run(run, None)
         elif isinstance(answer, VolumeError):
-            self._lifetime.spawn(self._bring_run(run, keep))
+            self._lifetime.spawn(self._load_run(run, keep))
         else:
             if self.local and keep:
                 self.local.keep(run.pages, answer.data, run.stale)
             self._finish_run(run, answer)
 
-    async def _bring_run(self, run: CachedRun, keep: bool) -> None:
+    async def _load_run(self, run: CachedRun, keep: bool) -> None:
         pages = cast(Sequence[PageNumber], run.pages)
         group, changed = group_of(pages[0], self._pages_per_group), (lambda: run.stale) if keep else None
         try:
@@ -144,14 +144,14 @@ class ReadBatcher:
         if (waiters := run.waiters) is None:
             return
         run.waiters = None
-        del self._coming_runs[run]
+        del self._runs_in_flight[run]
         self.cache.run_arrived(run, versions)
         for call in waiters:
             call()
         self.cache.trim()
 
-    def _give_up_runs(self, _ended: object) -> None:
-        for run in list(self._coming_runs):
+    def _fail_runs(self, _ended: object) -> None:
+        for run in list(self._runs_in_flight):
             self._finish_run(run, None)
 
     # Arbitrary pages
@@ -176,27 +176,29 @@ class ReadBatcher:
         """Return the requests that fetch these pages. Pages that are not in flight yet are added to a request."""
         requests: dict[_Request, None] = {}
         for page in pages:
-            request = self._coming.get(page)
+            request = self._in_flight.get(page)
             if request is None:
-                request = self._coming[page] = self._request_with_room(group_of(page, self._pages_per_group))
+                request = self._in_flight[page] = self._request_with_room(
+                    group_of(page, self._pages_per_group)
+                )
                 request.pages.append(page)
             requests[request] = None
         return list(requests)
 
     def _request_with_room(self, group: GroupId) -> _Request:
-        request = self._gathering.get(group)
+        request = self._open_requests.get(group)
         if request is None or len(request.pages) >= READ_PAGES_MAX:
             loop = asyncio.get_running_loop()
-            request = self._gathering[group] = _Request(group, loop.create_future())
+            request = self._open_requests[group] = _Request(group, loop.create_future())
             loop.call_soon(self._send, request)
         return request
 
     def _send(self, request: _Request) -> None:
-        if self._gathering.get(request.group) is request:
-            del self._gathering[request.group]
-        self._lifetime.spawn(self._bring(request))
+        if self._open_requests.get(request.group) is request:
+            del self._open_requests[request.group]
+        self._lifetime.spawn(self._load_request(request))
 
-    async def _bring(self, request: _Request) -> None:
+    async def _load_request(self, request: _Request) -> None:
         pages = sorted(request.pages)
         self.cache.hold(pages)
         try:
@@ -210,7 +212,7 @@ class ReadBatcher:
             self.cache.release(pages)
             self.cache.trim()
             for page in pages:
-                del self._coming[page]
+                del self._in_flight[page]
             request.done.set_result(None)
 
     # Shared by both

@@ -15,8 +15,8 @@ from volume_client.writing.node_client import NodeClient
 
 _SLOW_QUEUE_BYTES: Final = 6 * MIB
 _BYTES_PER_S_MIN: Final = 20 * MIB
-_SAVED_S_MAX: Final = 1.0
-_LOOK_S: Final = 0.005
+_CREDIT_S_MAX: Final = 1.0
+_POLL_S: Final = 0.005
 
 
 class BulkThrottle:
@@ -25,21 +25,21 @@ class BulkThrottle:
     def __init__(self, nodes: Mapping[str, NodeClient], clock: Clock) -> None:
         self._nodes = nodes
         self._clock = clock
-        self._saved_s = _SAVED_S_MAX
+        self._credit_s = _CREDIT_S_MAX
         self._bytes_before = 0
 
-    async def give_way(self, bytes_written: int) -> None:
+    async def throttle(self, bytes_written: int) -> None:
         """Wait for slow nodes, for at most the accumulated credit. Call this between the batches of a bulk write.
 
         `bytes_written` is the total log that the volume has written so far.
         """
         earned_s = (bytes_written - self._bytes_before) / _BYTES_PER_S_MIN
         self._bytes_before = bytes_written
-        self._saved_s = min(self._saved_s + earned_s, _SAVED_S_MAX)
+        self._credit_s = min(self._credit_s + earned_s, _CREDIT_S_MAX)
         began_s = self._clock.monotonic()
-        while self._is_a_node_slow() and self._clock.monotonic() < began_s + self._saved_s:
-            await asyncio.sleep(_LOOK_S)
-        self._saved_s = max(0.0, self._saved_s - (self._clock.monotonic() - began_s))
+        while self._is_a_node_slow() and self._clock.monotonic() < began_s + self._credit_s:
+            await asyncio.sleep(_POLL_S)
+        self._credit_s = max(0.0, self._credit_s - (self._clock.monotonic() - began_s))
 
     def _is_a_node_slow(self) -> bool:
         return any(node.connected and node.queued_bytes > _SLOW_QUEUE_BYTES for node in self._nodes.values())

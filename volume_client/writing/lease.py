@@ -17,8 +17,8 @@ from volume.quorum_set import QuorumSet
 class Lease:
     """The expiry of the writer's lease, computed from the confirmations of storage nodes and the control plane."""
 
-    def __init__(self, on_longer: Callable[[], None] = lambda: None) -> None:
-        self._on_longer = on_longer
+    def __init__(self, on_extended: Callable[[], None] = lambda: None) -> None:
+        self._on_extended = on_extended
         self._confirmed_us: dict[str, Lsn] = {}
         self._granted_s = 0.0
         self.until_s = 0.0
@@ -43,4 +43,4 @@ class Lease:
     def _end_at(self, until_s: float) -> None:
         before_s, self.until_s = self.until_s, until_s
         if until_s > before_s:
-            self._on_longer()
+            self._on_extended()

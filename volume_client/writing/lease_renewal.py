@@ -6,7 +6,7 @@ from collections.abc import Callable
 from runtime.clock import Clock
 from volume.errors import StaleEpoch, VolumeError
 from volume.ids import Epoch
-from volume.limits import BUSY_HEARTBEAT_S, CALL_TIMEOUT_S, HEARTBEAT_S, LEASE_S, STANDSTILL_S
+from volume.limits import BUSY_HEARTBEAT_S, CALL_TIMEOUT_S, HEARTBEAT_S, LEASE_S, STALL_TOLERANCE_S
 from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.lifetime import Lifetime
 from volume_client.writing.lease import Lease
@@ -24,8 +24,8 @@ class LeaseRenewer:
         on_layout: Callable[[VolumeLayout], None],
     ) -> None:
         """`on_layout` is called with each response of the control plane."""
-        self._longer = asyncio.Event()
-        self.lease = Lease(self._longer.set)
+        self._extended = asyncio.Event()
+        self.lease = Lease(self._extended.set)
         self._pause_s = HEARTBEAT_S
         self._on_layout = on_layout
         self._epoch = epoch
@@ -46,13 +46,13 @@ class LeaseRenewer:
     def wanted(self) -> tuple[int, int]:
         """Return the lease that a heartbeat requests now: its duration in milliseconds, and its expiry in microseconds
         of our clock."""
-        length_ms = int(1000 * min(LEASE_S, self._pause_s + STANDSTILL_S))
+        length_ms = int(1000 * min(LEASE_S, self._pause_s + STALL_TOLERANCE_S))
         return length_ms, int(1e6 * self._clock.monotonic()) + 1000 * length_ms
 
     async def until_beyond(self, known_s: float) -> None:
         while self.lease.until_s <= known_s:
-            self._longer.clear()
-            await self._longer.wait()
+            self._extended.clear()
+            await self._extended.wait()
 
     def renew_if_short(self) -> None:
         """Ask the control plane if storage alone is not extending the lease. Call this at each heartbeat."""

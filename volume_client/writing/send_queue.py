@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from volume.frame import portions
+from volume.frame import split_by_size
 from volume.ids import GroupId, Lsn
 from volume.limits import APPEND_MESSAGE_BYTES_MAX, MIB
 from volume_client.writing.frames import Frame
@@ -35,7 +35,7 @@ def batches_of(frames: Sequence[Frame]) -> Iterable[Batch]:
     """Split the frames into batches that each fit into one message."""
     if len(frames) == 1:
         return [Batch(frames)]
-    return map(Batch, portions(frames, APPEND_MESSAGE_BYTES_MAX, lambda frame: len(frame.data)))
+    return map(Batch, split_by_size(frames, APPEND_MESSAGE_BYTES_MAX, lambda frame: len(frame.data)))
 
 
 class SendQueue:

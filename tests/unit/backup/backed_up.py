@@ -145,7 +145,7 @@ class BackedUp:
             )
             if own:
                 search = PageSearch(own, restore_plan.mark.lsn, restore_plan.timeline)
-                search.look_in([await self._reader(layer) for layer in wanted.layers])
+                search.search_in([await self._reader(layer) for layer in wanted.layers])
                 pages |= {
                     number: found for number, (_, found) in zip(own, search.packed().unpack(own), strict=True)
                 }

@@ -12,7 +12,7 @@ from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory
 from proto.control_pb2 import DeleteClusterRequest
-from runtime.rpc.calls import answering
+from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.transport import Handlers
@@ -48,7 +48,7 @@ async def control_port(folder, *, is_older=False):
 
     handlers = {CONTROL.method(DeleteClusterRequest): delete}
     if is_older:  # it knows no deployment ID
-        server = StreamServer({"/sixfold.runtime.Streams/Calls": answering(handlers)})
+        server = StreamServer({"/sixfold.runtime.Streams/Calls": calls_handler(handlers)})
         await server.start("127.0.0.1", spec.base_port + 10)
     else:
         transport = SocketTransport(deployment=folder.deployment_id())

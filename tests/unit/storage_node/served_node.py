@@ -64,7 +64,7 @@ class Wired:
     async def join(self, words: str, group: GroupId = GROUP) -> QuorumSet:
         """The next membership of the group."""
         segment = self.node.host.segment(VOLUME, group)
-        members = quorum_set(words, segment.place.membership.epoch + 1)
+        members = quorum_set(words, segment.group_slot.membership.epoch + 1)
         await self.node.host.join(segment, members, NO_EPOCH)
         return members
 

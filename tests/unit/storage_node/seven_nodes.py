@@ -77,7 +77,7 @@ class Seven:
         frames = [framed([self.log.write(page)]) for page in pages]
         for name in to:
             node = self.nodes[name]
-            await node.host.settle(await node.append(VOLUME, _ONE, frames, self.log.end, LSN_ZERO))
+            await node.host.sync_segments(await node.append(VOLUME, _ONE, frames, self.log.end, LSN_ZERO))
 
     def segment(self, name: str) -> SegmentStore:
         return self.nodes[name].host.segment(VOLUME, GROUP)

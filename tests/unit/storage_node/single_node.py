@@ -41,7 +41,7 @@ async def hosting_node(disk: SimDisk, log: GroupLog, groups: int = 1) -> Storage
 async def append_pages(node: StorageNode, log: GroupLog, pages: list[int], vdl: int = 0) -> SegmentStore:
     frames = [framed([log.write(page)], log.timeline.epoch) for page in pages]
     (segment,) = await node.append(VOLUME, log.timeline.epoch, frames, Lsn(vdl), Lsn(vdl))
-    await node.host.settle([segment])
+    await node.host.sync_segments([segment])
     return segment
 
 

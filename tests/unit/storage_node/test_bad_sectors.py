@@ -46,7 +46,7 @@ def test_a_bad_sector_can_be_repaired_after_any_operation_that_meets_it(
             with pytest.raises(CorruptPage), segment.detecting_corruption():
                 read(segment, 1, log.end, LSN_ZERO)
         assert segment.failed is not None
-        assert segment.condition.health is SegmentHealth.DAMAGED, segment.failed
+        assert segment.condition.health is SegmentHealth.CORRUPT, segment.failed
 
     with_node(work)
 

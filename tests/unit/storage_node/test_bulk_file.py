@@ -53,7 +53,7 @@ class LoadedNode:
         records = [self.log.write(page) for page in pages]
         records = [each if each.page_prev_lsn else each._replace(flags=FLAG_WHOLE_PAGE) for each in records]
         self.node.host.append(self.segment, *framed(records))
-        await self.node.host.settle([self.segment])
+        await self.node.host.sync_segments([self.segment])
 
     async def flush(self) -> None:
         await self.node.flusher.flush(self.segment)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from storage_node.compactor import rest_after
+from storage_node.compactor import sleep_after
 from storage_node.node import StorageNode
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog
@@ -26,7 +26,7 @@ from tests.unit.storage_node.single_node import append_pages, with_node
 def test_after_a_millisecond_of_work_it_rests(
     why: str, log_came: bool, pages_read: int, is_behind: bool, rest_ms: int
 ) -> None:
-    rest_s = rest_after(0.001, log_came=log_came, pages_read=pages_read, is_behind=is_behind)
+    rest_s = sleep_after(0.001, log_came=log_came, pages_read=pages_read, is_behind=is_behind)
     assert rest_s == pytest.approx(rest_ms / 1000)
 
 

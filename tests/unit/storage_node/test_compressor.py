@@ -10,7 +10,7 @@ from clients.storage import StorageClient
 from control_plane.backup.nodes import chunks_of
 from proto import storage_pb2 as pb
 from storage_node import bulk_file, compactor, compressor, segment_reads
-from storage_node.cold_chunks import Holder
+from storage_node.cold_chunks import LayerHolder
 from storage_node.layers import native_search
 from storage_node.layers.compressed_file import COMPRESSED_FORMAT
 from storage_node.layers.layer_file import LAYER_FORMAT, LOG_FORMAT
@@ -38,7 +38,7 @@ async def _compress(node: StorageNode) -> None:
 
 def _cold(segment: SegmentStore) -> list[float]:
     """The cold share of each layer, oldest first."""
-    return [Holder(segment, info).cold_share for info in reversed(segment.layers.layers)]
+    return [LayerHolder(segment, info).cold_share for info in reversed(segment.layers.layers)]
 
 
 async def _with_history(source: Branch) -> None:
@@ -141,7 +141,7 @@ def test_damage_is_not_hidden_under_a_new_checksum() -> None:
         layers = source.segment.layers
         disk.flip_bit(layers.folder.path(layers.layers[-1].name), 40)
         await _compress(source.node)
-        assert source.segment.condition.health is SegmentHealth.DAMAGED
+        assert source.segment.condition.health is SegmentHealth.CORRUPT
         assert not _cold(source.segment)[0]
 
     with_source(work)
@@ -190,7 +190,7 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
         new = old | await load(range(41, 81))
         original = await backed_up()
         await asyncio.sleep(10)
-        oldest = Holder(segment, segment.layers.layers[-1])
+        oldest = LayerHolder(segment, segment.layers.layers[-1])
         assert 0.3 < oldest.cold_share < 0.5 and oldest.info.size_bytes < 0.93 * len(original[-1])
         check(new, volume.vdl)
         assert oldest.compressed.expanded_bytes == 0, "live pages are not compressed"

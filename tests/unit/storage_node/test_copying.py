@@ -84,11 +84,13 @@ def test_members_hear_of_newer_members_from_each_other() -> None:
     async def work(seven: Seven) -> None:
         await seven.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), FILLING)
         await seven.tell(FILLING, to="a")
-        await seven.until(lambda: all(seven.segment(name).place.membership == FILLING for name in "abcdefg"))
+        await seven.until(
+            lambda: all(seven.segment(name).group_slot.membership == FILLING for name in "abcdefg")
+        )
         done = quorum_set("a b c d e g", epoch=3)
         await seven.tell(done, to="b")
-        await seven.until(lambda: all(seven.segment(name).place.membership == done for name in "abcdeg"))
-        await seven.until(lambda: seven.segment("f").place.removed)
+        await seven.until(lambda: all(seven.segment(name).group_slot.membership == done for name in "abcdeg"))
+        await seven.until(lambda: seven.segment("f").group_slot.removed)
         assert seven.segment("g").state == "ok"
 
     with_seven(work)
@@ -126,7 +128,7 @@ def test_a_peer_is_not_silent_because_a_segment_was_dropped_before_it_answered()
         await asyncio.sleep(0.06)
         await node.drop_segment(VOLUME, GROUP, 2)
         await asyncio.wait_for(asking, 1)
-        assert not node.gossip._silent
+        assert not node.gossip._unresponsive
 
     with_seven(work)
 
@@ -183,7 +185,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
         monkeypatch.setattr(host, "local_layers", lambda: {new.identity: (fork.folder, new.name)})
         copier = Copier(host, seven.nodes["g"].gossip._transport)
         segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), FILLING)
-        source = next(peer for peer in segment.place.peers if peer.node == "a")
+        source = next(peer for peer in segment.group_slot.peers if peer.node == "a")
         assert await copier.copy(source, segment)
         assert {info.identity for info in segment.layers.layers} == {new.identity, old.identity}
 
@@ -199,25 +201,25 @@ def test_portions_go_to_disk_while_more_comes_and_an_error_is_told(monkeypatch: 
         durable: list[int] = []
         disk.on_durable = lambda _path, data: durable.append(len(data))
         file = disk.open("x", create=True)
-        portions = copying._Portions(file)
+        syncer = copying._IncrementalSync(file)
         for _ in range(3):
             file.append(bytes(50))
-            await portions.sync_if_due(served=False)
+            await syncer.sync_if_due(served=False)
         assert durable == [], "nobody has waited"
         file.append(bytes(50))
-        await portions.sync_if_due(served=False)
+        await syncer.sync_if_due(served=False)
         assert sum(durable) >= 100, "one at a time"
-        await portions.settle()
+        await syncer.wait_for_sync()
         assert sum(durable) == 200
         file.append(bytes(10))
-        await portions.sync_if_due(served=True)
+        await syncer.sync_if_due(served=True)
         assert sum(durable) == 210
         file.append(bytes(100))
-        await portions.sync_if_due(served=False)
+        await syncer.sync_if_due(served=False)
         disk.faults.broken = True
         with pytest.raises(OSError, match="simulated I/O error"):
-            await portions.settle()
-        await portions.settle()
+            await syncer.wait_for_sync()
+        await syncer.wait_for_sync()
 
     run(work())
 
@@ -231,14 +233,14 @@ def test_a_copy_that_is_cancelled_closes_no_file_that_is_being_synced(
         disk = SimDisk(random.Random(1))
         disk.faults.slow_factor = 1000.0
         file = disk.open("x", create=True)
-        portions = copying._Portions(file)
+        syncer = copying._IncrementalSync(file)
 
         async def copy() -> None:
             try:
                 file.append(bytes(100))
-                await portions.sync_if_due(served=True)
+                await syncer.sync_if_due(served=True)
             finally:
-                await portions.settle()
+                await syncer.wait_for_sync()
 
         copies = asyncio.create_task(copy())
         await asyncio.sleep(0.001)

@@ -39,7 +39,7 @@ def test_layers_copied_for_a_segment_that_cannot_take_them_any_more_are_removed(
         await peer.flush()
         copied = await copy_layers(peer, disk, ours)
         if meanwhile == "damaged":
-            ours.fail("a read met a flipped bit", SegmentHealth.DAMAGED)
+            ours.fail("a read met a flipped bit", SegmentHealth.CORRUPT)
         else:
             await ours.join(quorum_set("s7 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         with pytest.raises(VolumeError):
@@ -66,7 +66,7 @@ async def test_a_copy_that_comes_to_nothing_keeps_no_file_open(tmp_path: Path) -
     layers = seven.segment("a").layers
     seven.disks["a"]._names[f"segments/7-0/{layers.layers[0].name}"].data[40] ^= 1
     segment = SegmentStore(cast(Any, RealDisk(tmp_path)), "g", VOLUME, SegmentId(GROUP, 5), FILLING)
-    source = next(peer for peer in segment.place.peers if peer.node == "a")
+    source = next(peer for peer in segment.group_slot.peers if peer.node == "a")
     for _ in range(3):
         with pytest.raises(CorruptPage):
             await seven.nodes["g"].gossip.copier.copy(source, segment)
@@ -98,7 +98,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
         appends = []
 
         async def append(frames: list[tuple[FrameHeader, bytes]]) -> None:
-            await node.host.settle(await node.append(VOLUME, Epoch(1), frames, LSN_ZERO, LSN_ZERO))
+            await node.host.sync_segments(await node.append(VOLUME, Epoch(1), frames, LSN_ZERO, LSN_ZERO))
 
         for _ in range(60):
             frame = seal_frame(VOLUME, _OTHER, Epoch(1), [encode_record(log.write(1))], LSN_ZERO)
@@ -125,7 +125,7 @@ def test_two_copies_at_a_time_share_the_room_that_there_is(monkeypatch: pytest.M
             SegmentStore(SimDisk(random.Random(1)), "g", VOLUME, SegmentId(GROUP, 5), FILLING)
             for _ in range(2)
         ]
-        source = next(peer for peer in stores[0].place.peers if peer.node == "a")
+        source = next(peer for peer in stores[0].group_slot.peers if peer.node == "a")
         listed = await copier._list(source, stores[0], LSN_ZERO)
         copies = (copier._copy_all(source, each, listed) for each in stores)
         found = await asyncio.gather(*copies, return_exceptions=True)

@@ -25,7 +25,7 @@ def test_a_segment_flushes_when_its_writer_rests() -> None:
 
 
 def test_an_idle_node_flushes_many_empty_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("storage_node.flusher._REST_FLUSH_RECORDS", 100)
+    monkeypatch.setattr("storage_node.flusher._IDLE_FLUSH_RECORDS", 100)
 
     async def scene(world: World) -> None:
         volume, flusher = await world.open("w1"), world.nodes["a"].flusher

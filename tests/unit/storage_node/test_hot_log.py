@@ -319,11 +319,11 @@ def test_a_quick_disk_is_synced_on_the_spot(tmp_path: Path, monkeypatch: pytest.
     async def main() -> None:
         log = HotLog(RealDisk(tmp_path), "node")
         _append(log, frames[:1])
-        assert not log.sync_at_once(), "the file's name has to be made durable first"
+        assert not log.sync_inline(), "the file's name has to be made durable first"
         await log.synced()
         _append(log, frames[1:])
-        assert log.sync_at_once()
-        assert log.sync_at_once(), "nothing is left to sync"
+        assert log.sync_inline()
+        assert log.sync_inline(), "nothing is left to sync"
         assert log.syncs == 2
         log.close()
 

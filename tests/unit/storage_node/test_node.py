@@ -148,7 +148,7 @@ def test_log_of_a_segment_that_is_not_here_is_not_taken_and_the_others_are(
             own = framed(log.records)
             assert await node.append(VOLUME, EPOCH_ONE, [foreign, own], LSN_ZERO, LSN_ZERO) == [segment]
             assert segment.chain.durable_scl == 0
-            await node.host.settle([segment])
+            await node.host.sync_segments([segment])
             assert segment.chain.durable_scl == 1
 
     with_node(work)
@@ -190,10 +190,10 @@ def test_creating_a_segment_again_changes_nothing_and_a_newer_membership_does() 
         await append_pages(node, log, [1])
         segment, id = node.host.segment(VOLUME, GROUP), SegmentId(GROUP, 0)
         await node.create_segment(VOLUME, id, quorum_set("n b c d e g"))
-        assert (node.host.segment(VOLUME, GROUP), segment.place.membership) == (segment, MEMBERSHIP)
+        assert (node.host.segment(VOLUME, GROUP), segment.group_slot.membership) == (segment, MEMBERSHIP)
         newer = quorum_set("n b c d e f+g", epoch=2)
         await node.create_segment(VOLUME, id, newer)
-        assert (node.host.segment(VOLUME, GROUP), segment.place.membership, segment.chain.scl) == (
+        assert (node.host.segment(VOLUME, GROUP), segment.group_slot.membership, segment.chain.scl) == (
             segment,
             newer,
             1,
@@ -212,7 +212,7 @@ def test_a_segment_is_created_to_stay() -> None:
         again = new_node(disk.durable_copy())
         await again.open()
         segment = again.host.segment(VOLUME, GroupId(1))
-        assert (segment.id, segment.place.membership, segment.state) == (
+        assert (segment.id, segment.group_slot.membership, segment.state) == (
             SegmentId(GroupId(1), 5),
             membership,
             "filling",
@@ -288,7 +288,7 @@ def test_a_segment_dropped_while_a_peer_copies_it_leaves_nothing_and_its_names_m
         await new.promise(EPOCH_ONE)
         await new.install(log.timeline, LSN_ZERO)
         for record in log.records:
-            await node.host.settle(
+            await node.host.sync_segments(
                 await node.append(VOLUME, EPOCH_ONE, [framed([record])], LSN_ZERO, LSN_ZERO)
             )
         await new.flush()
@@ -366,10 +366,10 @@ def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: i
 def test_a_segment_that_can_be_repaired_is_not_made_anew() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
-        segment.fail("a bit flipped", SegmentHealth.DAMAGED)
+        segment.fail("a bit flipped", SegmentHealth.CORRUPT)
         await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("n b c d e f", epoch=2))
         assert node.host.segment(VOLUME, GROUP) is segment
-        assert segment.place.membership.epoch == 2
+        assert segment.group_slot.membership.epoch == 2
 
     with_node(work)
 
@@ -377,9 +377,9 @@ def test_a_segment_that_can_be_repaired_is_not_made_anew() -> None:
 def test_a_segment_that_can_be_repaired_still_can_when_its_flush_is_refused() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
-        segment.fail("a bit flipped", SegmentHealth.DAMAGED)
+        segment.fail("a bit flipped", SegmentHealth.CORRUPT)
         await node.flusher.flush(segment)
-        assert (segment.failed, segment.condition.health) == ("a bit flipped", SegmentHealth.DAMAGED)
+        assert (segment.failed, segment.condition.health) == ("a bit flipped", SegmentHealth.CORRUPT)
 
     with_node(work)
 
@@ -425,7 +425,7 @@ def test_work_that_was_under_way_writes_nothing_for_a_segment_that_was_dropped(
                     await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))
         opened = new_node(disk.durable_copy())
         await opened.open()
-        assert [segment.place.membership.epoch for segment in opened.host.segments.values()] == (
+        assert [segment.group_slot.membership.epoch for segment in opened.host.segments.values()] == (
             [3] if again else []
         )
 
@@ -439,12 +439,12 @@ def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
         for page in range(1, 5):
             segment = await append_pages(node, log, [page], vdl=page)
             await segment.flush()
-        assert segment.worth_doing() is not None
+        assert segment.next_compaction() is not None
 
         async def take_over(segment: SegmentStore) -> None:
             assert await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))
 
-        monkeypatch.setattr(node.compactor, "_give_way", take_over)
+        monkeypatch.setattr(node.compactor, "_sleep", take_over)
         await node.compactor.compact(segment)
         assert segment.failed is None
         assert segment.layers.layers == ()
@@ -469,13 +469,13 @@ def test_an_image_that_cannot_be_finished_leaves_no_file(how: str, monkeypatch: 
             if how == "cancelled":
                 raise asyncio.CancelledError
 
-        monkeypatch.setattr(node.compactor, "_give_way", meanwhile)
+        monkeypatch.setattr(node.compactor, "_sleep", meanwhile)
         await asyncio.gather(
             node.host.guard(segment, node.compactor.compact(segment)), return_exceptions=True
         )
         assert disk.list("segments/7-0") == layers
-        expected = {"full": SegmentHealth.FULL, "damaged": SegmentHealth.DAMAGED}.get(
-            how, SegmentHealth.SOUND
+        expected = {"full": SegmentHealth.FULL, "damaged": SegmentHealth.CORRUPT}.get(
+            how, SegmentHealth.HEALTHY
         )
         assert segment.condition.health is expected
 
@@ -571,7 +571,7 @@ def test_the_hot_log_of_a_dropped_segment_is_removed(
 ) -> None:
     """If another segment has frames in the same files, they are removed once the node is idle."""
     monkeypatch.setattr(hot_log, "_FILE_BYTES", 500)
-    monkeypatch.setattr(flusher, "_REST_SURPLUS_BYTES", 1000)
+    monkeypatch.setattr(flusher, "_IDLE_SURPLUS_BYTES", 1000)
 
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         other, other_log = node.host.segment(VOLUME, GroupId(1)), GroupLog()
@@ -581,14 +581,14 @@ def test_the_hot_log_of_a_dropped_segment_is_removed(
                 frame = seal_frame(
                     VOLUME, GroupId(1), EPOCH_ONE, [encode_record(other_log.write(1))], LSN_ZERO
                 )
-                await node.host.settle(
+                await node.host.sync_segments(
                     await node.append(VOLUME, EPOCH_ONE, [(read_header(frame), frame)], 0, 0)
                 )
         await node.drop_segment(VOLUME, GROUP, 2)
         assert (len(disk.list("hot")) > 1) == is_shared
         await node.flusher.flush_what_is_due()
         assert other.flushed_lsn == 0
-        await asyncio.sleep(segment_host._REST_AFTER_S + 1)
+        await asyncio.sleep(segment_host._IDLE_AFTER_S + 1)
         await node.flusher.flush_what_is_due()
         assert (len(disk.list("hot")), other.flushed_lsn) == (1, other_log.end)
 
@@ -612,7 +612,7 @@ def test_a_full_disk_met_in_the_background_fails_its_segment() -> None:
 def test_a_node_whose_memory_is_full_makes_the_writer_wait_and_then_says_so(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(flusher, "_LOOK_EVERY_BYTES", 1)
+    monkeypatch.setattr(flusher, "_CHECK_EVERY_BYTES", 1)
     monkeypatch.setattr(flusher, "HOT_BYTES_MAX", 100)
 
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:

@@ -102,7 +102,7 @@ async def test_log_scrub_and_compaction_do_not_need_the_backup(group: RestoredGr
     group.objects.faults.refused = 1.0
     for _ in range(5):
         frames = [framed([group.log.write(page)], 2) for page in (1, 31)]
-        await group.a.host.settle(
+        await group.a.host.sync_segments(
             await group.a.append(VOLUME, Epoch(2), frames, group.log.end, group.log.end)
         )
         await group.a.flusher.flush(group.segment("a"))

@@ -73,7 +73,7 @@ class Six:
     async def append(self, *pages: int) -> None:
         frames = [framed([self.log.write(page)]) for page in pages]
         for node in self.nodes.values():
-            await node.host.settle(await node.append(VOLUME, _ONE, frames, self.log.end, LSN_ZERO))
+            await node.host.sync_segments(await node.append(VOLUME, _ONE, frames, self.log.end, LSN_ZERO))
 
     async def fill(self) -> None:
         """Two layers, and more in memory."""
@@ -200,10 +200,10 @@ def test_a_new_manifest_still_names_damaged_layers() -> None:
         for name in _NAMES[1:]:
             six.network.kill(name)
         await six.restart("s1")
-        assert six.segment("s1").condition.health is SegmentHealth.DAMAGED
+        assert six.segment("s1").condition.health is SegmentHealth.CORRUPT
         await six.segment("s1").join(QuorumSet(2, _MEMBERS), _ONE)
         await six.restart("s1")
-        assert six.segment("s1").condition.health is SegmentHealth.DAMAGED, (
+        assert six.segment("s1").condition.health is SegmentHealth.CORRUPT, (
             "it does not take what is left of it for all of it"
         )
 
@@ -338,9 +338,9 @@ class TickingClock:
     ("why", "slow", "served", "factor"),
     [
         ("somebody waits, and no client", False, False, 0),
-        ("clients are served", False, True, scrub._REST_FACTOR),
-        ("the daily one", True, False, scrub._SLOW_REST_FACTOR),
-        ("the daily one, and clients", True, True, scrub._SLOW_REST_FACTOR),
+        ("clients are served", False, True, scrub._SLEEP_FACTOR),
+        ("the daily one", True, False, scrub._SLOW_SLEEP_FACTOR),
+        ("the daily one, and clients", True, True, scrub._SLOW_SLEEP_FACTOR),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

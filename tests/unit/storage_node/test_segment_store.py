@@ -55,7 +55,7 @@ def _says(store: SegmentStore) -> tuple[object, ...]:
     """What a manifest must bring back."""
     chain = store.chain
     return (
-        (store.volume, store.id, store.place.node, store.place.membership, store.flushed_lsn),
+        (store.volume, store.id, store.group_slot.node, store.group_slot.membership, store.flushed_lsn),
         (chain.promised, chain.timeline, chain.known_vdl, chain.scl),
         (store.layers.layers, store.layers.retained_from, store.state),
     )
@@ -226,7 +226,7 @@ def test_a_change_is_durable_when_answered_even_if_its_first_caller_was_cancelle
         await ask()
         left = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
         assert (left.chain.promised, left.chain.timeline) == (store.chain.promised, store.chain.timeline)
-        assert left.place.membership == store.place.membership
+        assert left.group_slot.membership == store.group_slot.membership
 
     with_store(work)
 
@@ -289,7 +289,7 @@ class Driven:
     async def _compact(self, floor: int) -> None:
         store = self.store
         store.retention.read_floor = Lsn(floor)
-        if (wanted := store.worth_doing()) is not None:
+        if (wanted := store.next_compaction()) is not None:
             await _carry_out(store, wanted, self.log)
 
     async def _reload(self) -> None:
@@ -452,7 +452,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
             for store in stores:
                 store.offer(*frame)
         acknowledged = ours.chain.scl
-        ours.fail("a bit flipped", SegmentHealth.DAMAGED)
+        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
         if timeline != "same":
             log.truncate(log.end if timeline == "newer" else log.chain[len(log.chain) // 2].lsn)
             await peer.install(log.timeline, LSN_ZERO)
@@ -494,7 +494,7 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
         await peer.flush()
         _synced(ours)
         if mended:
-            ours.fail("a bit flipped", SegmentHealth.DAMAGED)
+            ours.fail("a bit flipped", SegmentHealth.CORRUPT)
         take = layer_changes.repair if mended else layer_changes.adopt
         before, files, frames = _says(ours), other.list(FOLDER), ours.memory.frames
         copied = await copy_layers(peer, disk, ours)
@@ -549,11 +549,11 @@ def test_damage_is_not_repaired_once_the_disk_has_failed_as_well(fault: str) -> 
         await peer.flush()
         flushing = asyncio.create_task(ours.flush())
         await asyncio.sleep(0)
-        ours.fail("a bit flipped", SegmentHealth.DAMAGED)
+        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
         setattr(other.faults, fault, True)
         await asyncio.gather(flushing, return_exceptions=True)
         setattr(other.faults, fault, False)
-        ours.fail("another bit flipped", SegmentHealth.DAMAGED)
+        ours.fail("another bit flipped", SegmentHealth.CORRUPT)
         assert ours.failed is not None
         assert ours.failed.startswith("write ")
         assert ours.condition.health is (SegmentHealth.FULL if fault == "full" else SegmentHealth.FAILED)
@@ -569,7 +569,7 @@ def test_a_segment_that_fails_while_it_is_repaired_stays_failed() -> None:
         ours = await opened_store(other, log)
         peer.offer(*framed([log.write(1)]))
         await peer.flush()
-        ours.fail("a bit flipped", SegmentHealth.DAMAGED)
+        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
         copied = await copy_layers(peer, disk, ours)
         repairing = asyncio.create_task(layer_changes.repair(ours, copied, reach_of(peer)))
         await asyncio.sleep(0)
@@ -689,7 +689,7 @@ def test_a_copied_layer_that_is_missing_is_repaired_under_another_name() -> None
         (info,) = ours.layers.layers
         own_disk.remove(f"{FOLDER}/{info.name}")
         again = await SegmentStore.load(own_disk, NODE, FOLDER)
-        assert again.condition.health is SegmentHealth.DAMAGED
+        assert again.condition.health is SegmentHealth.CORRUPT
         assert await layer_changes.repair(again, await copy_layers(peer, disk, again), reach_of(peer))
         for page in (1, 2):
             assert read(again, page, log.end, log.end) == log.page_at(page, log.end)
@@ -710,7 +710,7 @@ def test_a_repaired_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> N
         peer.chain.known_vdl = peer.retention.read_floor = log.end
         await _compact(peer, log)
         assert [info.kind for info in peer.layers.layers] == ["image"]
-        ours.fail("a bit flipped", SegmentHealth.DAMAGED)
+        ours.fail("a bit flipped", SegmentHealth.CORRUPT)
         layers = await copy_layers(peer, disk, ours)
         assert await layer_changes.repair(ours, layers, reach_of(peer))
         assert (ours.chain.known_vdl, ours.report().runs) == (log.end, [])
@@ -721,7 +721,7 @@ def test_a_repaired_segment_knows_the_vdl_below_which_its_peer_has_no_log() -> N
 
 
 async def _compact(store: SegmentStore, log: GroupLog) -> None:
-    while (wanted := store.worth_doing()) is not None:
+    while (wanted := store.next_compaction()) is not None:
         await _carry_out(store, wanted, log)
 
 
@@ -764,11 +764,11 @@ def test_a_newer_membership_is_durable_when_it_is_told_and_an_older_one_is_refus
         newer = quorum_set("s1 s2 s3 s4 s5 s7", epoch=5)
         assert await store.join(newer, Epoch(0))
         loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
-        assert (loaded.place.membership, store.place.membership) == (newer, newer)
+        assert (loaded.group_slot.membership, store.group_slot.membership) == (newer, newer)
         with pytest.raises(StaleMembership, match="in membership epoch 4: it is 5"):
             await store.join(quorum_set("s1 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         assert not await store.join(newer, Epoch(0)), "known already"
-        assert store.place.membership == newer
+        assert store.group_slot.membership == newer
 
     with_store(work)
 
@@ -800,10 +800,10 @@ def test_a_disk_that_cannot_ends_the_segment_when_it_joins() -> None:
 def test_a_caller_with_an_older_membership_is_refused(epoch: int, known: bool) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         if known:
-            store.place.check_epoch(epoch)
+            store.group_slot.check_epoch(epoch)
         else:
             with pytest.raises(StaleMembership, match=f"in membership epoch {epoch}: it is 3 now"):
-                store.place.check_epoch(epoch)
+                store.group_slot.check_epoch(epoch)
 
     with_store(work)
 
@@ -825,13 +825,13 @@ def test_a_caller_with_an_older_membership_is_refused(epoch: int, known: bool) -
 def test_the_membership_says_what_a_segment_is(why: str, words: str, state: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         await store.join(quorum_set(words, epoch=4), Epoch(0))
-        assert (store.state, store.place.filling, store.place.removed) == (
+        assert (store.state, store.group_slot.filling, store.group_slot.removed) == (
             state,
             state == "filling",
             state == "removed",
         )
-        assert [peer.node for peer in store.place.peers] == [
-            m.node for m in store.place.membership.members if m.node != "s1"
+        assert [peer.node for peer in store.group_slot.peers] == [
+            m.node for m in store.group_slot.membership.members if m.node != "s1"
         ]
 
     with_store(work)

@@ -134,7 +134,7 @@ def test_log_sent_with_a_stale_membership_is_not_acknowledged() -> None:
         assert [_acknowledged(await writer.hear()) for _ in range(2)] == [{0: 0}, {0: 1}]
         await writer.tell(pages=(1,))
         await asyncio.sleep(0.5)  # it is being synced
-        wired.segment.place = GroupMembership("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
+        wired.segment.group_slot = GroupMembership("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
         reply = await writer.hear()
         assert (_acknowledged(reply), [newer.epoch for newer in reply.newer]) == ({}, [2])
 
@@ -379,7 +379,7 @@ def test_a_promise_is_not_told_when_the_members_changed_meanwhile() -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         asking = asyncio.create_task(wired.ask("Promise", _promise))
         await asyncio.sleep(0.5)
-        wired.segment.place = GroupMembership("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
+        wired.segment.group_slot = GroupMembership("n", wired.segment.id, quorum_set("n b c d e f+g", 2))
         with pytest.raises(StaleMembership):
             await asking
 
@@ -478,7 +478,7 @@ def test_a_segment_that_is_told_its_members_says_where_it_stands() -> None:
             reply = pb.SetMembershipReply.FromString(data)
             assert (reply.scl, reply.timeline_epoch, reply.promised, reply.membership_epoch) == (1, 1, 3, 4)
         loaded = await SegmentStore.load(wired.disk.durable_copy(), "n", "segments/7-0")
-        assert (loaded.place.membership, loaded.chain.promised) == (quorum_set("n b c d e f+g", 4), 3)
+        assert (loaded.group_slot.membership, loaded.chain.promised) == (quorum_set("n b c d e f+g", 4), 3)
 
     _wired(work)
 
@@ -503,7 +503,7 @@ def test_a_membership_is_refused(
         before = await wired.join("n b c d e f+g")
         with pytest.raises(refused):
             await wired.ask("SetMembership", request_)
-        assert wired.segment.place.membership == before
+        assert wired.segment.group_slot.membership == before
 
     _wired(work)
 
@@ -527,7 +527,7 @@ def test_a_removed_member_is_told_and_then_drops_its_segment() -> None:
                 "DropSegment", pb.DropSegmentRequest(volume=VOLUME, group=GROUP, membership_epoch=1)
             )
         await wired.ask("SetMembership", _set_membership("g b c d e f", 2))
-        assert wired.segment.place.removed
+        assert wired.segment.group_slot.removed
         with pytest.raises(UnknownSegment):
             await wired.ask(
                 "Promise", pb.PromiseRequest(volume=VOLUME, group=GROUP, epoch=2, membership_epoch=2)
@@ -550,7 +550,7 @@ def test_only_a_member_is_created() -> None:
                 await wired.ask("CreateSegment", wrong)
         await wired.ask("CreateSegment", request)
         created = wired.node.host.segment(VOLUME, GroupId(2))
-        assert (created.id, created.state, created.place.membership.epoch) == (
+        assert (created.id, created.state, created.group_slot.membership.epoch) == (
             SegmentId(GroupId(2), 5),
             "filling",
             3,
@@ -603,7 +603,7 @@ def test_a_segment_that_is_removed_tells_its_peers_nothing() -> None:
 def test_a_segment_that_a_writer_sends_its_log_asks_no_peer_for_it() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         def comes() -> bool:
-            return wired.node.host.comes_by_stream(wired.segment)
+            return wired.node.host.is_streaming(wired.segment)
 
         assert not comes()
         await writer.tell(pages=(1,))
@@ -676,7 +676,9 @@ def test_a_node_that_was_away_catches_up_at_once_in_however_many_segments(
                 await node.host.segment(VOLUME, group).promise(EPOCH_ONE)
                 await node.host.segment(VOLUME, group).install(wired.log.timeline, LSN_ZERO)
         frames = [(read_header(frame), frame) for frame in map(_in_group, groups)]
-        await wired.node.host.settle(await wired.node.append(VOLUME, EPOCH_ONE, frames, LSN_ZERO, LSN_ZERO))
+        await wired.node.host.sync_segments(
+            await wired.node.append(VOLUME, EPOCH_ONE, frames, LSN_ZERO, LSN_ZERO)
+        )
         asking = asyncio.create_task(away.gossip._exchange_with("n", "n:1"))
         await asyncio.sleep(0.5)
         assert asking.done()

@@ -77,7 +77,7 @@ class _Story:
             await self._compact()
 
     async def _compact(self) -> None:
-        while (wanted := self._store.worth_doing()) is not None:
+        while (wanted := self._store.next_compaction()) is not None:
             if wanted.kind == "drop":
                 await layer_changes.finish(self._store, wanted, None)
                 continue

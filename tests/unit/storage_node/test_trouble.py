@@ -52,7 +52,7 @@ class _World:
 
     async def append(self) -> None:
         frames = [framed([self.log.write(1)], _ONE)]
-        await self.node.host.settle(await self.node.append(VOLUME, _ONE, frames, Lsn(0), Lsn(0)))
+        await self.node.host.sync_segments(await self.node.append(VOLUME, _ONE, frames, Lsn(0), Lsn(0)))
 
     async def anew(self) -> SegmentStore:
         """As the next process finds it."""
@@ -82,8 +82,8 @@ async def test_a_sync_that_could_not_be_begun_acknowledges_nothing(
     world.node.start()
     with monkeypatch.context() as patched:
         patched.setattr(world.disk._executor, "submit", _no_thread)
-        patched.setattr(world.disk._syncs, "_kernel_can", False)
-        patched.setattr(RealFile, "sync_at_once", lambda self: False)
+        patched.setattr(world.disk._syncs, "_has_aio", False)
+        patched.setattr(RealFile, "sync_inline", lambda self: False)
         await world.append()
     assert world.segment.failed is not None
     told: list[Lsn] = []

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.unit.volume.quorum_model import members, quorum_set
 from volume.ids import LSN_ZERO, Lsn
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM, group_complete_lsn
-from volume.quorum_set import Member, QuorumSet, problem_with
+from volume.quorum_set import Member, QuorumSet, membership_problem
 
 _SLOTS = ("a", "a+A", "+A")
 """What may hold a slot: the one who votes, with its replacement beside it, or the replacement alone."""
@@ -81,7 +81,7 @@ def test_the_lsn_of_a_slot_is_what_all_its_members_have(quorum: QuorumSet, scl: 
 
 @given(quorum_sets())
 def test_what_may_be_is_no_problem(quorum: QuorumSet) -> None:
-    assert problem_with(quorum.members) == ""
+    assert membership_problem(quorum.members) == ""
     assert [voter.slot for voter in quorum.voters] == sorted(
         {m.slot for m in quorum.members if not m.filling}
     )
@@ -105,13 +105,13 @@ def test_what_may_be_is_no_problem(quorum: QuorumSet) -> None:
     ],
 )
 def test_what_is_no_group(words: str, problem: str) -> None:
-    assert problem_with(members(words)) == problem
+    assert membership_problem(members(words)) == problem
     with pytest.raises(AssertionError):
         quorum_set(words)
 
 
 def test_two_that_vote_in_a_slot_are_no_group() -> None:
-    assert problem_with((*members("a b c d e f"), Member(5, "g", "g:1", "az3"))) == (
+    assert membership_problem((*members("a b c d e f"), Member(5, "g", "g:1", "az3"))) == (
         "a slot has two members that vote"
     )
 

@@ -108,7 +108,7 @@ def test_an_opening_that_several_segments_refuse_fails_quietly() -> None:
 
     async def main() -> None:
         with pytest.raises(StaleEpoch):
-            await opening._in_group(GROUP, members_of("a b c d e f"), refuse, 3, 6.0, 0.3)
+            await opening._ask_group(GROUP, members_of("a b c d e f"), refuse, 3, 6.0, 0.3)
         gc.collect()
 
     run(main())

@@ -34,12 +34,12 @@ def test_nodes_rest_beside_an_idle_writer_and_gossip_as_soon_as_log_arrives():
         await world.commit(volume)
         members = [node for node in world.nodes.values() if node.host.segments]
         await asyncio.sleep(60)
-        assert all(node.host.rests for node in members)
+        assert all(node.host.is_idle for node in members)
         for node in members:
-            node.gossip._gained = None
+            node.gossip._made_progress = None
         await world.commit(volume)
         await asyncio.sleep(0.5)
-        assert not any(node.host.rests or node.gossip._gained is None for node in members)
+        assert not any(node.host.is_idle or node.gossip._made_progress is None for node in members)
         await volume.close()
 
     in_world(story)

@@ -9,7 +9,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.unit.volume.quorum_model import quorum_set as members_of
 from tests.unit.volume_client.volume_world import GROUP, World, holds, in_world, members, soon
 from volume.errors import StaleEpoch
-from volume.limits import BUSY_HEARTBEAT_S, HEARTBEAT_S, LEASE_S, STANDSTILL_S
+from volume.limits import BUSY_HEARTBEAT_S, HEARTBEAT_S, LEASE_S, STALL_TOLERANCE_S
 
 
 def test_a_writer_that_is_cut_off_answers_no_more_and_continues_when_it_is_back() -> None:
@@ -114,12 +114,12 @@ def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
             if commits:
                 await world.commit(old)
             left_s.append(old.answers_until_s - SimClock().monotonic())
-        assert min(left_s[50:]) > STANDSTILL_S - 0.05
+        assert min(left_s[50:]) > STALL_TOLERANCE_S - 0.05
         world.cut("w", *"abcdef", "control")
         lost_s = SimClock().monotonic()
         new = await world.open("w2")
         assert not holds(old)
-        assert SimClock().monotonic() - lost_s < STANDSTILL_S + heartbeat_s + 0.05
+        assert SimClock().monotonic() - lost_s < STALL_TOLERANCE_S + heartbeat_s + 0.05
         await old.close()
         await new.close()
 

@@ -319,7 +319,7 @@ def test_an_opening_waits_for_slots(
         return member.node
 
     async def main() -> None:
-        asked = opening._in_group(GROUP, members_of(words), ask, needed, 6.0, 0.3)
+        asked = opening._ask_group(GROUP, members_of(words), ask, needed, 6.0, 0.3)
         if counted is None:
             with pytest.raises(QuorumLost, match="2 of 6 segments of pg0 were ready in time, 3 are needed"):
                 await asked

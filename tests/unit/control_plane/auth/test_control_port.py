@@ -141,8 +141,8 @@ async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_p
     leader, monkeypatch, is_relayed
 ):
     monkeypatch.setattr(pending_connections, "PENDING_MAX", 3)
-    monkeypatch.setattr(pending_connections, "STAY_S_MAX", 600)
-    monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 4)
+    monkeypatch.setattr(pending_connections, "PENDING_S_MAX", 600)
+    monkeypatch.setattr(stream_server, "_AUTHENTICATED_MAX", 4)
     address = await leader.standby("m2") if is_relayed else leader.address
     await leader.port.metadata.change(lambda state: join_rules.add_token(state, "invited", time.time()))
     stay = [await leader.guest(address, token) for token in (leader.jane, "invited.hash")]
@@ -156,7 +156,7 @@ async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_p
 
 
 async def test_an_unauthenticated_client_stays_only_a_short_time(leader, monkeypatch):
-    monkeypatch.setattr(pending_connections, "STAY_S_MAX", 0.2)
+    monkeypatch.setattr(pending_connections, "PENDING_S_MAX", 0.2)
     async with asyncio.timeout(20):
         with suppress(ConnectionError, EOFError):  # on a busy machine, its time is over before the welcome
             await (await leader.guest(leader.address))

@@ -228,9 +228,9 @@ async def test_another_region_is_called_with_its_token(cluster):
 
     found_cluster(cluster.folder / "west", "m1", [])
     west, handlers = Tls.load(cluster.folder / "west"), Handlers({"who": token_of_caller})
-    keeper = AdmissionPolicy()
-    keeper.admits_unauthenticated = True
-    with_tls = await cluster.serve(cluster.transport(west), handlers, keeper=keeper)
+    policy = AdmissionPolicy()
+    policy.admits_unauthenticated = True
+    with_tls = await cluster.serve(cluster.transport(west), handlers, policy=policy)
     region_transport, token = RegionTransport(cluster.metadata), f"secret.{ca_hash(west.authority)}"
     cluster.stack.push_async_callback(region_transport.close)
     with pytest.raises(NotTrusted, match="accepts only TLS"):

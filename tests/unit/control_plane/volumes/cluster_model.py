@@ -583,7 +583,7 @@ class Cluster:
         for group in await self.groups():
             log = self.logs[group.id]
             members = self.members_of(group)
-            assert quorum_set.problem_with(members.members) == ""
+            assert quorum_set.membership_problem(members.members) == ""
             voters = [s for m in members.voters if (s := self.segment(m.node, group.id)) is not None]
             short = [s.node for s in voters if log.counted(s.scl, s.timeline, log.opened) < log.acknowledged]
             assert len(short) < READ_QUORUM, f"pg{group.id}: three lack what was acknowledged: {short}"

@@ -42,7 +42,7 @@ def test_a_flipped_bit_in_the_local_cache_is_read_from_storage(
     tmp_path: Path, advice: int, is_sealed: bool, is_direct: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cache, "FREE_BYTES_MIN", 0)
-    monkeypatch.setattr(cache, "_GATHER_S", 0)
+    monkeypatch.setattr(cache, "_WRITE_DELAY_S", 0)
     with MountedVolume(tmp_path, cache_bytes=0) as mounted:
         (table := mounted.folder / "table").write_bytes(_CONTENT)
         mounted.reopen()

@@ -17,7 +17,7 @@ from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import CONTROL, VOLUME, World, in_world
-from volume.limits import STANDSTILL_S
+from volume.limits import STALL_TOLERANCE_S
 from volume_client.local.cache import LocalCache
 
 
@@ -85,7 +85,7 @@ def test_the_watchdog_hears_of_each_longer_lease_at_once(tmp_path: Path) -> None
         await asyncio.sleep(3.0)
         for _ in range(40):
             await asyncio.sleep(0.05)
-            assert lease.until_s - SimClock().monotonic() > STANDSTILL_S - 0.05
+            assert lease.until_s - SimClock().monotonic() > STALL_TOLERANCE_S - 0.05
         await process.kill()
 
     in_world(scene)

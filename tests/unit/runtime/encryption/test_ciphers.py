@@ -28,7 +28,7 @@ def test_a_file_reads_back_at_any_place(tmp_path) -> None:
     rng, file = random.Random(1), EncryptedDisk(RealDisk(tmp_path), KEY).open("f", create=True)
     while file.size < len(TEXT):
         file.append(TEXT[file.size : file.size + rng.randrange(1, 999)])
-        file.write_zeros_ahead()
+        file.preallocate()
         assert file.read(at := rng.randrange(file.size), 1) == TEXT[at : at + 1]
     file.close()
     assert b"table" not in (tmp_path / "f").read_bytes()

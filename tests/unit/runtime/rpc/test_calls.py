@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from runtime.rpc.calls import Calls, answering
+from runtime.rpc.calls import Calls, calls_handler
 from runtime.rpc.stream_client import connect
 from runtime.rpc.stream_server import StreamServer
 from tests.harness.waiting import wait_until_async
@@ -46,7 +46,7 @@ class _Answers:
 async def _called(unused_s: float = 0.0) -> AsyncIterator[tuple[Calls, _Answers, StreamServer]]:
     answers = _Answers()
     methods = {name: getattr(answers, name) for name in ("echo", "refuse", "fail", "wait")}
-    server = StreamServer({"calls": answering(methods)})
+    server = StreamServer({"calls": calls_handler(methods)})
     await server.start("127.0.0.1")
 
     calls = Calls(connect(f"127.0.0.1:{server.port}", "calls"), unused_s)
@@ -102,7 +102,7 @@ async def test_a_call_fails_when_the_other_end_is_gone(end: Callable) -> None:  
         await end(server, calls)
         with pytest.raises(PeerUnavailable):
             await waiting
-        assert calls.is_over
+        assert calls.is_closed
         with pytest.raises(PeerUnavailable):
             await calls.call("echo", b"", _LIMIT_S)
 
@@ -112,6 +112,6 @@ async def test_a_stream_ends_when_it_is_unused_but_not_during_a_call() -> None:
         with pytest.raises(DeadlineExceeded):
             await calls.call("wait", b"", 0.05)
         assert await calls.call("echo", b"still here", _LIMIT_S) == b"still here"
-        await wait_until_async(lambda: calls.is_over)
+        await wait_until_async(lambda: calls.is_closed)
         with pytest.raises(PeerUnavailable):
             await calls.call("echo", b"", _LIMIT_S)

@@ -13,7 +13,7 @@ import pytest
 
 from proto.runtime_pb2 import LocateReply
 from runtime.rpc import stream_client, stream_server
-from runtime.rpc.calls import answering
+from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.transport import Handlers
@@ -56,7 +56,7 @@ async def test_a_port_that_speaks_only_grpc_is_asked_for_its_streams() -> None:
     async def locate(_request: bytes, _context: object) -> bytes:
         return LocateReply(port=streams.port, process=streams.process).SerializeToString()
 
-    streams = StreamServer({"/sixfold.runtime.Streams/Calls": answering({"echo": _echo})})
+    streams = StreamServer({"/sixfold.runtime.Streams/Calls": calls_handler({"echo": _echo})})
     methods = {"Locate": grpc.unary_unary_rpc_method_handler(locate)}
     old = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("sixfold.runtime.Streams", methods)])
     port, transport = old.add_insecure_port("127.0.0.1:0"), SocketTransport()

@@ -69,7 +69,7 @@ async def test_messages_go_both_ways_in_order_whatever_their_size() -> None:
         messages = [bytes([at]) * size for at, size in enumerate(sizes)]
         for message in messages:
             if stream.has_room:
-                stream.send_at_once(message)
+                stream.send_nowait(message)
             else:
                 await stream.send(message)
         assert [await stream.receive() for _ in messages] == messages
@@ -203,7 +203,7 @@ async def test_hostile_bytes_end_their_own_connection_and_no_other(
 ) -> None:
     monkeypatch.setattr(stream_server, "CONNECT_TIMEOUT_S", 0.1)
     monkeypatch.setattr(socket_stream, "PING_S", 0.05)
-    monkeypatch.setattr(socket_stream, "SILENCE_S", 0.15)
+    monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.15)
     loop = asyncio.get_running_loop()
     unhandled: list[dict[str, Any]] = []
     loop.set_exception_handler(lambda _loop, context: unhandled.append(context))
@@ -251,7 +251,7 @@ async def test_a_stream_arrives_whole_however_its_bytes_do() -> None:
 
 async def test_silence_is_noticed_and_an_idle_stream_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket_stream, "PING_S", 0.03)
-    monkeypatch.setattr(socket_stream, "SILENCE_S", 0.12)
+    monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.12)
 
     async def mute(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(_PING)
@@ -274,7 +274,7 @@ async def test_silence_is_noticed_and_an_idle_stream_is_not_silent(monkeypatch: 
 
 async def test_who_is_not_read_for_long_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket_stream, "PING_S", 0.03)
-    monkeypatch.setattr(socket_stream, "SILENCE_S", 0.12)
+    monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.12)
     monkeypatch.setattr(socket_stream, "_UNREAD_BYTES_MAX", 100_000)
 
     async def slow(stream: Stream) -> None:
@@ -385,7 +385,7 @@ async def test_cancelling_a_stream_wakes_both_ends() -> None:
 
 
 async def test_too_many_connections_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream_server, "_MEMBERS_MAX", 1)
+    monkeypatch.setattr(stream_server, "_AUTHENTICATED_MAX", 1)
     async with _served() as server:
         first = _open(server)
         await first.send(b"x")

@@ -178,7 +178,7 @@ def _played(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(coverage, "SPARSE_DELTAS", sparse_deltas)
         patch.setattr(delta_writing, "_LONG_CHAIN", 3)
-        patch.setattr(delta_writing, "_RECORDS_A_PORTION", 2)
+        patch.setattr(delta_writing, "_RECORDS_PER_STEP", 2)
         run(main())
 
 

@@ -96,7 +96,7 @@ def test_the_chain_ends_at_the_first_gap_whatever_the_order(given_: Any, data: s
             assert chain.scl == (chained[-1].lsn if chained else before)
             received += [record for record in run if chain.timeline.counts(record.lsn)]
         assert chain.scl == _scl_by_hand(received, chain.timeline)
-        held = {record.lsn for one in chain.held_frames for record in frame_records(one)}
+        held = {record.lsn for one in chain.buffered_frames for record in frame_records(one)}
         assert held == {record.lsn for record in received if record.lsn > chain.scl}
         assert held | {r.lsn for r in received if r.lsn <= chain.scl} <= appended, (
             "in the log before it counts"
@@ -118,11 +118,11 @@ def test_what_is_held_for_a_gap_is_bounded(limit: int) -> None:
         chain = Chain(timeline=log.timeline)
         for record in reversed(log.records[1:]):
             chain.offer(*framed([record]))
-            assert sum(map(len, chain.held_frames)) <= limit
+            assert sum(map(len, chain.buffered_frames)) <= limit
         chain.offer(*framed(log.records[:1]))
         assert chain.scl >= log.records[0].lsn, "what closes the gap always gets in"
         chain.offer(*framed(log.records))
-        assert (chain.scl, chain.held_frames) == (log.end, [])
+        assert (chain.scl, chain.buffered_frames) == (log.end, [])
 
 
 class _Counting(int):
@@ -153,7 +153,7 @@ def test_the_next_frame_behind_a_gap_is_not_compared_with_all_that_wait(comes_tw
         for _ in range(1 + comes_twice):
             before = Lsn(_Counting(1 + at))
             chain.offer(header._replace(prev_lsn=before, first_lsn=lsn, last_lsn=lsn), frame)
-    assert len(chain.held_frames) == 1000
+    assert len(chain.buffered_frames) == 1000
     assert _Counting.comparisons < 1000 * 100
 
 

@@ -2,21 +2,21 @@ import errno
 
 import pytest
 
-from storage_node.segment.condition import Condition, SegmentHealth, health_after, is_of_the_disk
+from storage_node.segment.condition import Condition, SegmentHealth, health_after, is_disk_error
 from volume.errors import CorruptPage
 
 
 @pytest.mark.parametrize(
     ("why", "before", "after", "possible"),
     [
-        ("it fails",                          SegmentHealth.SOUND,    SegmentHealth.FAILED,   True),
-        ("a peer's layers mend damage",       SegmentHealth.DAMAGED,  SegmentHealth.SOUND,    True),
-        ("they mend no disk",                 SegmentHealth.FAILED,   SegmentHealth.SOUND,    False),
-        ("its disk fails as well",            SegmentHealth.DAMAGED,  SegmentHealth.FULL,     True),
-        ("what was worse is not forgotten",   SegmentHealth.FULL,     SegmentHealth.DAMAGED,  False),
+        ("it fails",                          SegmentHealth.HEALTHY,    SegmentHealth.FAILED,   True),
+        ("a peer's layers mend damage",       SegmentHealth.CORRUPT,  SegmentHealth.HEALTHY,    True),
+        ("they mend no disk",                 SegmentHealth.FAILED,   SegmentHealth.HEALTHY,    False),
+        ("its disk fails as well",            SegmentHealth.CORRUPT,  SegmentHealth.FULL,     True),
+        ("what was worse is not forgotten",   SegmentHealth.FULL,     SegmentHealth.CORRUPT,  False),
         ("the first failure counts",          SegmentHealth.FULL,     SegmentHealth.FAILED,   False),
-        ("it is given up",                    SegmentHealth.FAILED,   SegmentHealth.GIVEN_UP, True),
-        ("nothing comes after that",          SegmentHealth.GIVEN_UP, SegmentHealth.SOUND,    False),
+        ("it is given up",                    SegmentHealth.FAILED,   SegmentHealth.DROPPED, True),
+        ("nothing comes after that",          SegmentHealth.DROPPED, SegmentHealth.HEALTHY,    False),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
@@ -42,10 +42,10 @@ def _raised_because_of(error: OSError) -> CorruptPage:
         (OSError(errno.EIO, "disk"), SegmentHealth.FAILED, True),
         (OSError(errno.ENOSPC, "disk"), SegmentHealth.FULL, True),
         (OSError(errno.EACCES, "denied"), SegmentHealth.FAILED, False),
-        (CorruptPage("a bit flipped"), SegmentHealth.DAMAGED, False),
-        (_raised_because_of(OSError(errno.EIO, "disk")), SegmentHealth.DAMAGED, True),
+        (CorruptPage("a bit flipped"), SegmentHealth.CORRUPT, False),
+        (_raised_because_of(OSError(errno.EIO, "disk")), SegmentHealth.CORRUPT, True),
     ],
     ids=str,
 )
 def test_what_an_error_tells(error: Exception, health: SegmentHealth, of_the_disk: bool) -> None:
-    assert (health_after(error), is_of_the_disk(error)) == (health, of_the_disk)
+    assert (health_after(error), is_disk_error(error)) == (health, of_the_disk)

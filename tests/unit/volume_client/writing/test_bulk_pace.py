@@ -25,7 +25,7 @@ def test_unused_waiting_time_is_saved_for_the_next_slow_node() -> None:
             before = asyncio.get_running_loop().time()
             for _ in range(portions):
                 written += MIB
-                await pace.give_way(written)
+                await pace.throttle(written)
             return asyncio.get_running_loop().time() - before
 
         assert await waited_s() == 0.0
