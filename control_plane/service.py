@@ -48,31 +48,33 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     machines = _machine_registry(config, metadata, fork_server, clock)
     machines.start(managed_ids(metadata.known))
     await adopt_ca(metadata, config.tls)
-    parts = Components(config, settings, metadata, machines, clock)
-    await parts.assemble(leadership, stop.set)
+    components = Components(config, settings, metadata, machines, clock)
+    await components.assemble(leadership, stop.set)
     if config.local_cluster and fork_server:
-        parts.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), fork_server).run)
+        components.loops.append(SupervisorProcess(DataDirectory(config.local_cluster), fork_server).run)
 
-    audit = AuditLog(metadata, clock, parts.registry)
+    audit = AuditLog(metadata, clock, components.registry)
     owners = None if config.tls else local_owners(config.listen, config.local_cluster or config.dir)
-    guard = AuthInterceptor(metadata, audit, owners, clock)
+    interceptor = AuthInterceptor(metadata, audit, owners, clock)
     leadership.free_address()
-    server = await parts.transport.serve(config.listen, guard.before(parts.handlers), guard)
-    metrics = await serve_metrics(*host_and_port(config.metrics), parts.registry)
+    server = await components.transport.serve(
+        config.listen, interceptor.before(components.handlers), interceptor
+    )
+    metrics = await serve_metrics(*host_and_port(config.metrics), components.registry)
     log.info("control.started", address=server.address)
-    await parts.regions.exchange_with_all()
-    supervising = asyncio.gather(*(loop() for loop in parts.loops), audit.run())
+    await components.regions.exchange_with_all()
+    loops = asyncio.gather(*(loop() for loop in components.loops), audit.run())
     try:
-        return await _until_stopped(supervising, stop)
+        return await _until_stopped(loops, stop)
     finally:
         # The other processes keep running, because clients do not need the control plane.
-        supervising.cancel()
-        await asyncio.gather(supervising, return_exceptions=True)
-        await parts.stop_asking()
+        loops.cancel()
+        await asyncio.gather(loops, return_exceptions=True)
+        await components.cancel_requests()
         await server.stop()
         await audit.store()
         metrics.close()
-        await parts.close()
+        await components.close()
         await leadership.close()
         await metadata.close()
 
@@ -89,11 +91,11 @@ def _machine_registry(
     return LoopbackMachine(metadata, clock, supervisor)
 
 
-async def _until_stopped(supervising: asyncio.Future[Any], stop: asyncio.Event) -> int:
+async def _until_stopped(loops: asyncio.Future[Any], stop: asyncio.Event) -> int:
     stopping = asyncio.create_task(stop.wait())
-    await asyncio.wait([supervising, stopping], return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait([loops, stopping], return_when=asyncio.FIRST_COMPLETED)
     if not stopping.done():
-        supervising.result()  # only a bug ends the loops, so raise its error
+        loops.result()  # only a bug ends the loops, so raise its error
     return 0
 
 

@@ -93,11 +93,11 @@ class Components:
             files = ConflictFiles(DataDirectory(config.machine))
             self._conflicts = AddressConflicts(metadata, machines.heard, files, config.tls, clock)
         self._rpc_clients = rpc_clients = RpcClients(self.transport)
-        self._observer = observer = NodePoller(rpc_clients, metadata, clock, config.replace_after_s)
-        self._clock = clock = observer.deployment_clock
-        self._volumes = Volumes(metadata, rpc_clients, observer, clock, settings.engine)
+        self._poller = poller = NodePoller(rpc_clients, metadata, clock, config.replace_after_s)
+        self._clock = clock = poller.deployment_clock
+        self._volumes = Volumes(metadata, rpc_clients, poller, clock, settings.engine)
         forks = Forks(metadata, rpc_clients, self._volumes)
-        self._clusters = Clusters(rpc_clients, metadata, observer, forks, machines, clock)
+        self._clusters = Clusters(rpc_clients, metadata, poller, forks, machines, clock)
         self._controller = ClusterController(metadata, self._clusters, machines, clock)
         self.regions: Final = RegionController(
             metadata, self._clusters, self.transport, clock, self._region_transport
@@ -109,20 +109,20 @@ class Components:
         self._volumes.leases.inherit(state)
         regions = await self._add_regions()
         self._add_clock()
-        self._add_supervisor()
+        self._add_storage_controller()
         self._add_clusters()
         capacity = self._add_capacity()
         self._add_restores()
         backup = self._add_backups()
         self._add_meter()
         self._add_machines(leadership)
-        self._add_trust()
+        self._add_pki()
         self.handlers |= ControlServer(
             own_facts(_own_name(self._config, state), self._config.listen),
             self._settings.name,
             self._metadata,
             self._volumes,
-            self._observer,
+            self._poller,
             self._rpc_clients,
             self._clusters,
             self._machines,
@@ -135,56 +135,56 @@ class Components:
         ).handlers(self._controller)
 
     async def _add_regions(self) -> RegionHandlers:
-        edge = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)
-        await edge.start(self._config.dir)
+        handlers = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)
+        await handlers.start(self._config.dir)
         self.registry.register(RegionMetrics(self.regions, self._clock))
         self.loops.append(self.regions.run)
-        return edge
+        return handlers
 
     def _add_clock(self) -> None:
         self.registry.register(self._clock)
         self.loops.append(self._clock.run)
 
-    def _add_supervisor(self) -> None:
-        observer, volumes, clock = self._observer, self._volumes, self._clock
-        patience = RepairTimeouts(unreachable_s=self._config.replace_after_s)
+    def _add_storage_controller(self) -> None:
+        poller, volumes, clock = self._poller, self._volumes, self._clock
+        timeouts = RepairTimeouts(unreachable_s=self._config.replace_after_s)
         repairs = RepairController(
-            self._metadata, self._rpc_clients, observer, clock, patience, volumes.is_asking
+            self._metadata, self._rpc_clients, poller, clock, timeouts, volumes.is_asking
         )
         gauges = Gauges(self.registry, self._metadata, self._conflicts)
         size = None if self._config.awaits_restore else self._settings.segment_size
-        supervisor = StorageController(
-            observer, volumes, repairs, self._machines, gauges, size, clock, self._rng
+        controller = StorageController(
+            poller, volumes, repairs, self._machines, gauges, size, clock, self._rng
         )
-        self.loops.append(supervisor.run)
+        self.loops.append(controller.run)
 
     def _add_clusters(self) -> None:
         clusters, controller = self._clusters, self._controller
-        edge = ClusterHandlers(
-            self._metadata, self._observer, clusters, controller, self._machines, self._clock
+        handlers = ClusterHandlers(
+            self._metadata, self._poller, clusters, controller, self._machines, self._clock
         )
-        self.handlers |= CLUSTERS.handlers_of(edge, EndpointHandlers(controller))
+        self.handlers |= CLUSTERS.handlers_of(handlers, EndpointHandlers(controller))
         self.loops.extend((clusters.run, controller.run))
 
     def _add_capacity(self) -> CapacityHandlers:
         metadata, clusters, controller, clock = self._metadata, self._clusters, self._controller, self._clock
-        scaler = Autoscaler(metadata, self._observer, clusters, controller, self._machines, clock)
+        scaler = Autoscaler(metadata, self._poller, clusters, controller, self._machines, clock)
         pauses = AutoPauseController(
-            metadata, self._rpc_clients, self._observer, clusters, controller, self._machines, clock
+            metadata, self._rpc_clients, self._poller, clusters, controller, self._machines, clock
         )
         clusters.awake = pauses.awake
-        edge = CapacityHandlers(metadata, controller, pauses, clusters.directory.gateways, clock)
-        self.handlers |= CAPACITIES.handlers_of(edge)
-        self.registry.register(edge)
+        handlers = CapacityHandlers(metadata, controller, pauses, clusters.directory.gateways, clock)
+        self.handlers |= CAPACITIES.handlers_of(handlers)
+        self.registry.register(handlers)
         self.loops.extend((scaler.run, pauses.run))
-        return edge
+        return handlers
 
     def _add_restores(self) -> None:
         # Read-only access keys must not replace those of a backup to the same location.
         keys = Keyring(self._config.dir / "restore", key=self._metadata.key)
         adopt = self._clusters.adopt_restored
         restores = RestoreController(
-            self._metadata, self._rpc_clients, self._observer, keys, self._clock, self._rng, adopt
+            self._metadata, self._rpc_clients, self._poller, keys, self._clock, self._rng, adopt
         )
         self.handlers |= RESTORES.handlers_of(RestoreHandlers(restores))
         self.loops.append(restores.run)
@@ -193,15 +193,21 @@ class Components:
         metadata = self._metadata
         keys = Keyring(self._config.dir / "backup", key=metadata.key)
         backups = BackupController(
-            metadata, self._rpc_clients, self.transport, keys, self._clock, self._rng, configured=self._facts
+            metadata,
+            self._rpc_clients,
+            self.transport,
+            keys,
+            self._clock,
+            self._rng,
+            configured=self._cluster_properties,
         )
         self._volumes.windows.archived_up_to = backups.floor
-        edge = BackupHandlers(backups, self._clusters.pending_term_of)
-        self.registry.register(edge)
+        handlers = BackupHandlers(backups, self._clusters.pending_term_of)
+        self.registry.register(handlers)
         self.loops.append(backups.run)
-        return edge
+        return handlers
 
-    def _facts(self) -> ClusterProperties:
+    def _cluster_properties(self) -> ClusterProperties:
         """Return the options of `sixfold up` that a backup keeps.
 
         Containers pass them on the command line instead.
@@ -212,10 +218,10 @@ class Components:
         )
 
     def _add_meter(self) -> None:
-        meter = UsageMeter(self._metadata, self._observer, self._clock)
-        edge = MeterHandlers(meter)
-        self.handlers |= METER.handlers_of(edge)
-        self.registry.register(edge)
+        meter = UsageMeter(self._metadata, self._poller, self._clock)
+        handlers = MeterHandlers(meter)
+        self.handlers |= METER.handlers_of(handlers)
+        self.registry.register(handlers)
         self.loops.append(meter.run)
 
     def _add_machines(self, leadership: Leadership) -> None:
@@ -235,15 +241,15 @@ class Components:
                 (RebalanceController(metadata, machine_registry, self._clusters, clock).run, etcd_cluster.run)
             )
 
-    def _add_trust(self) -> None:
+    def _add_pki(self) -> None:
         is_local = self._config.local_cluster is not None
-        edge = PkiHandlers(self._metadata, self.transport, self._clock, is_local=is_local)
-        self.handlers |= TRUST.handlers_of(edge)
+        handlers = PkiHandlers(self._metadata, self.transport, self._clock, is_local=is_local)
+        self.handlers |= TRUST.handlers_of(handlers)
 
-    async def stop_asking(self) -> None:
+    async def cancel_requests(self) -> None:
         """Cancel the pending requests to storage nodes. Call this after the loops have stopped."""
         await self._volumes.close()
-        await self._observer.close()
+        await self._poller.close()
 
     async def close(self) -> None:
         await self.transport.close()

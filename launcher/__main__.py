@@ -27,19 +27,19 @@ from runtime.tls.directory import add_tls_option
 class ContainerAgent(Agent):
     """The agent of a machine that runs only instances. It calls `Control.ReportMachine`, which needs no certificate."""
 
-    def __init__(self, given: argparse.Namespace, processes: MachineProcesses) -> None:
+    def __init__(self, args: argparse.Namespace, processes: MachineProcesses) -> None:
         super().__init__(processes)
-        self._given = given
-        self._transport = SocketTransport(given.tls)
+        self._args = args
+        self._transport = SocketTransport(args.tls)
 
     async def _send_report(self) -> pb.ReportReply:
-        given, names = self._given, control_pb2.MachineProcess.DESCRIPTOR.fields_by_name
+        args, names = self._args, control_pb2.MachineProcess.DESCRIPTOR.fields_by_name
         if {it.id for it in self._processes.spec().instances} != {it.id for it in self._assignment.process}:
             await asyncio.sleep(RETRY_S)  # until the assignment is applied, each report is answered at once
-        report = control_pb2.ReportMachineRequest(machine=given.id, az=given.az, host=given.host)
+        report = control_pb2.ReportMachineRequest(machine=args.id, az=args.az, host=args.host)
         for each in self._processes.facts():
             report.process.add(**{name: getattr(each, name) for name in names})
-        reply = await CONTROL.ask(self._transport, given.control, report, control_pb2.ReportMachineReply)
+        reply = await CONTROL.ask(self._transport, args.control, report, control_pb2.ReportMachineReply)
         return pb.ReportReply(process=map(_as_process, reply.wanted))
 
     async def _apply(self, assignment: pb.ReportReply) -> bool:
@@ -48,8 +48,8 @@ class ContainerAgent(Agent):
         return True
 
     def _with_options(self, process: ProcessSpec) -> ProcessSpec:
-        options = self._given.options
-        has_settings = process.engine is self._given.engine
+        options = self._args.options
+        has_settings = process.engine is self._args.engine
         return replace(process, options=tuple(options if has_settings else _without_settings(options)))
 
 
@@ -70,14 +70,14 @@ def _without_settings(options: list[str]) -> list[str]:
     return parser.parse_known_args(options)[1]
 
 
-async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
-    folder = DataDirectory(given.dir)
+async def _serve(args: argparse.Namespace, stopping: asyncio.Event) -> int:
+    folder = DataDirectory(args.dir)
     folder.make()
     kept = folder.load().instances if folder.exists() else ()
     folder.save(
-        DeploymentSpec(given.id, 0, 0, "", (ProcessSpec("control", "control", "", given.control, ""), *kept))
+        DeploymentSpec(args.id, 0, 0, "", (ProcessSpec("control", "control", "", args.control, ""), *kept))
     )
-    await ContainerAgent(given, MachineProcesses(folder, ForkServer())).run(stopping)
+    await ContainerAgent(args, MachineProcesses(folder, ForkServer())).run(stopping)
     return 0
 
 
@@ -99,12 +99,12 @@ def main() -> int:
         "options", nargs="*", help="after --: extra arguments for each instance, such as --set"
     )
     add_tls_option(parser)
-    given = parser.parse_args()
-    given.options += ["--tls", str(given.tls.folder)] if given.tls else []
-    if (folder := DataDirectory(given.dir)).exists() and folder.load().of_role("storage"):
-        parser.error(f"{given.dir} contains a whole deployment: choose another --dir")
-    logs.configure(given.dir / "log" / f"{given.id}.log")
-    return lifecycle.run(with_tls_renewal(lambda stopping: _serve(given, stopping), given.tls))
+    args = parser.parse_args()
+    args.options += ["--tls", str(args.tls.folder)] if args.tls else []
+    if (folder := DataDirectory(args.dir)).exists() and folder.load().of_role("storage"):
+        parser.error(f"{args.dir} contains a whole deployment: choose another --dir")
+    logs.configure(args.dir / "log" / f"{args.id}.log")
+    return lifecycle.run(with_tls_renewal(lambda stopping: _serve(args, stopping), args.tls))
 
 
 if __name__ == "__main__":

@@ -77,7 +77,7 @@ def with_local_fields(assigned: ProcessSpec, before: ProcessSpec | None, *, keep
     )
 
 
-def must_end(before: DeploymentSpec, after: DeploymentSpec) -> list[str]:
+def processes_to_stop(before: DeploymentSpec, after: DeploymentSpec) -> list[str]:
     """Return the processes that are removed, are stopped, or need another command line."""
     kept = {each.id: each for each in after.processes if each.wanted is not DesiredState.STOPPED}
     return [each.id for each in before.processes if each.id not in kept or not _is_same(each, kept[each.id])]

@@ -25,8 +25,8 @@ from volume.errors import VolumeError
 
 log = logs.get_logger("etcd")
 
-_AGAIN_S: Final = 0.5
-_END_S: Final = 3.0
+_RETRY_S: Final = 0.5
+_STOP_S: Final = 3.0
 _VERSION_EVERY_S: Final = 5.0
 
 _OPTIONS: Final = (
@@ -77,27 +77,29 @@ async def start_etcd(
 
 async def _cluster_minor(folder: EtcdFiles, etcd_member: LocalEtcdMember) -> int | None:
     """Return the etcd cluster's minor version before this member starts; None if any will do."""
-    if (noted := folder.cluster_minor()) is not None:
-        return noted
+    if (recorded := folder.cluster_minor()) is not None:
+        return recorded
     folder.write_tls_files(etcd_member)
-    if (told := await ask_cluster_minor(folder, etcd_member, etcd_member.other_urls)) is not None:
-        return told
+    if (reply := await ask_cluster_minor(folder, etcd_member, etcd_member.other_urls)) is not None:
+        return reply
     # An older release has written the data, usually with 3.4. The operator's program must not skip a version.
     return MINORS[0] if folder.has_data() and folder.program.exists() else None
 
 
-async def _note_cluster_minor(folder: EtcdFiles, etcd_member: LocalEtcdMember, program: EtcdProgram) -> None:
+async def _record_cluster_minor(
+    folder: EtcdFiles, etcd_member: LocalEtcdMember, program: EtcdProgram
+) -> None:
     """Record the etcd cluster's version until it reaches this member's.
 
     It rises when the last member is upgraded.
     """
-    pause_s = _AGAIN_S
+    pause_s = _RETRY_S
     while folder.cluster_minor() != program.minor:
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, _VERSION_EVERY_S)
         with suppress(OSError):  # the disk may be full; the next round tries again
-            if (told := await ask_cluster_minor(folder, etcd_member, [etcd_member.url])) is not None:
-                folder.note_cluster_minor(told)
+            if (reply := await ask_cluster_minor(folder, etcd_member, [etcd_member.url])) is not None:
+                folder.note_cluster_minor(reply)
 
 
 async def _as_numbers(address: str) -> str:
@@ -119,7 +121,7 @@ async def _request_membership(tls: Tls, control: str, number: int | None) -> Loc
             except VolumeError as error:
                 if last_error != (last_error := str(error)):
                     log.info("seat.not_yet", reason=last_error)
-                await asyncio.sleep(_AGAIN_S)
+                await asyncio.sleep(_RETRY_S)
                 continue
             others = tuple(it.other_urls)
             return LocalEtcdMember(
@@ -129,11 +131,11 @@ async def _request_membership(tls: Tls, control: str, number: int | None) -> Loc
         await transport.close()
 
 
-async def _end(etcd: asyncio.subprocess.Process) -> None:
+async def _terminate(etcd: asyncio.subprocess.Process) -> None:
     with suppress(ProcessLookupError):
         etcd.terminate()
         try:
-            await asyncio.wait_for(etcd.wait(), _END_S)
+            await asyncio.wait_for(etcd.wait(), _STOP_S)
         except TimeoutError:
             etcd.kill()
     await etcd.wait()
@@ -159,15 +161,15 @@ async def run_member(folder: EtcdFiles, tls: Tls, control: str) -> None:
             await asyncio.Future()
 
     waits = [asyncio.create_task(until_outdated(etcd_member.number)), asyncio.create_task(etcd.wait())]
-    noting = asyncio.create_task(_note_cluster_minor(folder, etcd_member, program))
+    recording = asyncio.create_task(_record_cluster_minor(folder, etcd_member, program))
     try:
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        await asyncio.wait(waits[:1], timeout=_END_S)  # the others may have removed this member
+        await asyncio.wait(waits[:1], timeout=_STOP_S)  # the others may have removed this member
         is_outdated = waits[0].done()
     finally:
-        for task in (*waits, noting):
+        for task in (*waits, recording):
             task.cancel()
-        await _end(etcd)
+        await _terminate(etcd)
     if is_outdated:
         waits[0].result()
         log.warning("etcd.data_outdated", seat=etcd_member.number)
@@ -176,8 +178,8 @@ async def run_member(folder: EtcdFiles, tls: Tls, control: str) -> None:
         log.warning("etcd.ended", status=etcd.returncode)
 
 
-async def _serve(given: argparse.Namespace, stopping: asyncio.Event) -> int:
-    holding = asyncio.create_task(run_member(EtcdFiles(given.dir.parent), Tls.load(given.tls), given.control))
+async def _serve(args: argparse.Namespace, stopping: asyncio.Event) -> int:
+    holding = asyncio.create_task(run_member(EtcdFiles(args.dir.parent), Tls.load(args.tls), args.control))
     await asyncio.wait([holding, asyncio.create_task(stopping.wait())], return_when=asyncio.FIRST_COMPLETED)
     holding.cancel()
     with suppress(asyncio.CancelledError):
@@ -193,10 +195,10 @@ def main() -> int:
     )
     parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT,...")
     parser.add_argument("--tls", required=True, type=Path, metavar="DIR", help="the machine's certificate")
-    given = parser.parse_args()
-    logs.configure(given.dir / "log" / f"{given.id}.log")
+    args = parser.parse_args()
+    logs.configure(args.dir / "log" / f"{args.id}.log")
     try:
-        return lifecycle.run(lambda stopping: _serve(given, stopping))
+        return lifecycle.run(lambda stopping: _serve(args, stopping))
     except (OSError, VolumeError) as error:
         print(f"etcd: {error}", file=sys.stderr)
         return 1

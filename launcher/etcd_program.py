@@ -30,7 +30,7 @@ MINORS: Final = range(4, 8)
 
 _SUPPORTED: Final = f"etcd 3.{MINORS[0]} to 3.{MINORS[-1]}"
 _VERSION_S: Final = 30.0
-_ANSWER_S: Final = 2.0
+_REQUEST_TIMEOUT_S: Final = 2.0
 
 
 class EtcdProgram(NamedTuple):
@@ -129,15 +129,17 @@ async def ask_cluster_minor(
     context.check_hostname = False  # only members have a certificate of this CA
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.load_cert_chain(folder.tls_file("cert"), folder.tls_file("key"))
-    told = await asyncio.gather(*(asyncio.to_thread(_ask_member, url, context) for url in urls))
-    return max((each for each in told if each in MINORS), default=None)
+    reported = await asyncio.gather(*(asyncio.to_thread(_ask_member, url, context) for url in urls))
+    return max((each for each in reported if each in MINORS), default=None)
 
 
 def _ask_member(url: str, context: ssl.SSLContext) -> int:
     """Return the cluster's minor version, or 0 if the member is unreachable or no version is agreed yet."""
     host, port = host_and_port(url.removeprefix("https://"))
     try:
-        with closing(http.client.HTTPSConnection(host, port, timeout=_ANSWER_S, context=context)) as member:
+        with closing(
+            http.client.HTTPSConnection(host, port, timeout=_REQUEST_TIMEOUT_S, context=context)
+        ) as member:
             member.request("GET", "/version")
             return int(json.loads(member.getresponse().read(1024))["etcdcluster"].split(".")[1])
     except (OSError, http.client.HTTPException, IndexError, *MALFORMED):

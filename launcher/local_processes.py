@@ -39,19 +39,19 @@ SETTLE_S_MAX: Final = 3.0
 END_S_MAX: Final = 10.0
 """How long a process may take to exit after SIGTERM before it gets SIGKILL."""
 
-LOOK_EVERY_S: Final = 0.01
+POLL_S: Final = 0.01
 
-_LOOK_S: Final = 1.0
+_RECONCILE_S: Final = 1.0
 """The poll interval. An operator may have frozen a process by hand, or edited cluster.json."""
 
-_BEGIN_S: Final = 0.02
+_STARTUP_POLL_S: Final = 0.02
 """The poll interval while the fork server is starting."""
 
 CommandLine = Callable[[DataDirectory, DeploymentSpec, ProcessSpec], list[str]]
 
 
 @dataclass(slots=True)
-class _Watched:
+class _ProcessRecord:
     """The state that is kept about a process between two polls."""
 
     pid: int | None = None
@@ -82,12 +82,12 @@ class ProcessSupervisor:
         self._rng = rng
         self._command = command
         self._fork_server = fork_server
-        self._watched: dict[str, _Watched] = {}
+        self._records: dict[str, _ProcessRecord] = {}
         self._spec = folder.load()
         self._spec_version: tuple[int, int] | None = None
         self.ending = False
         """True while all processes are being stopped."""
-        self._news = Signal()
+        self._wake = Signal()
 
     def spec(self) -> DeploymentSpec:
         """The content of cluster.json. The file is only read again if it was replaced."""
@@ -99,11 +99,11 @@ class ProcessSupervisor:
 
     def facts(self) -> list[ProcessStatus]:
         """Return the current state of each process, and record which ones have exited since the last poll."""
-        return [self._look_at(process) for process in self._ours()]
+        return [self._observe(process) for process in self._managed()]
 
     def crashes(self) -> dict[str, int]:
         """Return each process's number of consecutive crashes soon after its start, as of the last poll."""
-        return {id: watched.crashes for id, watched in self._watched.items()}
+        return {id: record.crashes for id, record in self._records.items()}
 
     async def run(self) -> None:
         """Reconcile the processes until cancelled."""
@@ -130,18 +130,18 @@ class ProcessSupervisor:
     async def wait_for_change(self) -> None:
         """Return when a process has exited, after `wake`, or when the next poll is due."""
         now = self._clock.monotonic()
-        restarts = [each.start_at - now for each in self._watched.values() if each.start_at > now]
-        begins = self._fork_server is not None and not self._fork_server.is_ready()
-        look_s = until_tick(RESTING_TICK_S if self._rests() else _LOOK_S)
-        await self._news.wait(_BEGIN_S if begins else min([look_s, *restarts]))
+        restarts = [each.start_at - now for each in self._records.values() if each.start_at > now]
+        is_starting = self._fork_server is not None and not self._fork_server.is_ready()
+        interval_s = until_tick(RESTING_TICK_S if self._is_idle() else _RECONCILE_S)
+        await self._wake.wait(_STARTUP_POLL_S if is_starting else min([interval_s, *restarts]))
 
-    def _rests(self) -> bool:
+    def _is_idle(self) -> bool:
         """Are rare polls enough? The exit of a process is noticed at once in any case."""
         return {each.wanted for each in self._spec.instances} == {DesiredState.STOPPED}
 
     def wake(self) -> None:
         """Make `wait_for_change` return at once, because cluster.json has changed."""
-        self._news.set()
+        self._wake.set()
 
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         """Set the desired state of a process or a zone, and wait until it is reached. Returns the processes.
@@ -157,38 +157,40 @@ class ProcessSupervisor:
         if not ids:
             raise InvalidRequest(f"no process or zone of this deployment is named {target!r}")
         if wanted is DesiredState.PAUSED:
-            ids = {facts.id for facts in self._facts_of(ids) if facts.pid is not None}
+            ids = {facts.id for facts in self._statuses_of(ids) if facts.pid is not None}
             if not ids:
                 raise InvalidRequest(f"cannot pause {target}: it is not running")
-        await self._want(ids, wanted)
+        await self._set_desired_state(ids, wanted)
         return sorted(ids)
 
-    async def _want(self, ids: set[str], wanted: DesiredState) -> None:
+    async def _set_desired_state(self, ids: set[str], wanted: DesiredState) -> None:
         if self.ending:
             raise VolumeBusy(f"{', '.join(sorted(ids))}: the deployment is stopping")
         self.change(lambda spec: spec.with_wanted(ids, wanted))
         for id in ids:
-            self._forget_crashes(id)
+            self._reset_back_off(id)
         self.step()
-        await poll_until(lambda: not plan_processes(self._facts_of(ids)), LOOK_EVERY_S, SETTLE_S_MAX)
+        await poll_until(lambda: not plan_processes(self._statuses_of(ids)), POLL_S, SETTLE_S_MAX)
 
-    def _forget_crashes(self, id: str) -> None:
-        self._watch(id).crashes = 0
-        self._watch(id).start_at = 0.0
+    def _reset_back_off(self, id: str) -> None:
+        self._record_of(id).crashes = 0
+        self._record_of(id).start_at = 0.0
 
     async def stop(self, ids: Collection[str]) -> None:
         """Stop these processes cleanly, and do not restart them. Raises VolumeBusy if one does not exit."""
-        ours = [process for process in self._ours() if process.id in ids]
-        if any(process.wanted is not DesiredState.STOPPED for process in ours):
+        managed = [process for process in self._managed() if process.id in ids]
+        if any(process.wanted is not DesiredState.STOPPED for process in managed):
             self.change(lambda spec: spec.with_wanted(set(ids), DesiredState.STOPPED))
-        await self._end(ours)
+        await self._terminate(managed)
         if not self._all_dead(list(ids)):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
-        for process in ours:
-            self._watched[process.id] = _Watched()  # so that it does not count as lost at its next start
+        for process in managed:
+            self._records[process.id] = (
+                _ProcessRecord()
+            )  # so that it does not count as lost at its next start
 
     def has(self, role: str, id: str) -> bool:
-        return any((process.role, process.id) == (role, id) for process in self._ours())
+        return any((process.role, process.id) == (role, id) for process in self._managed())
 
     def engine_lives(self, id: str) -> bool:
         """Is any process of the instance's database engine still alive?"""
@@ -199,9 +201,9 @@ class ProcessSupervisor:
 
         Retry after VolumeBusy: it has not exited yet.
         """
-        if all(process.id != id for process in self._ours()):
+        if all(process.id != id for process in self._managed()):
             return
-        await self._want({id}, DesiredState.KILLED)
+        await self._set_desired_state({id}, DesiredState.KILLED)
         if not self._all_dead([id]):
             raise VolumeBusy(f"cannot remove {id}: its process has not exited yet; try again")
         try:
@@ -209,16 +211,16 @@ class ProcessSupervisor:
         except OSError as error:
             events.warning("process.folder_left", id=id, reason=str(error))
         self.change(lambda spec: spec.without(id))  # last, so that an interrupted removal can be finished
-        self._watched.pop(id, None)
+        self._records.pop(id, None)
         self.folder.pid_file(id).unlink(missing_ok=True)
         events.info("process.removed", id=id)
 
     async def stop_all(self) -> None:
         """Stop all processes, and restart none. Instances stop first, because they need the others."""
-        ours = self._ours()
+        managed = self._managed()
         self.ending = True
-        await self._end([process for process in ours if process.role == "instance"])
-        await self._end(ours)
+        await self._terminate([process for process in managed if process.role == "instance"])
+        await self._terminate(managed)
 
     def change(self, edit: Callable[[DeploymentSpec], DeploymentSpec]) -> None:
         """Edit cluster.json. Raises VolumeBusy."""
@@ -228,24 +230,24 @@ class ProcessSupervisor:
             raise VolumeBusy(f"cannot save the desired state: {error}") from error
         self.wake()
 
-    def _ours(self) -> list[ProcessSpec]:
+    def _managed(self) -> list[ProcessSpec]:
         return [process for process in self.spec().processes if process.role != "control"]
 
-    def _facts_of(self, ids: Collection[str]) -> list[ProcessStatus]:
+    def _statuses_of(self, ids: Collection[str]) -> list[ProcessStatus]:
         return [facts for facts in self.facts() if facts.id in ids]
 
-    def _watch(self, id: str) -> _Watched:
-        return self._watched.setdefault(id, _Watched())
+    def _record_of(self, id: str) -> _ProcessRecord:
+        return self._records.setdefault(id, _ProcessRecord())
 
-    def _look_at(self, process: ProcessSpec) -> ProcessStatus:
+    def _observe(self, process: ProcessSpec) -> ProcessStatus:
         now = self._clock.monotonic()
-        watched = self._watch(process.id)
-        alive = self._find(process.id, watched)
-        if watched.pid is not None and (alive is None or alive.pid != watched.pid):
-            self._note_exit(process, watched, now)
-        if alive is not None and alive.pid != watched.pid:
-            watched.pid, watched.since = alive.pid, now
-            self._wake_at_end_of(alive.pid)
+        record = self._record_of(process.id)
+        alive = self._find(process.id, record)
+        if record.pid is not None and (alive is None or alive.pid != record.pid):
+            self._record_exit(process, record, now)
+        if alive is not None and alive.pid != record.pid:
+            record.pid, record.since = alive.pid, now
+            self._wake_on_exit(alive.pid)
             events.info("process.adopted", id=process.id, pid=alive.pid)
         return ProcessStatus(
             id=process.id,
@@ -255,91 +257,91 @@ class ProcessSupervisor:
             wanted=process.wanted,
             pid=alive.pid if alive is not None else None,
             paused=alive is not None and alive.paused,
-            age_s=now - watched.since if alive is not None else 0.0,
-            crashes=watched.crashes,
-            restart_in_s=max(0.0, watched.start_at - now),
-            last_exit=watched.last_exit,
+            age_s=now - record.since if alive is not None else 0.0,
+            crashes=record.crashes,
+            restart_in_s=max(0.0, record.start_at - now),
+            last_exit=record.last_exit,
         )
 
-    def _find(self, id: str, watched: _Watched) -> pids.LiveProcess | None:
-        if watched.child is not None and (alive := pids.look_at_child(watched.child)) is not None:
+    def _find(self, id: str, record: _ProcessRecord) -> pids.LiveProcess | None:
+        if record.child is not None and (alive := pids.look_at_child(record.child)) is not None:
             return alive
         # A new process exits at once if another process of its name is running. Then the other one is
         # watched.
-        find = pids.search if watched.pid is not None or not watched.searched else pids.find
-        watched.searched = True
+        find = pids.search if record.pid is not None or not record.searched else pids.find
+        record.searched = True
         return find(self.folder, id)
 
-    def _note_exit(self, process: ProcessSpec, watched: _Watched, now: float) -> None:
-        watched.last_exit = _exit_of(watched.child)
+    def _record_exit(self, process: ProcessSpec, record: _ProcessRecord, now: float) -> None:
+        record.last_exit = _describe_exit(record.child)
         if self.ending or process.wanted is not DesiredState.RUNNING:
-            events.info("process.ended", id=process.id, pid=watched.pid, how=watched.last_exit)
+            events.info("process.ended", id=process.id, pid=record.pid, how=record.last_exit)
         else:
-            self._put_off("process.crashed", process.id, now - watched.since, now)
-        watched.pid = watched.child = None
+            self._back_off("process.crashed", process.id, now - record.since, now)
+        record.pid = record.child = None
 
-    def _put_off(self, event: str, id: str, lived_s: float, now: float) -> None:
+    def _back_off(self, event: str, id: str, lived_s: float, now: float) -> None:
         """Delay the next start after a crash."""
-        watched = self._watch(id)
-        watched.crashes = crashes_after_exit(watched.crashes, lived_s)
-        delay = restart_delay_s(watched.crashes, self._rng.random())
-        watched.start_at = now + delay
-        events.warning(event, id=id, pid=watched.pid, how=watched.last_exit, restart_in_s=round(delay, 2))
+        record = self._record_of(id)
+        record.crashes = crashes_after_exit(record.crashes, lived_s)
+        delay = restart_delay_s(record.crashes, self._rng.random())
+        record.start_at = now + delay
+        events.warning(event, id=id, pid=record.pid, how=record.last_exit, restart_in_s=round(delay, 2))
 
     def _start(self, id: str) -> None:
-        watched, spec = self._watch(id), self.spec()
+        record, spec = self._record_of(id), self.spec()
         try:
             words = self._command(self.folder, spec, spec.process(id))
             run = self._fork_server.run if self._fork_server is not None else pids.run
-            watched.child = pids.start(self.folder, id, words, run)
+            record.child = pids.start(self.folder, id, words, run)
         except OSError as error:
             # Usually the disk is full. The other processes must be started all the same.
-            watched.last_exit = f"not started: {error}"
-            self._put_off("process.not_started", id, 0.0, self._clock.monotonic())
+            record.last_exit = f"not started: {error}"
+            self._back_off("process.not_started", id, 0.0, self._clock.monotonic())
             return
-        watched.pid, watched.since = watched.child.pid, self._clock.monotonic()
-        self._wake_at_end_of(watched.pid)
-        events.info("process.started", id=id, pid=watched.pid)
+        record.pid, record.since = record.child.pid, self._clock.monotonic()
+        self._wake_on_exit(record.pid)
+        events.info("process.started", id=id, pid=record.pid)
 
-    def _wake_at_end_of(self, pid: int) -> None:
+    def _wake_on_exit(self, pid: int) -> None:
         try:
             process = linux.pidfd_open(pid)
         except OSError:
-            self._news.set()  # it has already exited, or the kernel has no pidfds and polling must suffice
+            self._wake.set()  # it has already exited, or the kernel has no pidfds and polling must suffice
             return
         loop = asyncio.get_running_loop()
 
-        def ended() -> None:
+        def on_exit() -> None:
             loop.remove_reader(process)
             os.close(process)
-            self._news.set()
+            self._wake.set()
 
-        loop.add_reader(process, ended)
+        loop.add_reader(process, on_exit)
 
     def _signal(self, id: str, what: Signals) -> None:
-        alive = self._find(id, self._watch(id))
+        alive = self._find(id, self._record_of(id))
         if alive is not None:
             pids.send(alive.pid, what)
             events.info("process.signalled", id=id, pid=alive.pid, signal=what.name)
 
-    async def _end(self, processes: list[ProcessSpec]) -> None:
+    async def _terminate(self, processes: list[ProcessSpec]) -> None:
         ids = [process.id for process in processes]
         for id in ids:
-            if (alive := self._find(id, self._watch(id))) is not None:
+            if (alive := self._find(id, self._record_of(id))) is not None:
                 pids.terminate(alive)
-        if await poll_until(lambda: self._all_dead(ids), LOOK_EVERY_S, END_S_MAX):
+        if await poll_until(lambda: self._all_dead(ids), POLL_S, END_S_MAX):
             return
-        for facts in self._facts_of(ids):
+        for facts in self._statuses_of(ids):
             if facts.pid is not None:
                 events.warning("process.killed", id=facts.id, pid=facts.pid, reason="did not exit in time")
                 pids.send(facts.pid, SIGKILL)
-        await poll_until(lambda: self._all_dead(ids), LOOK_EVERY_S, SETTLE_S_MAX)
+        await poll_until(lambda: self._all_dead(ids), POLL_S, SETTLE_S_MAX)
 
     def _all_dead(self, ids: list[str]) -> bool:
-        return all(facts.pid is None for facts in self._facts_of(ids))
+        return all(facts.pid is None for facts in self._statuses_of(ids))
 
 
-def _exit_of(child: pids.Child | None) -> str:
+def _describe_exit(child: pids.Child | None) -> str:
     if child is None or child.returncode is None:
         return "ended"
     if child.returncode < 0:

@@ -107,9 +107,9 @@ def main() -> int:
     parser.add_argument(
         "--dir", required=True, type=Path, help="directory of its log, inside the data directory"
     )
-    given = parser.parse_args()
-    logs.configure(given.dir / "log" / f"{given.id}.log")
-    folder = DataDirectory(given.dir.parent)
+    args = parser.parse_args()
+    logs.configure(args.dir / "log" / f"{args.id}.log")
+    folder = DataDirectory(args.dir.parent)
     try:
         with folder.lock("machine.lock", wait=False):
             fork_server = ForkServer()

@@ -7,15 +7,15 @@ from typing import Final
 
 from cluster.engine import EngineName
 from cluster.processes import plan_processes
-from launcher.assignment import must_end
+from launcher.assignment import processes_to_stop
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
 from launcher.engine_fetches import EngineFetches
-from launcher.local_processes import LOOK_EVERY_S, SETTLE_S_MAX, ProcessSupervisor
+from launcher.local_processes import POLL_S, SETTLE_S_MAX, ProcessSupervisor
 from launcher.nursery import ForkServer
 from runtime.clock import RealClock
 from runtime.loops import poll_until
 
-_LAST_WORDS_S: Final = 5.0
+_LEADER_EXIT_S: Final = 5.0
 """When the whole deployment stops: how long the leader has to notify all machines and the operator."""
 
 
@@ -38,40 +38,38 @@ class MachineProcesses(ProcessSupervisor):
 
     def step(self) -> None:
         super().step()
-        self._note_changes()
+        self._notify_if_changed()
 
     async def apply(self, assign: Callable[[DeploymentSpec], DeploymentSpec]) -> None:
         """Make cluster.json and the processes match an assignment. Idempotent. Raises VolumeBusy."""
         before = self.spec()
         if (after := assign(before)) == before:
             return
-        if ending := must_end(before, after):
+        if ending := processes_to_stop(before, after):
             await self.stop(ending)
         for id in set(ending) - {each.id for each in after.processes}:
             await self.remove(id)
         for process in set(after.processes) - set(before.processes):
-            self._forget_crashes(process.id)
+            self._reset_back_off(process.id)
         self.change(assign)
         self.step()
-        await poll_until(lambda: not plan_processes(self.facts()), LOOK_EVERY_S, SETTLE_S_MAX / 10)
-        self._note_changes()
+        await poll_until(lambda: not plan_processes(self.facts()), POLL_S, SETTLE_S_MAX / 10)
+        self._notify_if_changed()
 
     async def stop_in_order(self, *, with_all_machines: bool) -> None:
         """Stop all processes role by role, because each role needs the later ones while it shuts down."""
         self.ending = True
         self._fetches.close()
-        ours = self._ours()
-        control = [each for each in ours if each.role == "control"]
-        await self._end([each for each in ours if each.role == "instance"])
-        await self._end([each for each in ours if each.role not in ("control", "etcd")])
+        managed = self._managed()
+        control = [each for each in managed if each.role == "control"]
+        await self._terminate([each for each in managed if each.role == "instance"])
+        await self._terminate([each for each in managed if each.role not in ("control", "etcd")])
         if with_all_machines:
-            await poll_until(
-                lambda: self._all_dead([each.id for each in control]), LOOK_EVERY_S, _LAST_WORDS_S
-            )
-        await self._end(control)
-        await self._end(ours)
+            await poll_until(lambda: self._all_dead([each.id for each in control]), POLL_S, _LEADER_EXIT_S)
+        await self._terminate(control)
+        await self._terminate(managed)
 
-    def _note_changes(self) -> None:
+    def _notify_if_changed(self) -> None:
         before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in self.facts()]
         if self._seen != before and self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
@@ -84,8 +82,8 @@ class MachineProcesses(ProcessSupervisor):
         if not (may_fetch and self._fetches.is_busy_with(process.engine)):
             super()._start(id)
 
-    def _ours(self) -> list[ProcessSpec]:
+    def _managed(self) -> list[ProcessSpec]:
         spec = self.spec()
         if spec.machine is None:
-            return super()._ours()
+            return super()._managed()
         return [spec.control] if spec.machine.stage is Stage.FOUNDING else list(spec.processes)

@@ -47,12 +47,16 @@ class ForkedProcess:
     def poll(self) -> int | None:
         if pids.has_ended(self.pid):
             return self.wait()  # the fork server reports the status in a moment
-        self._fork_server.hear()
+        self._fork_server.read_message()
         return self.returncode
 
     def wait(self) -> int | None:
         """Return the exit status, or None if it is unknown because the fork server was killed."""
-        while self.returncode is None and self._fork_server.knows(self) and self._fork_server.hear(None):
+        while (
+            self.returncode is None
+            and self._fork_server.is_parent_of(self)
+            and self._fork_server.read_message(None)
+        ):
             pass
         return self.returncode
 
@@ -61,11 +65,11 @@ class ForkServer:
     """The parent's handle on the fork server."""
 
     def __init__(self) -> None:
-        self._begin()
+        self._launch()
 
-    def _begin(self) -> None:
+    def _launch(self) -> None:
         self._is_ready = False
-        self._born: dict[int, ForkedProcess] = {}
+        self._children: dict[int, ForkedProcess] = {}
         self._newest: ForkedProcess | None = None
         self._socket, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its:
@@ -86,8 +90,8 @@ class ForkServer:
         """Has the fork server imported everything? If it was killed, this starts another one."""
         if self._process.poll() is not None:
             self._socket.close()
-            self._begin()
-        self.hear()
+            self._launch()
+        self.read_message()
         return self._is_ready
 
     def run(self, words: list[str], folder: Path, output: int) -> ForkedProcess:
@@ -95,29 +99,29 @@ class ForkServer:
         socket.send_fds(self._socket, [json.dumps([str(folder), words]).encode()], [output])
         self._newest = None
         while self._newest is None:
-            if not self.hear(None):
+            if not self.read_message(None):
                 raise ChildProcessError("the fork server has exited")
         return self._newest
 
-    def knows(self, born: ForkedProcess) -> bool:
+    def is_parent_of(self, child: ForkedProcess) -> bool:
         """Will the fork server report the exit of this process?"""
-        return self._born.get(born.pid) is born
+        return self._children.get(child.pid) is child
 
-    def hear(self, longest_s: float | None = 0.0) -> bool:
+    def read_message(self, longest_s: float | None = 0.0) -> bool:
         """Read the fork server's next message. Returns False if there is none."""
         if not select.select([self._socket], [], [], longest_s)[0]:
             return False
         try:
-            told = self._socket.recv(_REQUEST_BYTES_MAX)
+            message = self._socket.recv(_REQUEST_BYTES_MAX)
         except ConnectionError:
             return False
-        if not told:
+        if not message:
             return False
-        pid, status = json.loads(told)
+        pid, status = json.loads(message)
         if status is not None:
-            self._born.pop(pid).returncode = status
+            self._children.pop(pid).returncode = status
         elif pid:
-            self._born[pid] = self._newest = ForkedProcess(pid, self)
+            self._children[pid] = self._newest = ForkedProcess(pid, self)
         else:
             self._is_ready = True
         return True
@@ -136,7 +140,7 @@ def main() -> None:
     except ConnectionError:
         return  # the parent has exited
     if wanted is not None:
-        _become(*wanted)
+        _prepare_child(*wanted)
 
 
 def _serve(control: socket.socket) -> tuple[str, list[str], int] | None:
@@ -154,7 +158,7 @@ def _serve(control: socket.socket) -> tuple[str, list[str], int] | None:
         ready, _, _ = select.select([control.fileno(), ended], [], [])
         if ended in ready:
             os.read(ended, _REQUEST_BYTES_MAX)
-            _tell_of_ends(control)
+            _report_exits(control)
         if control.fileno() not in ready:
             continue
         request, files, _, _ = socket.recv_fds(control, _REQUEST_BYTES_MAX, 1)
@@ -172,7 +176,7 @@ def _serve(control: socket.socket) -> tuple[str, list[str], int] | None:
         control.send(json.dumps([pid, None]).encode())
 
 
-def _tell_of_ends(control: socket.socket) -> None:
+def _report_exits(control: socket.socket) -> None:
     while True:
         try:
             found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
@@ -185,7 +189,7 @@ def _tell_of_ends(control: socket.socket) -> None:
         os.waitpid(found.si_pid, 0)  # only now may another process get this pid
 
 
-def _become(folder: str, words: list[str], output: int) -> None:
+def _prepare_child(folder: str, words: list[str], output: int) -> None:
     """Turn this fork into the process that the command line would start. Does not return."""
     os.setsid()
     os.chdir(folder)

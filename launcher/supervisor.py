@@ -37,7 +37,7 @@ class SupervisorProcess(ProcessSupervisor):
     def spec(self) -> DeploymentSpec:
         return replace(super().spec(), processes=(ProcessSpec(SUPERVISOR, "supervisor", "", "", ""),))
 
-    def _rests(self) -> bool:
+    def _is_idle(self) -> bool:
         return True
 
 
@@ -64,14 +64,14 @@ class ControlPlaneProcess(ProcessSupervisor):
             if pids.search(self.folder, id) is None:
                 self._start(id)
 
-    def _put_off(self, event: str, id: str, lived_s: float, now: float) -> None:
-        super()._put_off(event, id, lived_s, now)
-        self._watch(id).start_at += _GRACE_S
+    def _back_off(self, event: str, id: str, lived_s: float, now: float) -> None:
+        super()._back_off(event, id, lived_s, now)
+        self._record_of(id).start_at += _GRACE_S
 
-    def _rests(self) -> bool:
-        return self._watch(self._spec.control.id).pid is not None
+    def _is_idle(self) -> bool:
+        return self._record_of(self._spec.control.id).pid is not None
 
-    def _ours(self) -> list[ProcessSpec]:
+    def _managed(self) -> list[ProcessSpec]:
         return [self.spec().control]
 
 
@@ -87,9 +87,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m launcher.supervisor", description=__doc__)
     parser.add_argument("--id", required=True)
     parser.add_argument("--dir", required=True, type=Path, help="for its log, inside the data directory")
-    given = parser.parse_args()
-    logs.configure(given.dir / "log" / f"{given.id}.log")
-    return lifecycle.run(lambda stopping: _serve(DataDirectory(given.dir.parent), stopping))
+    args = parser.parse_args()
+    logs.configure(args.dir / "log" / f"{args.id}.log")
+    return lifecycle.run(lambda stopping: _serve(DataDirectory(args.dir.parent), stopping))
 
 
 if __name__ == "__main__":

@@ -171,8 +171,10 @@ def arrive(state: State, name: str) -> State:
     for _ in range(COPIES_PER_ZONE):
         state = placement_rules.with_node(state, machine.az, [machine])
     instances = state.instances_of(MAIN_VOLUME)
-    one_comes = any(each.az == machine.az and placement_rules.is_misplaced(state, each) for each in instances)
-    if 0 < len(instances) < INSTANCES_MAX and not one_comes:
+    one_moves_here = any(
+        each.az == machine.az and placement_rules.is_misplaced(state, each) for each in instances
+    )
+    if 0 < len(instances) < INSTANCES_MAX and not one_moves_here:
         id = next_name(MAIN_VOLUME, {each.id for each in state.instances})
         spec = Instance(id, machine.az, "", engine=state.engine_of(MAIN_VOLUME), is_new=True)
         state = put_nodes(state, (), [placement_rules.instance_on(state, spec, machine)])

@@ -25,7 +25,9 @@ def rebalance(state: State, gone: Collection[str] = ()) -> State:
             < COPIES_PER_ZONE
         ):
             state = placement_rules.with_node(state, az)
-    return _with_front(_without_idle_holds(_without_empty_machines(_drain_misplaced(state))), gone)
+    return _with_advertised_host(
+        _without_stale_overrides(_without_empty_machines(_drain_misplaced(state))), gone
+    )
 
 
 def _drain_misplaced(state: State) -> State:
@@ -48,7 +50,7 @@ def _without_empty_machines(state: State) -> State:
     return replace(state, machines=tuple(machines))
 
 
-def _without_idle_holds(state: State) -> State:
+def _without_stale_overrides(state: State) -> State:
     """Remove the overrides of removed processes, stopped clusters and cancelled moves."""
     machines = {each.name for each in state.present_machines()}
     running = {each.id for each in state.instances if state.profile(each.cluster).runs}
@@ -63,10 +65,10 @@ def _without_idle_holds(state: State) -> State:
     return replace(state, holds=tuple(holds))
 
 
-def _with_front(state: State, gone: Collection[str]) -> State:
-    front = placement_rules.advertised_machine(state, gone)
+def _with_advertised_host(state: State, gone: Collection[str]) -> State:
+    advertised = placement_rules.advertised_machine(state, gone)
     rows = [
-        replace(each, address=front.at_port(placement_rules.port_of(each.address)))
+        replace(each, address=advertised.at_port(placement_rules.port_of(each.address)))
         for each in state.endpoints
     ]
     return put_endpoints(state, rows)

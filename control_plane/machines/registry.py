@@ -32,14 +32,14 @@ from runtime.loops import Signal, poll_until
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
-_SILENT_S: Final = 3.0
+_UNREACHABLE_S: Final = 3.0
 _GONE_S: Final = 10.0
 """After a machine is unreachable for this long, the endpoints advertise another host.
 
 A cluster without another instance then gets a new one.
 """
 
-_LOOK_S: Final = 0.02
+_POLL_S: Final = 0.02
 
 
 class _MachineReport(NamedTuple):
@@ -62,7 +62,7 @@ class MachineRegistry:
         self._own_address = own_address
         self._started_s = clock.monotonic()
         self._reports: dict[str, _MachineReport] = {}
-        self._told_to_end: set[str] | None = None
+        self._told_to_exit: set[str] | None = None
         """The machines that were told to exit.
 
         None until the instances of a stopping deployment have stopped.
@@ -88,7 +88,7 @@ class MachineRegistry:
     def heard(self) -> set[str]:
         """Return the machines that are reporting."""
         now_s = self._clock.monotonic()
-        return {name for name, each in self._reports.items() if now_s - each.at_s < _SILENT_S}
+        return {name for name, each in self._reports.items() if now_s - each.at_s < _UNREACHABLE_S}
 
     def gone(self) -> set[str]:
         since_s = self._clock.monotonic() - _GONE_S
@@ -103,7 +103,7 @@ class MachineRegistry:
         """
         last = self._reports.get(name)
         while name not in self.gone() and self._reports.get(name) is last:
-            await self._clock.sleep(_LOOK_S)
+            await self._clock.sleep(_POLL_S)
         return name in self.gone()
 
     def is_gone(self, id: str) -> bool:
@@ -116,21 +116,21 @@ class MachineRegistry:
         All other processes are judged by their responses.
         """
         return [
-            self._facts_of(each, name)
+            self._status_of(each, name)
             for name in sorted(self.heard())
             for each in self._processes_of(name)
             if each.address != self._own_address
         ]
 
-    def _facts_of(self, process: ProcessSpec, machine: str) -> ProcessStatus:
+    def _status_of(self, process: ProcessSpec, machine: str) -> ProcessStatus:
         running, at_s, _ = self._reports[machine]
-        told = running.get(process.id) or pb.Running()
-        age_s = told.age_s + self._clock.monotonic() - at_s if told.pid else 0.0
-        address = (told.address if process.role == "api" else "") or process.address
+        reported = running.get(process.id) or pb.Running()
+        age_s = reported.age_s + self._clock.monotonic() - at_s if reported.pid else 0.0
+        address = (reported.address if process.role == "api" else "") or process.address
         return ProcessStatus(
             *(full_name(process, machine), process.role, process.az, address, process.wanted),
-            *(told.pid or None, told.paused, age_s, told.crashes),
-            last_exit=told.last_exit,
+            *(reported.pid or None, reported.paused, age_s, reported.crashes),
+            last_exit=reported.last_exit,
         )
 
     def crashes(self) -> dict[str, int]:
@@ -163,18 +163,18 @@ class MachineRegistry:
             for each in self._processes_of(machine)
         ]
 
-    def must_end(self, machine: str) -> bool:
+    def must_exit(self, machine: str) -> bool:
         """Should the response tell this machine to exit?
 
         The leader's own machine is last, since it tells the others.
         """
-        if self._told_to_end is None:
+        if self._told_to_exit is None:
             return False
         is_ours = any(each.address == self._own_address for each in self.desired_processes(machine))
-        if is_ours and self.heard() - self._told_to_end - {machine}:
+        if is_ours and self.heard() - self._told_to_exit - {machine}:
             return False
-        if machine not in self._told_to_end:
-            self._told_to_end.add(machine)
+        if machine not in self._told_to_exit:
+            self._told_to_exit.add(machine)
             self.wake()
         return True
 
@@ -210,7 +210,7 @@ class MachineRegistry:
         if spec.az:
             placement_rules.check_zone(state, spec.az)
         # A control plane that has just started has no reports from some machines yet.
-        is_new = self._clock.monotonic() - self._started_s < _SILENT_S
+        is_new = self._clock.monotonic() - self._started_s < _UNREACHABLE_S
         able = self.heard() or {each.name for each in state.machines if is_new}
         return placement_rules.instance_on(state, spec, placement_rules.machine_for(state, spec, able))
 
@@ -256,8 +256,8 @@ class MachineRegistry:
         self.ending = True
         with suppress(VolumeBusy):
             await self.stop([each.id for each in self._metadata.known.instances])
-        told = self._told_to_end = set()
-        await self._until(lambda: self.heard() <= told, _SILENT_S)
+        reported = self._told_to_exit = set()
+        await self._until(lambda: self.heard() <= reported, _UNREACHABLE_S)
 
     def _running(self, ids: Collection[str]) -> list[str]:
         reports = (self._reports[name].running for name in self.heard())
@@ -266,4 +266,4 @@ class MachineRegistry:
     async def _until(self, done: Callable[[], bool], deadline_s: float) -> bool:
         """Send the machines their assignments, and wait until `done`. Returns False on a timeout."""
         self.wake()
-        return await poll_until(done, _LOOK_S, deadline_s)
+        return await poll_until(done, _POLL_S, deadline_s)

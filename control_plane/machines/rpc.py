@@ -27,7 +27,7 @@ from volume.typed_json import as_json
 
 _WAIT_S: Final = 1.0
 _PROCESS_FIELDS: Final = tuple(pb.Process.DESCRIPTOR.fields_by_name)
-_ALONE: Final = (
+_NO_MACHINES: Final = (
     "this deployment accepts no other machines: run `sixfold down`, then `sixfold up --listen ADDRESS`"
     " with its data directory"
 )
@@ -55,7 +55,7 @@ class MachineHandlers:
 
     def _registry_and_directory(self) -> tuple[MachineRegistry, Path]:
         if self._parts is None:
-            raise InvalidRequest(_ALONE)
+            raise InvalidRequest(_NO_MACHINES)
         return self._parts
 
     async def claim_address(self, request: pb.ClaimAddressRequest) -> None:
@@ -79,13 +79,16 @@ class MachineHandlers:
             state = join_rules.join(
                 state, self._token(state, request), request.name, request.az, request.host
             )
-            machine, asked = state.machines[-1], request.certificate_request.decode(errors="replace")
+            machine, signing_request = (
+                state.machines[-1],
+                request.certificate_request.decode(errors="replace"),
+            )
             reply.name = machine.name
             reply.wrapped_key = _wrapped_key(
                 self._metadata.key, request.master_key, *request.other_master_keys
             )
             reply.certificate = certify(
-                state, asked, machine.name, [machine.host], self._clock.now()
+                state, signing_request, machine.name, [machine.host], self._clock.now()
             ).encode()
             reply.password, reply.api_key_file = _secrets_in(folder)
             return state
@@ -157,12 +160,12 @@ class MachineHandlers:
         )
 
     async def change_settings(self, request: pb.ChangeSettingsRequest) -> None:
-        (machine_registry, _), told = self._registry_and_directory(), request.settings
-        cache_mib = told.local_cache_mib if told.HasField("local_cache_mib") else None
+        (machine_registry, _), given = self._registry_and_directory(), request.settings
+        cache_mib = given.local_cache_mib if given.HasField("local_cache_mib") else None
 
         def rule(state: State) -> State:
             shared = replace(
-                state.shared, engine_settings=tuple(told.engine_settings), local_cache_mib=cache_mib
+                state.shared, engine_settings=tuple(given.engine_settings), local_cache_mib=cache_mib
             )
             return replace(state, shared=shared)
 
@@ -179,7 +182,7 @@ def _assignment(state: State, machine_registry: MachineRegistry, name: str) -> p
     reply = pb.ReportReply(
         settings=_settings(state),
         control_planes=state.control_planes(),
-        end=machine_registry.must_end(name),
+        end=machine_registry.must_exit(name),
         removed=state.machine(name).removed,
         removed_machines=policy.removed,
         accepts_plain=policy.accepts_plain,

@@ -74,7 +74,7 @@ def leave(
     folder = DataDirectory(dir)
     own = None if control else folder.load().machine
     with ControlClient(control_address(dir, control)) as client:
-        machine = _machine_meant(name, own, found := client.status())
+        machine = _resolve_machine(name, own, found := client.status())
         if machine is None:
             if lost or stand_ins:
                 raise CommandFailed(
@@ -105,7 +105,7 @@ def leave(
         console.out("\n".join(replacement_advice(gone, found)))
 
 
-def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
+def _resolve_machine(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str | None:
     """Return the machine that the user means, or None if the name means a region."""
     if name is None:
         if found.machines and is_secondary(found) and own:
@@ -127,7 +127,7 @@ def _machine_meant(name: str | None, own: MachineSpec | None, found: ClusterStat
 def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
     """Wait until the machine is removed, and print a line whenever the remaining work changes."""
     with console.status(f"checking whether {request.machine} is reachable"):
-        reply, shown, heard_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), "", time.monotonic()
+        reply, shown, responded_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), "", time.monotonic()
     with console.status(f"removing {request.machine}"):
         while not reply.removed:
             left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
@@ -135,9 +135,9 @@ def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> 
                 console.out(f"  {left} left on {request.machine}")
             time.sleep(LOOK_EVERY_S)
             try:
-                reply, heard_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), time.monotonic()
+                reply, responded_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), time.monotonic()
             except PeerUnavailable as error:
                 if is_own and isinstance(error, MachineRemoved):
                     return
-                if time.monotonic() - heard_s > SILENCE_S_MAX:
+                if time.monotonic() - responded_s > SILENCE_S_MAX:
                     raise CommandFailed(f"{error}; the removal of {request.machine} continues") from error

@@ -36,7 +36,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     folder = DataDirectory(dir)
     started, missing = start(folder, settings)
     if capacity is not None:
-        _give_capacity(folder, capacity, started=started)
+        _set_capacity(folder, capacity, started=started)
     spec = folder.load()
     found = status_of(folder)
     notes = warnings(found)
@@ -61,7 +61,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         run_in_foreground(folder, spec)
 
 
-def _give_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
+def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
     try:
         with ControlClient(control_address(folder.path)) as client:
             apply_capacity(client, MAIN_VOLUME, capacity, is_here=True, restart=started)

@@ -40,10 +40,10 @@ def check_machine(spec: DeploymentSpec, settings: Settings) -> None:
         return
     check_has_not_left(spec)
     kept = {"address": machine.host, "zone": machine.az, "base port": spec.base_port}
-    for (what, value), wish in zip(
+    for (what, value), requested in zip(
         kept.items(), (settings.listen, settings.az, settings.base_port), strict=True
     ):
-        if wish not in (None, value):
+        if requested not in (None, value):
             raise CommandFailed(
                 f"the {what} of {machine.name} is {value}, and cannot be changed: to use another one,"
                 " join as a new machine"

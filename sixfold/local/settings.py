@@ -135,14 +135,14 @@ def prepare(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
             f"cannot change the ports while {', '.join(alive)} {'is' if len(alive) == 1 else 'are'}"
             f" running with base port {found.base_port}: run `sixfold down` first"
         )
-    return folder.change(lambda before: _renewed(before, settings))
+    return folder.change(lambda before: _with_settings(before, settings))
 
 
 def changes(spec: DeploymentSpec, settings: Settings) -> bool:
-    return _renewed(spec, settings) != _renewed(spec, Settings())
+    return _with_settings(spec, settings) != _with_settings(spec, Settings())
 
 
-def _renewed(before: DeploymentSpec, settings: Settings) -> DeploymentSpec:
+def _with_settings(before: DeploymentSpec, settings: Settings) -> DeploymentSpec:
     """Return the spec with the new settings, and all processes set to run, except those of
     stopped clusters.
     """
@@ -193,7 +193,7 @@ def check_api(folder: DataDirectory, settings: Settings) -> None:
         return
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
     port = host_and_port(settings.api)[1]
-    for address, id, what in listeners(_renewed(before, settings)):
+    for address, id, what in listeners(_with_settings(before, settings)):
         if what != "api" and host_and_port(address)[1] == port:
             raise CommandFailed(
                 f"the deployment needs port {port} ({what} of {id}): choose another one with --api"

@@ -62,28 +62,28 @@ def check_exists(folder: DataDirectory) -> None:
 
 
 def start(folder: DataDirectory, settings: Settings) -> StartResult:
-    return _start_alone(folder, settings, wait_for_startup)
+    return _start_with_lock(folder, settings, wait_for_startup)
 
 
 def start_processes(folder: DataDirectory, settings: Settings) -> None:
     """Start the deployment, and return once the control plane responds. A restore needs no more, and `main`
     may be missing or lost.
     """
-    if _already_runs(folder) and not changes(folder.load(), settings):
+    if _is_running(folder) and not changes(folder.load(), settings):
         settings = Settings()
-    _start_alone(folder, settings, wait_for_control_plane)
+    _start_with_lock(folder, settings, wait_for_control_plane)
 
 
 _Wait = Callable[[DataDirectory, pids.Child | None], str]
 """A function that waits for startup. It returns what is still missing."""
 
 
-def _start_alone(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
+def _start_with_lock(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
     try:
         with (
             folder.lock("up.lock", wait=False),
             # The supervisor must remain able to restart a control plane that this command only waits for.
-            nullcontext() if _already_runs(folder) else folder.lock(CONTROL_LOCK),
+            nullcontext() if _is_running(folder) else folder.lock(CONTROL_LOCK),
         ):
             return _start(folder, settings, wait)
     except BlockingIOError as error:
@@ -97,10 +97,10 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
-    founds = settings.listen is not None and not before.machine
-    if (founds or before.machine) and wait is wait_for_startup:
+    bootstraps = settings.listen is not None and not before.machine
+    if (bootstraps or before.machine) and wait is wait_for_startup:
         wait = partial(wait_for_startup, readers=settings.readers)
-    if _already_runs(folder) and not founds:
+    if _is_running(folder) and not bootstraps:
         writers = settings.writers and writers_of(before)
         same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
         if changes(before, replace(settings, readers=0)) if before.machine else settings != same:
@@ -117,11 +117,11 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
                 "Neither step can be undone, so take them one by one: --mysql, then --writers."
             )
         _check_tables_with_one_writer(folder, settings)
-    if founds:
+    if bootstraps:
         machine_up.prepare_bootstrap(folder, before, settings)
-    if founds and not folder.exists():
+    if bootstraps and not folder.exists():
         ConflictFiles(folder).mark_provisional()
-    elif not (founds or before.machine):
+    elif not (bootstraps or before.machine):
         ConflictFiles(folder).mark_established()
     if new_mysql:
         console.out(
@@ -130,7 +130,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
         )
     rollback = OptionRollback(folder, settings, upgrades_mysql=bool(new_mysql))
     with rollback.on_failure():
-        missing = _launch(folder, settings, wait, rollback, founds=founds)
+        missing = _launch(folder, settings, wait, rollback, bootstraps=bootstraps)
         if missing and rollback.has_changes and has_crash_loop(folder):
             raise CommandFailed(missing)
     return StartResult(True, missing)
@@ -151,20 +151,20 @@ def _check_tables_with_one_writer(folder: DataDirectory, settings: Settings) -> 
     settings = replace(settings, writers=None, readers=0)
     rollback = OptionRollback(folder, settings)
     with rollback.on_failure():
-        _launch(folder, settings, wait_and_check, rollback, founds=False)
+        _launch(folder, settings, wait_and_check, rollback, bootstraps=False)
         stop(folder, folder.load())
     rollback.undo()
 
 
 def _launch(
-    folder: DataDirectory, settings: Settings, wait: _Wait, rollback: OptionRollback, *, founds: bool
+    folder: DataDirectory, settings: Settings, wait: _Wait, rollback: OptionRollback, *, bootstraps: bool
 ) -> str:
     """Save the settings, start the processes, and wait. Returns what is still missing."""
     spec = prepare(folder, settings)
     folder.ensure_id()
     ensure_access_key(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
-    if founds:
+    if bootstraps:
         spec = machine_up.found(folder, settings)
     elif not (spec.machine and spec.machine.stage is Stage.FOUNDING):
         check_ports(spec, ran_before)
@@ -184,7 +184,7 @@ def _launch(
         raise CommandFailed("interrupted; the deployment was stopped") from None
 
 
-def _already_runs(folder: DataDirectory) -> bool:
+def _is_running(folder: DataDirectory) -> bool:
     if not folder.exists():
         return False
     kill_moved(folder, folder.load())

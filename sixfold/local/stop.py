@@ -46,12 +46,12 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     # Stop the remaining processes. The control plane or the machine's agent goes first, because it would
     # restart the others. An agent stops them in order.
     if spec.machine:
-        _end(folder, spec.ids[:1], 3 * END_S_MAX)
+        _terminate(folder, spec.ids[:1], 3 * END_S_MAX)
     else:
-        _end_control_plane(folder, spec.control.id)
+        _stop_control_plane(folder, spec.control.id)
     spec = folder.load() if spec.machine else spec
-    _end(folder, [process.id for process in spec.instances])
-    _end(folder, [process.id for process in spec.processes])
+    _terminate(folder, [process.id for process in spec.instances])
+    _terminate(folder, [process.id for process in spec.processes])
     left = running(folder, spec)
     if left:
         raise CommandFailed(f"still running after SIGKILL: {', '.join(left)}")
@@ -59,13 +59,13 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
         _unmount(folder.data_dir(process.id))
 
 
-def _end_control_plane(folder: DataDirectory, id: str) -> None:
+def _stop_control_plane(folder: DataDirectory, id: str) -> None:
     """Stop the control plane and its supervisor. They restart each other, so this may take several rounds."""
     for _ in range(_ROUNDS_MAX):
         if not pids.search_all(folder, [id, SUPERVISOR]):
             return
-        _end(folder, [id])
-        _end(folder, [SUPERVISOR])
+        _terminate(folder, [id])
+        _terminate(folder, [SUPERVISOR])
 
 
 def kill_moved(folder: DataDirectory, spec: DeploymentSpec) -> None:
@@ -88,7 +88,7 @@ def _unmount(instance: Path) -> None:
             subprocess.run([*command, str(where)], check=False)
 
 
-def _end(folder: DataDirectory, ids: Sequence[str], within_s: float | None = None) -> None:
+def _terminate(folder: DataDirectory, ids: Sequence[str], within_s: float | None = None) -> None:
     """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
     for alive in _alive_after(0.0, folder, ids):
         pids.terminate(alive)

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 
 from cluster.processes import DesiredState
-from launcher.assignment import must_end, with_assignment
+from launcher.assignment import processes_to_stop, with_assignment
 from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, Stage
 from proto import machines_pb2 as pb
@@ -24,14 +24,14 @@ def _orders(**ports: int) -> pb.ReportReply:
 def test_the_first_answer_moves_all_but_the_api_off_loopback() -> None:
     after = with_assignment(FOUNDING, _orders(control=5450, s1=5451, api=5457))
     assert [each.address for each in after.processes] == ["10.0.0.1:5450", "10.0.0.1:5451", "127.0.0.1:5457"]
-    assert after.machine.stage is Stage.MEMBER and "control" not in must_end(FOUNDING, after)
+    assert after.machine.stage is Stage.MEMBER and "control" not in processes_to_stop(FOUNDING, after)
 
 
 def test_only_what_goes_stops_or_moves_is_ended() -> None:
     before = with_assignment(FOUNDING, _orders(s1=5451, s2=5452, s3=5453, s4=5454, db1=5482))
     assignment = _orders(s1=5451, s2=5490, s4=5454, db1=5482)
     assignment.process[2].wanted, assignment.process[3].wanted = "killed", "stopped"
-    assert must_end(before, with_assignment(before, assignment)) == ["s2", "s3", "db1"]
+    assert processes_to_stop(before, with_assignment(before, assignment)) == ["s2", "s3", "db1"]
 
 
 def test_an_answer_does_not_undo_the_pause_of_a_control_plane() -> None:

@@ -203,7 +203,7 @@ async def test_where_another_of_its_name_runs_already_that_one_is_watched(world:
     other = pids.start(world.folder, "s1", command)
     await world.until(lambda: pids.find(world.folder, "s1") is not None)
     world.folder.pid_file("s1").unlink()
-    world.local._watch("s1").searched = True  # it did not exist yet at the last search
+    world.local._record_of("s1").searched = True  # it did not exist yet at the last search
     world.local.step()
     assert world.pid("s1") != other.pid
     os.kill(world.pid("s1"), signal.SIGKILL)
@@ -275,9 +275,17 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
     world.programs["w1"] = STUBBORN
     world.local.step()
     await world.until(lambda: world.folder.stderr_file("w1").read_text() == "deaf\n")
-    nothing, ended = cast(Any, None), asyncio.Event()
+    nothing, on_exit = cast(Any, None), asyncio.Event()
     edge = ControlServer(
-        own_facts("control", ""), "main", nothing, nothing, nothing, nothing, nothing, world.local, ended.set
+        own_facts("control", ""),
+        "main",
+        nothing,
+        nothing,
+        nothing,
+        nothing,
+        nothing,
+        world.local,
+        on_exit.set,
     )
     asked = asyncio.create_task(edge.shutdown(pb.ShutdownRequest()))
     await world.until(lambda: world.local.ending)
@@ -285,7 +293,7 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
         await world.local.set_wanted("s1", DesiredState.RUNNING)
     asked.cancel()
     os.kill(world.pid("w1"), signal.SIGKILL)
-    await world.until(ended.is_set)
+    await world.until(on_exit.is_set)
     assert all(facts.pid is None for facts in world.local.facts())
 
 
