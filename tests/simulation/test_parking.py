@@ -19,14 +19,14 @@ async def _fails() -> int:
     raise KeyError("from the awaitable")
 
 
-def test_the_awaited_value_comes_back_where_it_was_asked_for() -> None:
+def test_park_returns_the_awaited_value() -> None:
     def add(first: int, *, second: int) -> int:
         return park(_later(first)) + park(_later(second))
 
     assert virtual_loop.run(run(add, 20, second=22)) == 42
 
 
-def test_a_call_that_never_parks_costs_no_turn_of_the_loop() -> None:
+def test_a_call_that_never_parks_takes_no_loop_iteration() -> None:
     async def main() -> tuple[str, ...]:
         seen: list[str] = []
         asyncio.get_running_loop().call_soon(seen.append, "another")
@@ -70,7 +70,7 @@ def test_an_error_of_the_call_reaches_its_caller() -> None:
         virtual_loop.run(run(call))
 
 
-def test_cancelling_unwinds_the_call_and_what_it_cleans_up_may_wait() -> None:
+def test_cancellation_unwinds_the_call_and_its_cleanup_may_await() -> None:
     seen: list[str] = []
 
     def call() -> None:
@@ -92,7 +92,7 @@ def test_cancelling_unwinds_the_call_and_what_it_cleans_up_may_wait() -> None:
     virtual_loop.run(main())
 
 
-def test_a_cancelled_task_is_cancelled_whatever_the_call_makes_of_it() -> None:
+def test_a_cancelled_task_stays_cancelled_whatever_the_call_raises() -> None:
     def call() -> None:
         try:
             park(_later(1, 100))
@@ -109,6 +109,6 @@ def test_a_cancelled_task_is_cancelled_whatever_the_call_makes_of_it() -> None:
     virtual_loop.run(main())
 
 
-def test_parking_outside_of_run_is_a_bug_of_ours() -> None:
+def test_parking_outside_of_run_is_an_error() -> None:
     with pytest.raises(AssertionError, match=r"inside parking\.run"):
         park(cast(Any, None))

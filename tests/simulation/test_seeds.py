@@ -78,7 +78,7 @@ def _trouble(outcome: Outcome) -> Counter[str]:
     return Counter({kind: counts[kind] for kind in _TROUBLE_MIN})
 
 
-def test_promises_are_kept_in_every_kind_of_trouble(worker: ProcessPoolExecutor) -> None:
+def test_guarantees_hold_under_every_kind_of_fault(worker: ProcessPoolExecutor) -> None:
     missing = set(_TROUBLE_MIN)
     for seed in (*_SEEDS, *_MORE_SEEDS):
         met = _trouble(worker.submit(simulate, seed).result())
@@ -90,7 +90,7 @@ def test_promises_are_kept_in_every_kind_of_trouble(worker: ProcessPoolExecutor)
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [1, pytest.param(16, marks=pytest.mark.long)])
-def test_encrypted_disks_keep_the_same_promises(worker: ProcessPoolExecutor, seeds: int) -> None:
+def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: int) -> None:
     met = Counter[str]()
     for done, seed in enumerate(filter(is_encrypted, range(1000, 1400)), 1):
         met += _trouble(worker.submit(simulate, seed).result())
@@ -100,7 +100,7 @@ def test_encrypted_disks_keep_the_same_promises(worker: ProcessPoolExecutor, see
 
 
 @pytest.mark.long
-def test_pages_beyond_32_bits_keep_the_same_promises(worker: ProcessPoolExecutor) -> None:
+def test_guarantees_hold_for_pages_beyond_32_bits(worker: ProcessPoolExecutor) -> None:
     outcomes = list(worker.map(simulate, filter(has_high_pages, range(2000, 2060))))
     assert all(outcome.groups_written == 4 for outcome in outcomes)
     met = sum(map(_trouble, outcomes), Counter())
@@ -108,7 +108,7 @@ def test_pages_beyond_32_bits_keep_the_same_promises(worker: ProcessPoolExecutor
 
 
 @pytest.mark.long
-def test_every_seed_keeps_what_was_promised(worker: ProcessPoolExecutor) -> None:
+def test_guarantees_hold_for_every_seed(worker: ProcessPoolExecutor) -> None:
     met = sum(map(_trouble, worker.map(simulate, _SEEDS)), Counter())
     for seed in _MORE_SEEDS:
         if Counter(_TROUBLE_MIN) - met:
@@ -117,7 +117,7 @@ def test_every_seed_keeps_what_was_promised(worker: ProcessPoolExecutor) -> None
 
 
 @pytest.mark.parametrize("all_seeds", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_instances_compete_and_nothing_is_lost(worker: ProcessPoolExecutor, all_seeds: bool) -> None:
+def test_failovers_lose_nothing(worker: ProcessPoolExecutor, all_seeds: bool) -> None:
     terms = backtracked = 0
     for seed in _FAILOVER_SEEDS:
         outcome = worker.submit(failovers.simulate, seed).result()
@@ -168,7 +168,7 @@ def _believe_three_of_six() -> None:
     volume_client.opening.WRITE_QUORUM = 3  # type: ignore[misc]
 
 
-def test_a_quorum_of_three_is_found_out() -> None:
+def test_a_quorum_of_three_is_detected() -> None:
     with _worker(_believe_three_of_six) as broken:
         errors = (broken.submit(simulate, seed).exception() for seed in range(1, _BROKEN_SEEDS_MAX + 1))
         assert any("acknowledged lsn" in str(error) for error in errors)

@@ -29,7 +29,7 @@ async def _synced_then_not(disk: SimDisk) -> None:
     assert file.append(b"lost" * 500) == 2000
 
 
-def test_what_a_sync_covered_survives_and_the_rest_may() -> None:
+def test_synced_data_survives_and_unsynced_data_may() -> None:
     outcomes = set()
     for seed in range(100):
         survivor = _on_disk(_synced_then_not, seed).crash()
@@ -46,12 +46,12 @@ def test_a_disk_may_lose_what_was_written_first_and_keep_the_rest() -> None:
     assert disk.crash().read_all("log/1") == b"kept" * 500 + bytes(512) + b"lost" * 372
 
 
-def test_the_meanest_disk_has_just_the_promise() -> None:
+def test_the_durable_copy_has_only_synced_data() -> None:
     copy = _on_disk(_synced_then_not).durable_copy()
     assert copy.read_all("log/1") == b"kept" * 500
 
 
-def test_a_killed_process_leaves_what_it_wrote_and_promises_no_more() -> None:
+def test_a_killed_process_leaves_its_writes_unsynced() -> None:
     successor = _on_disk(_synced_then_not).kill()
     assert successor.read_all("log/1") == b"kept" * 500 + b"lost" * 500
     assert successor.durable_copy().read_all("log/1") == b"kept" * 500
@@ -78,7 +78,7 @@ def test_a_file_that_was_never_synced_may_vanish_or_not() -> None:
     assert not _on_disk(work).durable_copy().exists("a/b")
 
 
-def test_a_removal_may_come_undone_until_the_directory_is_synced() -> None:
+def test_a_removal_may_be_undone_until_the_directory_is_synced() -> None:
     async def create(disk: SimDisk) -> None:
         disk.open("a/b", create=True).append(b"x")
         await disk.open("a/b").sync()
@@ -94,7 +94,7 @@ def test_a_removal_may_come_undone_until_the_directory_is_synced() -> None:
     assert {_on_disk(remove, seed).crash().exists("a/b") for seed in range(30)} == {False}
 
 
-def test_a_replacement_is_old_or_new_and_new_at_the_end() -> None:
+def test_a_replace_is_atomic_and_durable_once_it_returns() -> None:
     async def half(disk: SimDisk) -> None:
         await disk.replace("manifest", b"old")
         replacing = asyncio.create_task(disk.replace("manifest", b"new"))
@@ -155,7 +155,7 @@ def test_a_broken_disk_and_a_dead_one_refuse() -> None:
     _on_disk(work)
 
 
-def test_what_cannot_be_read_can_be_written() -> None:
+def test_an_unreadable_file_can_be_written() -> None:
     async def work(disk: SimDisk) -> None:
         layer, log = disk.open("a.layer", create=True), disk.open("a.log", create=True)
         disk.faults.unreadable = ".layer"

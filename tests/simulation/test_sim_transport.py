@@ -64,7 +64,7 @@ def test_a_call_is_answered_and_failures_keep_their_class() -> None:
     _network(work)
 
 
-def test_nobody_home_is_refused_and_a_cut_swallows() -> None:
+def test_a_closed_port_refuses_and_a_partition_drops_requests() -> None:
     async def work(network: Network, client: Host, server: Host) -> None:
         with pytest.raises(PeerUnavailable):
             await client.call("server:1", "/echo", b"hi", timeout_s=1)
@@ -82,7 +82,7 @@ def test_nobody_home_is_refused_and_a_cut_swallows() -> None:
     _network(work)
 
 
-def test_requests_are_lost_repeated_and_overtaken() -> None:
+def test_requests_are_lost_duplicated_and_reordered() -> None:
     arrived: list[bytes] = []
 
     async def note(request: bytes) -> bytes:
@@ -127,7 +127,7 @@ def test_a_stream_is_in_order_until_its_end() -> None:
     _network(work)
 
 
-def test_a_handler_s_failure_ends_the_stream_with_its_class() -> None:
+def test_a_handlers_error_ends_the_stream_with_its_class() -> None:
     async def work(network: Network, client: Host, server: Host) -> None:
         await server.serve("server:1", HANDLERS)
         stream = client.open_stream("server:1", "/stream")
@@ -138,7 +138,7 @@ def test_a_handler_s_failure_ends_the_stream_with_its_class() -> None:
     _network(work)
 
 
-def test_what_ended_a_stream_is_not_told_through_a_cut() -> None:
+def test_a_streams_status_does_not_cross_a_partition() -> None:
     async def work(network: Network, client: Host, server: Host) -> None:
         await server.serve("server:1", HANDLERS)
         stream = client.open_stream("server:1", "/stream")

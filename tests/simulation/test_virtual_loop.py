@@ -31,7 +31,7 @@ def test_timers_fire_in_their_order() -> None:
     assert run(main()) == [1e-6, 0.25, 2.0, 3.0]
 
 
-def test_waiting_for_nobody_is_a_deadlock() -> None:
+def test_waiting_without_a_timer_is_a_deadlock() -> None:
     async def main() -> None:
         await asyncio.get_running_loop().create_future()
 
@@ -39,7 +39,7 @@ def test_waiting_for_nobody_is_a_deadlock() -> None:
         run(main(), limit_s=None)
 
 
-def test_turning_without_end_is_noticed() -> None:
+def test_a_livelock_is_detected() -> None:
     async def main() -> None:
         while True:
             await asyncio.sleep(0)
@@ -48,7 +48,7 @@ def test_turning_without_end_is_noticed() -> None:
         run(main())
 
 
-def test_what_nobody_handles_fails_the_run() -> None:
+def test_an_unhandled_exception_fails_the_run() -> None:
     async def main() -> None:
         asyncio.get_running_loop().call_soon(lambda: 1 / 0)
         await asyncio.sleep(1)
@@ -65,7 +65,7 @@ def test_a_set_of_tasks_has_an_order() -> None:
     assert run(main()) == run(main())
 
 
-def test_a_killed_process_takes_all_its_tasks_along() -> None:
+def test_killing_a_process_cancels_all_its_tasks() -> None:
     seen: list[str] = []
 
     async def tick(name: str) -> None:

@@ -7,7 +7,7 @@ from deploy.container.invitations import may_found
 _MACHINES = ("a", "b", "c")
 
 
-def test_only_the_first_machine_founds_a_cluster(tmp_path: Path) -> None:
+def test_only_the_first_machine_bootstraps_a_deployment(tmp_path: Path) -> None:
     (tmp_path / "..data").mkdir()  # Kubernetes keeps this even in an empty Secret
     assert [each for each in _MACHINES if may_found(each, _MACHINES, tmp_path, lambda _: False)] == ["a"]
 

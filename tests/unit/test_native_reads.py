@@ -191,7 +191,7 @@ def test_a_long_chain_may_be_in_memory_and_in_a_layer(in_memory_from: int, only_
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_damaged_reply_is_refused_or_unpacked_as_by_the_twin(seed: int) -> None:
+def test_a_corrupt_reply_is_refused_or_unpacked_as_by_the_twin(seed: int) -> None:
     segment = Segment(seed)
     for read in segment.reads(10):
         reply = read.by_twin()
@@ -225,7 +225,7 @@ def test_a_flipped_bit_in_a_layer_never_reaches_the_reply(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_search_survives_an_index_that_is_nonsense(seed: int) -> None:
+def test_the_search_survives_an_invalid_index(seed: int) -> None:
     """The index has checksums, so only a bug could write such an index. The sanitizers check this test."""
     segment = Segment(seed)
 

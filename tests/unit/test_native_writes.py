@@ -124,7 +124,7 @@ def test_a_message_gives_the_same_frames_or_none(seed):
 
 
 @pytest.mark.parametrize(("at", "value"), [(32, 1), (32, 9), (48, 0)])
-def test_a_frame_with_a_sound_checksum_and_impossible_lsns_is_refused(at, value):
+def test_a_frame_with_a_valid_checksum_and_impossible_lsns_is_refused(at, value):
     data = bytearray(frame_of([GroupLog().write(1)]))
     struct.pack_into("<Q", data, at, value)
     struct.pack_into("<I", data, 68, frame.checksum(bytes(data[:68] + data[72:])))

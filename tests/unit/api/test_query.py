@@ -103,7 +103,7 @@ def test_a_bad_request_gets_an_error_that_clients_can_read(body, code):
 
 
 @pytest.mark.parametrize("shape", ["DBCluster", "DBInstance"])
-def test_no_password_is_remembered(shape):
+def test_no_password_is_stored(shape):
     names = {
         name
         for each in CODEC.model.shape_names

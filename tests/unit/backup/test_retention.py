@@ -53,18 +53,20 @@ def _index(*spans: Span) -> BackupIndex:
     ("since_s", "kept"),
     [(19, [10, 20, 15, 40]), (20, [20, 15, 40]), (30, [20, 15, 40]), (31, [15, 40]), (99, [40])],
 )
-def test_the_period_keeps_its_bases_across_a_backtrack(since_s: int, kept: list[int]) -> None:
+def test_the_retention_period_keeps_its_base_backups_across_a_backtrack(
+    since_s: int, kept: list[int]
+) -> None:
     index = trimmed(_index(_span(1, 0, 10, 20), _span(2, 30, 15, 40), _span(3, 50)), 100, 100 - since_s, 1)
     assert [base.lsn for base in index.bases] == kept
     assert index.generation == (len(kept) < 4)
 
 
-def test_old_bases_are_thinned() -> None:
+def test_old_base_backups_are_thinned() -> None:
     index = trimmed(_index(_span(1, 0, 11, 12, 21, 22, 91, 92, 93)), 100, 100, 10)
     assert [base.lsn for base in index.bases] == [11, 21, 91, 92, 93]
 
 
-def test_only_what_nobody_can_name_again_is_unused() -> None:
+def test_only_objects_that_nothing_can_reference_again_are_unused() -> None:
     span = _span(2, 0, 10, 20)
     index = with_joined(2, 10, 20, replace(_index(span), generation=1))
     shared = "layers/0/image-0-1-9-aa.0"
@@ -82,13 +84,13 @@ def test_only_what_nobody_can_name_again_is_unused() -> None:
     assert unused(trimmed(held, 50, 99, 99), {shared}, go) == sorted(go)
 
 
-def test_runs_end_at_bases_and_at_their_largest_size() -> None:
+def test_runs_end_at_base_backups_and_at_their_size_limit() -> None:
     span = _span(1, 0, 0, 30, 40, 60)
     runs = runs_to_join(span, {span.chunk_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
     assert [(run[0], run[-1]) for run in runs] == [(0, 16), (16, 30), (30, 40)]
 
 
-def test_a_name_that_is_used_again_loses_no_snapshot_and_a_deleted_one_stays_away() -> None:
+def test_a_reused_name_loses_no_snapshot_and_a_deleted_one_stays_deleted() -> None:
     old, new = (BackupSnapshot("nightly", _base(second), ClusterProperties(0)) for second in (1, 2))
     index = with_snapshot(with_snapshot(_index(), 5, old), 6, new)
     assert index.snapshots == (replace(old, name="nightly~1"), new)

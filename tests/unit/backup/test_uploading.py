@@ -51,7 +51,7 @@ async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUp) -> No
 
 
 @backed_up
-async def test_old_bases_stay_while_the_newest_one_lacks_a_layer(it: BackedUp) -> None:
+async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: BackedUp) -> None:
     await it.turn_on()
     await it.write(16, flush=True)
     await it.until_caught_up()
@@ -71,7 +71,7 @@ async def test_old_bases_stay_while_the_newest_one_lacks_a_layer(it: BackedUp) -
 
 
 @backed_up
-async def test_log_that_a_new_writer_annuls_is_never_archived(it: BackedUp) -> None:
+async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUp) -> None:
     await it.turn_on()
     await it.write(3)
     it.world.cut("w1", *"bcdef")
@@ -104,7 +104,7 @@ async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain
 
 @pytest.mark.long
 @backed_up
-async def test_bases_continue_when_their_node_is_replaced(it: BackedUp) -> None:
+async def test_base_backups_continue_when_their_node_is_replaced(it: BackedUp) -> None:
     await it.turn_on()
     slot = next(each.slot for each in (await it.world.group()).members if each.node == "f")
     await it.world.begin(slot, "g")
@@ -154,7 +154,7 @@ async def _write_and_let_nodes_collect(it: BackedUp) -> None:
 
 
 @backed_up
-async def test_nodes_keep_log_until_it_is_archived(it: BackedUp) -> None:
+async def test_nodes_keep_log_until_it_is_backed_up(it: BackedUp) -> None:
     await it.turn_on()
     it.store.fails, archived = 1, it.volume.vdl
     await _write_and_let_nodes_collect(it)
@@ -166,7 +166,7 @@ async def test_nodes_keep_log_until_it_is_archived(it: BackedUp) -> None:
 
 @pytest.mark.long
 @backed_up
-async def test_log_that_is_gone_leaves_a_gap_that_is_told(it: BackedUp) -> None:
+async def test_missing_log_leaves_a_gap_that_is_reported(it: BackedUp) -> None:
     await it.turn_on()
     await it.write(2)
     await it.backups.turn_off("main")
@@ -199,7 +199,7 @@ async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: Back
 
 
 @backed_up
-async def test_foreign_and_damaged_places_are_refused_and_stay_as_they_are(it: BackedUp) -> None:
+async def test_foreign_and_corrupt_locations_are_refused_and_left_unchanged(it: BackedUp) -> None:
     await it.archive.claim("another", "main")
     ((name, index),) = it.store.stored.items()
     for stored, words in (
@@ -258,7 +258,7 @@ def test_a_chunk_without_one_groups_log_is_refused() -> None:
     assert draft.add(1, frame(1, 2, 0)) and draft.seal(3, 2)
 
 
-def test_a_base_follows_the_end_of_a_load_at_once() -> None:
+def test_a_base_backup_starts_right_after_a_bulk_load() -> None:
     assert BackupSchedule().wants_base(20 * MIB, 2, last_round_bytes=1000, since_s=4)
     assert not BackupSchedule().wants_base(200 * MIB, 20, last_round_bytes=50 * MIB, since_s=4)
     assert not BackupSchedule().wants_base(MIB, 2, last_round_bytes=0, since_s=4000)

@@ -31,7 +31,7 @@ def test_only_a_commit_can_be_in_doubt(error: Exception, outcome: Outcome) -> No
     assert outcome_of(error, committing=False) is FAILED
 
 
-def test_figures_count_outcomes_and_time_what_was_done() -> None:
+def test_statistics_count_outcomes_and_time_completed_transactions() -> None:
     samples = [Sample("bank", 0.0, 0.1 * n, OK) for n in range(1, 11)]
     samples += [Sample("bank", 0.0, 9.0, FAILED), Sample("bank", 0.0, 9.0, UNKNOWN)]
     found = figures(samples)
@@ -47,6 +47,6 @@ def test_the_longest_silence_may_be_at_an_end() -> None:
     assert longest_silence_s([], 0.0, 5.0) == 5.0
 
 
-def test_what_the_clients_rest_is_no_silence() -> None:
+def test_client_think_time_is_not_downtime() -> None:
     samples = [Sample("bank", 0.0, end, OK) for end in (2.0, 9.0)]
     assert longest_silence_s(samples, 0.0, 10.0, [(3.0, 8.0)]) == 2.0

@@ -56,5 +56,5 @@ def test_what_some_hosts_send_is_dropped_and_nothing_else(sources: list[IPv4Addr
         assert _verdict(drop_from(sources), _frame(source)) == (DROP if source in sources else PASS)
 
 
-def test_frames_that_are_no_ipv4_pass() -> None:
+def test_frames_that_are_not_ipv4_pass() -> None:
     assert _verdict(drop_from([ONE]), _frame(ONE, kind=0x0806)) == PASS

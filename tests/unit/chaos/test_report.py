@@ -61,7 +61,7 @@ def _segment(**changed: Any) -> dict[str, Any]:
     return {"group": 0, "node": "s1", "state": "ok", "scl": 7, **changed}
 
 
-def test_well_is_six_copies_and_no_change() -> None:
+def test_healthy_means_six_copies_and_no_membership_change() -> None:
     assert not health_problems(_status())
     assert health_problems(_status(segments=[])) == ["there is no group"]
     assert health_problems(_status(segments=[_segment()] * 5)) == ["pg0 has 5 copies"]

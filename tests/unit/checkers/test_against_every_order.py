@@ -172,7 +172,7 @@ def test_two_that_overwrite_each_other_are_a_cycle() -> None:
 
 
 @pytest.mark.parametrize("count", [2_000, pytest.param(50_000, marks=pytest.mark.long)])
-def test_thousands_of_transactions_are_judged(count: int) -> None:
+def test_thousands_of_transactions_are_checked(count: int) -> None:
     """Lists are retired and replaced, as in long histories."""
     rng = random.Random(7)
     lists: dict[int, tuple[int, ...]] = {}
@@ -189,7 +189,7 @@ def test_thousands_of_transactions_are_judged(count: int) -> None:
     assert list_append.check([*history, stale])
 
 
-def test_of_two_ways_around_the_shorter_is_told() -> None:
+def test_the_shorter_of_two_cycles_is_reported() -> None:
     assert short_cycle({1: {2: "", 3: ""}, 2: {1: ""}, 3: {4: ""}, 4: {1: ""}}) == [1, 2]
     assert short_cycle({1: {2: ""}, 2: {3: ""}, 3: {1: "", 2: ""}}) == [2, 3]
     assert short_cycle({1: {2: "", 3: ""}, 2: {3: ""}}) == []

@@ -40,7 +40,7 @@ def _serial(seed: int, count: int) -> list[Transaction]:
 
 
 @given(st.integers(0, 10_000), st.integers(0, 60))
-def test_what_happened_in_some_order_passes(seed: int, count: int) -> None:
+def test_a_serializable_history_passes(seed: int, count: int) -> None:
     assert check(_serial(seed, count)) == []
 
 
@@ -125,5 +125,5 @@ def test_an_unknown_append_may_have_happened_or_not() -> None:
 
 
 @pytest.mark.long
-def test_five_thousand_are_judged_in_no_time() -> None:
+def test_five_thousand_transactions_are_checked() -> None:
     assert check(_serial(3, 5_000)) == []

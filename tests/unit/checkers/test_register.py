@@ -36,7 +36,7 @@ def _atomic(seed: int, count: int) -> list[Operation]:
 
 
 @given(st.integers(0, 10_000), st.integers(0, 40))
-def test_what_took_effect_in_some_order_passes(seed: int, count: int) -> None:
+def test_a_linearizable_history_passes(seed: int, count: int) -> None:
     assert check(_atomic(seed, count)) == []
 
 
@@ -59,7 +59,7 @@ def _op(
         [_op("write", 0, 1, 1, FAILED), _op("read", 2, 3, 1)],
     ],
 )
-def test_what_no_order_explains_is_found(history: list[Operation]) -> None:
+def test_a_history_that_is_not_linearizable_fails(history: list[Operation]) -> None:
     assert check(history)
 
 

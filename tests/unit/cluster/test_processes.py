@@ -45,11 +45,11 @@ def test_plan_of_processes(
 
 
 @given(st.integers(1, 10_000), st.floats(0, 1, exclude_max=True))
-def test_a_restart_is_at_once_after_one_crash_and_never_long_in_coming(crashes: int, rng: float) -> None:
+def test_the_first_restart_is_immediate_and_the_back_off_is_bounded(crashes: int, rng: float) -> None:
     assert 0 <= restart_delay_s(crashes, rng) <= RESTART_DELAY_S_MAX
     assert (restart_delay_s(crashes, rng) == 0) is (crashes == 1)
 
 
-def test_a_process_that_lived_long_starts_over() -> None:
+def test_a_long_uptime_resets_the_back_off() -> None:
     assert crashes_after_exit(5, lived_s=1.0) == 6
     assert crashes_after_exit(5, lived_s=STEADY_AFTER_S) == 1

@@ -129,7 +129,7 @@ async def test_a_writer_is_confirmed_while_it_is_the_newest(control: Control) ->
         await control.ask("GetVolume", ours)
 
 
-async def test_members_are_told_with_those_that_fill(control: Control) -> None:
+async def test_the_membership_includes_filling_members(control: Control) -> None:
     await control.metadata.change(rules.put_nodes, [Node(NodeId("s7"), "az3", "h:7")], [])
     await control.metadata.change(
         rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.MOVE
@@ -196,13 +196,13 @@ async def test_status_is_typed_and_also_json_for_older_clients(control: Control)
         "no such group",
     ],
 )
-async def test_what_makes_no_sense_is_refused(
+async def test_invalid_requests_are_refused(
     control: Control, method: str, request_: pb.OpenVolumeRequest
 ) -> None:
     with pytest.raises(InvalidRequest):
         await control.ask(method, request_.SerializeToString())
 
 
-async def test_bytes_that_are_no_message_are_refused(control: Control) -> None:
+async def test_undecodable_requests_are_refused(control: Control) -> None:
     with pytest.raises(InvalidRequest):
         await control.ask("OpenVolume", b"\xff\xff\xff")

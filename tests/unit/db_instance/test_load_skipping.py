@@ -42,7 +42,7 @@ def test_a_reader_that_is_in_use_keeps_replaying(activity_at):
     assert not _seconds_that_skip(activity_at)
 
 
-def test_many_small_transactions_are_no_load():
+def test_many_small_transactions_are_not_a_bulk_load():
     assert not _seconds_that_skip(lambda _: {}, mib_per_s=5)
 
 

@@ -27,7 +27,7 @@ def layer(view: ViewInMemory, tmp_path: Path) -> Iterator[LocalOverlay]:
 _ONE, _TWO, _BEYOND = PageNumber(1), PageNumber(2), PageNumber(11)
 
 
-async def test_its_own_pages_hide_those_of_the_view(layer: LocalOverlay) -> None:
+async def test_local_pages_hide_those_of_the_read_snapshot(layer: LocalOverlay) -> None:
     assert layer.get(_ONE) is None
     assert await layer.read([_ONE, _TWO]) == [padded_page(b"view 1"), padded_page(b"view 2")]
     layer.commit({_TWO: padded_page(b"own")})
@@ -38,14 +38,14 @@ async def test_its_own_pages_hide_those_of_the_view(layer: LocalOverlay) -> None
     assert layer.size_bytes == PAGE_SIZE_BYTES
 
 
-async def test_what_is_written_while_others_are_read_counts(layer: LocalOverlay) -> None:
+async def test_a_write_during_a_read_of_other_pages_is_kept(layer: LocalOverlay) -> None:
     reading = asyncio.create_task(layer.read([_ONE, _TWO]))
     await asyncio.sleep(0)
     layer.commit({_TWO: padded_page(b"own")})
     assert await reading == [padded_page(b"view 1"), padded_page(b"own")]
 
 
-async def test_beyond_the_view_are_zeros(layer: LocalOverlay) -> None:
+async def test_pages_beyond_the_read_snapshot_are_zeros(layer: LocalOverlay) -> None:
     assert layer.get(_BEYOND) == bytes(PAGE_SIZE_BYTES)
     assert await layer.read([_BEYOND]) == [bytes(PAGE_SIZE_BYTES)]
     await layer.grow(20)

@@ -9,7 +9,7 @@ from db_instance.config import InstanceConfig
 from runtime.engine_lock import ENGINE_LOCK
 
 
-async def test_it_can_be_stopped_while_an_old_engine_is_still_ending(tmp_path: Path) -> None:
+async def test_an_instance_can_be_stopped_while_an_old_engine_is_still_exiting(tmp_path: Path) -> None:
     any_port, stopping = "127.0.0.1:0", asyncio.Event()
     config = InstanceConfig(
         "db1", "az1", tmp_path, any_port, any_port, any_port, any_port, "", "main", None, {}, 1 << 20, ""

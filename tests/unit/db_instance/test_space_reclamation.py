@@ -28,7 +28,7 @@ async def _layer_bytes(world: World) -> int:
     return sum(info.size_bytes for segment in segments for info in segment.layers.layers)
 
 
-def test_what_a_deleted_file_took_leaves_all_disks(tmp_path: Path) -> None:
+def test_the_space_of_a_deleted_file_is_freed_on_all_disks(tmp_path: Path) -> None:
     async def story(world: World) -> None:
         for node in world.nodes.values():
             node.retention.set_window(VOLUME, NEWEST)

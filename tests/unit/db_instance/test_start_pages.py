@@ -10,7 +10,7 @@ def _pages(*numbers: int) -> list[PageNumber]:
     return [PageNumber(number) for number in numbers]
 
 
-def test_they_are_remembered_as_far_as_the_volume_has_them(tmp_path: Path) -> None:
+def test_start_pages_are_remembered_as_far_as_the_volume_has_them(tmp_path: Path) -> None:
     pages = StartPages(tmp_path)
     assert pages.recall(100) == []
     pages.remember(_pages(7, 200, 3))

@@ -35,7 +35,7 @@ def test_a_name_leads_to_instances(name: str, addresses: list[str] | None) -> No
     assert all(each.ttl == TTL_S for each in found.answer)
 
 
-def test_noise_is_not_answered() -> None:
+def test_garbage_gets_no_response() -> None:
     assert answer(b"noise", _TARGETS) is None
 
 

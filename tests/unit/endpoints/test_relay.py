@@ -79,7 +79,7 @@ def test_only_local_clients_reach_the_primary_region_and_only_while_it_is_that()
     _run(scene)
 
 
-def test_the_next_one_is_tried_when_one_is_gone() -> None:
+def test_the_next_server_is_tried_when_one_is_down() -> None:
     async def scene() -> None:
         gone, server = await _server(b"gone"), await _server(b"db3")
         order = [_target("db2", gone), _target("db3", server)]
@@ -93,7 +93,7 @@ def test_the_next_one_is_tried_when_one_is_gone() -> None:
     _run(scene)
 
 
-def test_it_knows_how_many_connections_each_has() -> None:
+def test_connections_are_counted_for_each_server() -> None:
     async def scene() -> None:
         server, seen = await _server(b"!"), list[int]()
 
@@ -115,7 +115,7 @@ def test_it_knows_how_many_connections_each_has() -> None:
     _run(scene)
 
 
-def test_a_client_that_waits_for_a_server_is_let_go_when_the_relay_closes() -> None:
+def test_a_client_that_waits_for_a_server_is_disconnected_when_the_relay_closes() -> None:
     async def scene() -> None:
         chosen = asyncio.Event()
 
@@ -181,7 +181,7 @@ def test_sessions_end_when_their_instance_is_no_longer_wanted() -> None:
     _run(scene)
 
 
-def test_a_connection_that_has_ended_takes_questions_and_options() -> None:
+def test_a_closed_connection_accepts_queries_and_socket_options() -> None:
     async def scene() -> None:
         server, ended = await _server(b""), asyncio.Event()
 
@@ -202,7 +202,7 @@ def test_a_connection_that_has_ended_takes_questions_and_options() -> None:
     _run(scene)
 
 
-def test_the_next_one_is_tried_when_one_ends_the_connection_at_once(monkeypatch) -> None:
+def test_the_next_server_is_tried_when_one_closes_the_connection_at_once(monkeypatch) -> None:
     async def scene() -> None:
         rude, server = await _server(b""), await _server(b"db3")
         order, connect = [_target("db2", rude), _target("db3", server)], uvloop.Loop.create_connection

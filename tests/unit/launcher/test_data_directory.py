@@ -15,7 +15,7 @@ from sixfold.local.layout import cluster_spec
 SPEC = cluster_spec(7000, 1 << 20)
 
 
-def test_a_description_survives_its_file(tmp_path: Path) -> None:
+def test_a_spec_survives_its_file(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     folder.save(SPEC)
     folder.change(lambda spec: spec.with_wanted({"s1", "s2"}, DesiredState.PAUSED))
@@ -36,19 +36,19 @@ def test_a_description_survives_its_file(tmp_path: Path) -> None:
         SPEC.to_json().replace('"role": "control"', '"role": "storage"'),
     ],
 )
-def test_a_damaged_description_is_refused(text: str) -> None:
+def test_a_corrupt_spec_is_refused(text: str) -> None:
     with pytest.raises(LocalClusterError):
         DeploymentSpec.from_json(text)
 
 
-def test_a_byte_of_it_that_is_no_text_is_damage(tmp_path: Path) -> None:
+def test_a_spec_that_is_not_text_is_corrupt(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     folder.spec_file.write_bytes(SPEC.to_json().encode().replace(b"az1", b"az\xb1"))
     with pytest.raises(LocalClusterError, match=r"cluster\.json is corrupt"):
         folder.load()
 
 
-def test_one_that_cannot_be_read_is_not_said_to_be_missing(tmp_path: Path) -> None:
+def test_an_unreadable_spec_is_not_reported_as_missing(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     folder.spec_file.mkdir()
     with pytest.raises(LocalClusterError, match=r"read .*cluster.json: Is a directory"):

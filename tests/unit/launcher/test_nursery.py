@@ -43,13 +43,13 @@ def world(tmp_path: Path) -> Iterator[World]:
     world.fork_server.close()
 
 
-def test_a_fork_is_what_its_words_say(world: World) -> None:
+def test_a_fork_runs_its_command_line(world: World) -> None:
     helping = world.run(*_ENDPOINTS, "--help")
     assert helping.wait() == 0
     assert world.output.read_text().startswith("usage: python -m endpoints")
 
 
-def test_it_shows_its_words_and_has_a_session_of_its_own(world: World) -> None:
+def test_a_fork_shows_its_command_line_and_has_its_own_session(world: World) -> None:
     serving = world.serve()
     while (words := _words(serving.pid))[3:4] != ["endpoints"]:
         assert serving.poll() is None
@@ -65,7 +65,7 @@ def test_other_programs_can_be_started_as_well(world: World) -> None:
     assert world.output.read_text() == f"{world.folder}\n"
 
 
-def test_when_it_is_killed_another_one_takes_its_place(world: World) -> None:
+def test_a_killed_fork_server_is_replaced(world: World) -> None:
     serving = world.serve()
     os.kill(world.fork_server.pid, signal.SIGKILL)
     while serving.poll() is None and not pids.has_ended(world.fork_server.pid):

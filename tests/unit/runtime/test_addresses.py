@@ -19,7 +19,7 @@ def test_an_address(address: str, found: tuple[str, int]) -> None:
 @pytest.mark.parametrize(
     "text", ["", "localhost", "localhost:", ":5440", "localhost:http", "a:-1", "a:65536", "a:1.5"]
 )
-def test_what_is_none(text: str) -> None:
+def test_invalid_addresses(text: str) -> None:
     with pytest.raises(ValueError, match="is not HOST:PORT"):
         host_and_port(text)
     with pytest.raises(argparse.ArgumentTypeError, match="is not HOST:PORT"):

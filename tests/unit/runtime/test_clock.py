@@ -8,7 +8,7 @@ from tests.simulation.virtual_loop import run
 
 
 @pytest.mark.parametrize("every_s", [0.25, 0.5, 1.0])
-def test_loops_that_rest_until_the_next_tick_wake_together(every_s: float) -> None:
+def test_loops_that_sleep_until_the_next_tick_wake_together(every_s: float) -> None:
     async def woken(after_s: float) -> list[float]:
         await asyncio.sleep(after_s)
         times = []

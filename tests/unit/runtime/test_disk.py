@@ -75,7 +75,7 @@ def test_names(on_disk: OnDisk) -> None:
 
 
 @pytest.mark.parametrize("read", [lambda disk: disk.open("no/thing"), lambda disk: disk.read_all("thing")])
-def test_what_is_not_there_is_not_found(on_disk: OnDisk, read: Callable[[Disk], object]) -> None:
+def test_a_missing_file_is_not_found(on_disk: OnDisk, read: Callable[[Disk], object]) -> None:
     async def work(disk: Disk) -> None:
         with pytest.raises(FileNotFoundError):
             read(disk)
@@ -106,14 +106,14 @@ def test_a_file_that_is_open_outlives_its_name(on_disk: OnDisk) -> None:
     on_disk(work)
 
 
-def test_there_is_room(on_disk: OnDisk) -> None:
+def test_free_space_is_reported(on_disk: OnDisk) -> None:
     async def work(disk: Disk) -> None:
         assert disk.free_bytes() > 0
 
     on_disk(work)
 
 
-def test_a_file_with_two_names_is_there_until_both_are_gone(on_disk: OnDisk) -> None:
+def test_a_file_with_two_names_exists_until_both_are_removed(on_disk: OnDisk) -> None:
     async def work(disk: Disk) -> None:
         file = disk.open("one/name", create=True)
         file.append(b"shared")

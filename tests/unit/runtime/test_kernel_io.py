@@ -29,7 +29,7 @@ async def _sync(kernel: KernelIo, fd: int) -> None:
         raise error
 
 
-async def test_many_at_once_end(kernel: KernelIo, tmp_path: Path) -> None:
+async def test_many_concurrent_syncs_complete(kernel: KernelIo, tmp_path: Path) -> None:
     for turn in range(3):
         files = [os.open(tmp_path / str(count), os.O_RDWR | os.O_CREAT) for count in range(20)]
         for fd in files:
@@ -69,7 +69,7 @@ async def test_a_sync_that_fails_says_so(
     os.close(fd)
 
 
-async def test_where_the_kernel_may_not_a_thread_does_it(
+async def test_a_thread_syncs_if_the_kernel_interface_is_forbidden(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def forbidden(_: object) -> KernelIo:

@@ -26,7 +26,7 @@ def test_a_file_read_from_the_medium_is_the_same_file(tmp_path: Path) -> None:
     uncached.close()
 
 
-def test_what_was_written_and_never_synced_is_not_forgotten(tmp_path: Path) -> None:
+def test_unsynced_writes_are_not_dropped(tmp_path: Path) -> None:
     file = RealDisk(tmp_path).open("f", create=True)
     file.append(b"x" * 100_000)
     assert UncachedFile(file).read(0, 100_000) == b"x" * 100_000

@@ -7,7 +7,7 @@ import pytest
 from runtime.uninterrupted import ending_in_order
 
 
-async def test_what_was_begun_is_ended_though_the_task_is_cancelled_again() -> None:
+async def test_started_work_completes_although_the_task_is_cancelled_again() -> None:
     ended = []
     let_go = asyncio.Event()
 

@@ -55,7 +55,7 @@ def test_compressed_data_streams_and_must_be_whole(form):
     ("data", "named"),
     [("ab".encode("utf-16")[:-1], "UTF-16LE"), (b"\x28\xb5\x2f\xfd..", "zstd"), (b"PK\x03\x04..", "zip")],
 )
-def test_what_cannot_be_read_is_named(data, named):
+def test_the_error_names_an_unreadable_format(data, named):
     with pytest.raises(InvalidRequest, match=named):
         _content(data)
 

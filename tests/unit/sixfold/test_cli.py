@@ -127,9 +127,7 @@ def test_the_help_of_accept_loss_says_what_is_lost(sixfold: Run) -> None:
     assert "cannot be undone" in told
 
 
-def test_no_node_is_written_down_that_no_control_plane_would_start(
-    sixfold: Run, folder: DataDirectory
-) -> None:
+def test_no_node_is_stored_that_no_control_plane_would_start(sixfold: Run, folder: DataDirectory) -> None:
     before = folder.load()
     ran = sixfold("add-node", "--dir", str(folder.path))
     assert (ran.status, "the control plane is not responding" in ran.err) == (1, True)
@@ -149,7 +147,7 @@ def test_down_without_a_cluster_says_so(sixfold: Run) -> None:
     assert (ran.status, "no deployment in" in ran.out) == (0, True)
 
 
-def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder: DataDirectory) -> None:
+def test_status_shows_the_processes_without_a_control_plane(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("status", "--json", "--dir", str(folder.path))
     assert ran.status == 0
     found = json.loads(ran.out)
@@ -162,9 +160,7 @@ def test_status_tells_what_there_is_without_a_control_plane(sixfold: Run, folder
     assert "is not running" in sixfold("status", "--dir", str(folder.path)).out
 
 
-def test_a_fault_is_written_down_when_the_control_plane_is_not_there(
-    sixfold: Run, folder: DataDirectory
-) -> None:
+def test_a_fault_is_stored_when_the_control_plane_is_down(sixfold: Run, folder: DataDirectory) -> None:
     ran = sixfold("kill", "az1", "--dir", str(folder.path))
     assert (ran.status, ran.out) == (0, "s1 killed\ns2 killed\ndb1 killed\n")
     assert "done directly" in ran.err
@@ -174,7 +170,7 @@ def test_a_fault_is_written_down_when_the_control_plane_is_not_there(
 
 
 @pytest.mark.parametrize("words", [["kill", "s1"], ["status"], ["up", "--detach"], ["down"], ["add-node"]])
-def test_a_damaged_description_is_told_in_one_line(
+def test_a_corrupt_spec_is_reported_in_one_line(
     sixfold: Run, folder: DataDirectory, words: list[str]
 ) -> None:
     folder.spec_file.write_bytes(folder.spec_file.read_bytes().replace(b"az1", b"az\xb1"))
@@ -183,7 +179,7 @@ def test_a_damaged_description_is_told_in_one_line(
     assert ran.err.startswith("sixfold: cluster.json is corrupt")
 
 
-def test_a_disk_that_takes_no_change_is_told_in_one_line(sixfold: Run, folder: DataDirectory) -> None:
+def test_a_failed_write_is_reported_in_one_line(sixfold: Run, folder: DataDirectory) -> None:
     folder.spec_file.with_suffix(".new").mkdir()  # has the effect of a full disk
     ran = sixfold("kill", "control", "--dir", str(folder.path))
     assert (ran.status, ran.err.count("\n")) == (1, 1)

@@ -23,7 +23,7 @@ _THREE = replace(with_readers(_ONE, 2), is_group=True)
         (_THREE, None, 3, "omit --readers"),
     ],
 )
-def test_a_refusal_names_the_way_out(spec, writers, readers, advice):
+def test_a_refusal_says_what_to_do(spec, writers, readers, advice):
     with pytest.raises(CommandFailed, match=advice):
         check_writers(spec, writers, readers)
 

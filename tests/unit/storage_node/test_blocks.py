@@ -90,7 +90,7 @@ def test_an_older_instance_gets_single_pages_in_the_order_of_its_request() -> No
     run(main())
 
 
-def test_the_reader_notices_any_damaged_byte_of_a_block() -> None:
+def test_the_reader_notices_any_corrupt_byte_of_a_block() -> None:
     for at in range(len(_BLOCK)):
         damaged = _BLOCK[:at] + bytes([_BLOCK[at] ^ 1]) + _BLOCK[at + 1 :]
         reply = pages_message(1, PackedPages([damaged], [checksum(_BLOCK)], {}), [_TWO])

@@ -68,7 +68,7 @@ def test_a_fork_is_the_source_as_it_was_whatever_has_been_flushed(
     with_node(work)
 
 
-def test_both_write_on_and_are_read_apart() -> None:
+def test_source_and_fork_are_written_and_read_independently() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         source = await append_pages(node, log, [1, 2, 1])
         origin = _origin(log, log.end)
@@ -100,7 +100,7 @@ def test_both_write_on_and_are_read_apart() -> None:
         ("of another node", UnknownSegment),
     ],
 )
-def test_a_source_that_cannot_tell_makes_no_fork(why: str, refused: type[VolumeError]) -> None:
+def test_a_source_that_lacks_the_state_is_not_forked(why: str, refused: type[VolumeError]) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1, 2, 3])
         origin = _origin(log, 2, VolumeId(5) if why == "of another node" else VOLUME)

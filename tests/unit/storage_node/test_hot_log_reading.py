@@ -39,7 +39,7 @@ def _with_log(work: Callable[[SimDisk, HotLog], Awaitable[None]], file_bytes: in
         run(main())
 
 
-def test_each_sound_frame_is_a_step() -> None:
+def test_each_valid_frame_is_a_step() -> None:
     frames = _frames(9)
 
     async def work(disk: SimDisk, log: HotLog) -> None:
@@ -53,7 +53,7 @@ def test_each_sound_frame_is_a_step() -> None:
 
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 10_000), st.integers(0, 7))
-def test_a_flipped_bit_is_told_and_the_frames_around_it_are_sound(at: int, bit: int) -> None:
+def test_a_flipped_bit_is_reported_and_the_frames_around_it_are_valid(at: int, bit: int) -> None:
     frames = _frames(4)
 
     async def work(disk: SimDisk, log: HotLog) -> None:
@@ -76,7 +76,7 @@ def test_a_flipped_bit_is_told_and_the_frames_around_it_are_sound(at: int, bit: 
     _with_log(work)
 
 
-def test_what_is_appended_meanwhile_is_left_to_the_next_time() -> None:
+def test_concurrent_appends_are_left_to_the_next_read() -> None:
     frames = _frames(6)
 
     async def work(disk: SimDisk, log: HotLog) -> None:
@@ -110,7 +110,7 @@ def test_reading_ends_when_the_file_goes() -> None:
     _with_log(work)
 
 
-def test_a_file_stays_while_a_sync_of_it_is_under_way() -> None:
+def test_a_file_stays_while_a_sync_of_it_is_in_progress() -> None:
     frames = _frames(2)
 
     async def work(disk: SimDisk, log: HotLog) -> None:
@@ -130,7 +130,7 @@ def test_a_file_stays_while_a_sync_of_it_is_under_way() -> None:
     _with_log(work)
 
 
-def test_how_long_syncs_take_is_told_only_while_there_are_some() -> None:
+def test_sync_latency_is_reported_only_while_there_are_syncs() -> None:
     async def work(disk: SimDisk, log: HotLog) -> None:
         disk.faults.sync_s = (0.1, 0.1)
         assert log.recent_sync_s == 0

@@ -150,7 +150,7 @@ def test_two_writers_mix_both_paths_and_the_log_is_read_back_whole(site):
     uvloop.run(main())
 
 
-def test_a_damaged_frame_is_refused_and_not_stored(site):
+def test_a_corrupt_frame_is_refused_and_not_stored(site):
     async def work(writer):
         await writer.commit(20)
         message = bytearray(writer.message(0))

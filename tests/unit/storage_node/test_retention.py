@@ -56,7 +56,7 @@ def _is_collected(segment: SegmentStore, lsn: Lsn) -> bool:
     return False
 
 
-def test_until_the_window_is_told_everything_stays() -> None:
+def test_all_history_stays_until_the_retention_window_is_set() -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         for lsn in range(1, log.end, 5):
             check_pages(segment, log, Lsn(lsn))
@@ -76,7 +76,7 @@ def test_the_window_keeps_what_is_in_it_and_no_more() -> None:
     _with_history(work)
 
 
-def test_one_old_pin_keeps_its_moment_and_collection_continues_below_and_above() -> None:
+def test_one_old_pin_keeps_its_lsn_and_collection_continues_below_and_above() -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         pinned = Lsn(log.end // 2)
         assert node.retention.pin(VOLUME, "reader", pinned) == [GROUP]
@@ -95,7 +95,7 @@ def test_one_old_pin_keeps_its_moment_and_collection_continues_below_and_above()
     _with_history(work)
 
 
-def test_a_pin_that_is_not_renewed_is_over() -> None:
+def test_a_pin_that_is_not_renewed_expires() -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         pinned = log.end
         node.retention.pin(VOLUME, "reader", pinned)
@@ -111,7 +111,7 @@ def test_a_pin_that_is_not_renewed_is_over() -> None:
     _with_history(work)
 
 
-def test_a_node_that_starts_again_leaves_holders_the_time_to_renew() -> None:
+def test_a_node_that_restarts_leaves_holders_the_time_to_renew() -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:
         pinned = Lsn(log.end // 2)
         node.retention.pin(VOLUME, "reader", pinned)
@@ -134,7 +134,7 @@ def test_a_node_that_starts_again_leaves_holders_the_time_to_renew() -> None:
     _with_history(work)
 
 
-def test_on_a_disk_that_is_nearly_full_the_past_goes_first_but_for_pins(
+def test_a_nearly_full_disk_drops_history_first_except_for_pins(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def work(log: GroupLog, node: StorageNode, segment: SegmentStore) -> None:

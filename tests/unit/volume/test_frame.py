@@ -39,7 +39,7 @@ def _frame(gaps: list[int], base: int = 100, vdl: int = 90) -> bytes:
 
 
 @given(gaps)
-def test_a_frame_comes_back_as_it_was_sealed(gaps: list[int]) -> None:
+def test_a_frame_round_trips(gaps: list[int]) -> None:
     frame, records = _frame(gaps), _records(gaps)
     header = check_frame(frame)
     assert header == read_header(b"xyz" + frame, 3)
@@ -73,7 +73,7 @@ def test_any_other_length_is_refused(gaps: list[int], data: st.DataObject) -> No
 
 @settings(max_examples=150)
 @given(st.binary(max_size=200))
-def test_garbage_is_refused_with_a_failure_of_ours(blob: bytes) -> None:
+def test_garbage_is_refused_with_a_volume_error(blob: bytes) -> None:
     for damaged in (blob, _frame([1]) + blob, b"SXFR" + blob):
         try:
             frames = split_frames(damaged)
@@ -89,7 +89,7 @@ def test_frames_one_after_the_other_are_split(many: list[list[int]]) -> None:
 
 
 @given(gaps, st.sets(st.integers(0, 11)))
-def test_clipping_keeps_just_what_it_is_told(gaps: list[int], dropped: set[int]) -> None:
+def test_clipping_keeps_exactly_the_requested_records(gaps: list[int], dropped: set[int]) -> None:
     frame, records = _frame(gaps), _records(gaps)
     gone = {records[index].lsn for index in dropped if index < len(records)}
     kept = [record for record in records if record.lsn not in gone]
@@ -119,7 +119,7 @@ def test_an_unknown_format_says_so() -> None:
     [("follows itself", 7, 7, 8), ("ends before it begins", 1, 9, 8), ("begins at zero", 0, 0, 8)],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_frame_is_refused_that(why: str, prev: int, first: int, last: int) -> None:
+def test_an_invalid_frame_is_refused(why: str, prev: int, first: int, last: int) -> None:
     frame = bytearray(_frame([1]))
     for at, value in ((32, prev), (40, first), (48, last)):
         frame[at : at + 8] = value.to_bytes(8, "little")

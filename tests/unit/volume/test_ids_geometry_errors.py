@@ -30,11 +30,11 @@ ERRORS = [kind for _, kind in inspect.getmembers(errors, inspect.isclass)]
 
 
 @pytest.mark.parametrize("kind", ERRORS, ids=lambda kind: kind.__name__)
-def test_a_failure_is_found_by_its_name_and_takes_one_message(kind: type[errors.VolumeError]) -> None:
+def test_an_error_is_found_by_its_name_and_takes_one_message(kind: type[errors.VolumeError]) -> None:
     assert errors.error_by_name(kind.__name__) is kind
     assert str(kind("read page 3: gone")) == "read page 3: gone"
 
 
 @pytest.mark.parametrize("name", ["", "OSError", "error_by_name", "__name__", "NoSuchError"])
-def test_a_name_that_is_no_failure_of_ours_is_not_found(name: str) -> None:
+def test_an_unknown_error_name_is_not_found(name: str) -> None:
     assert errors.error_by_name(name) is None

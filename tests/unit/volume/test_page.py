@@ -12,7 +12,7 @@ pages = st.binary(min_size=1, max_size=40).map(lambda part: (part * PAGE_SIZE_BY
 
 
 @given(pages, pages)
-def test_what_is_packed_comes_out_again(before: bytes, after: bytes) -> None:
+def test_a_packed_page_round_trips(before: bytes, after: bytes) -> None:
     assert unpack_page(pack_page(after)) == after
     assert unpack_page(pack_page(after), before) == after
     assert unpack_page(pack_change(before, after), before) == after
@@ -29,7 +29,7 @@ def test_a_small_change_is_small() -> None:
 
 
 @pytest.mark.parametrize("packed", [b"", b"\xff", pack_page(ZERO_PAGE)[:-1], pack_page(ZERO_PAGE[:-1])])
-def test_what_is_no_page_is_refused(packed: bytes) -> None:
+def test_an_invalid_page_is_refused(packed: bytes) -> None:
     with pytest.raises(CorruptPage):
         unpack_page(packed)
 

@@ -13,7 +13,7 @@ lsns = st.lists(st.integers(0, 20).map(Lsn), min_size=COPIES, max_size=COPIES)
 
 
 @given(lsns)
-def test_pgcl_agrees_with_counting_hands(scl: list[Lsn]) -> None:
+def test_pgcl_agrees_with_a_naive_count(scl: list[Lsn]) -> None:
     by_hand = max(lsn for lsn in [0, *scl] if sum(s >= lsn for s in scl) >= WRITE_QUORUM)
     assert group_complete_lsn(scl) == by_hand
 

@@ -51,7 +51,7 @@ def test_two_of_six_are_not_enough(answers: int) -> None:
         _recover(*tails)
 
 
-def test_one_segment_that_answers_thrice_is_one() -> None:
+def test_three_responses_of_one_segment_count_once() -> None:
     with pytest.raises(QuorumLost):
         _recover(_tail(0), _tail(0), _tail(0))
 
@@ -80,7 +80,7 @@ def test_a_commit_over_two_groups_is_whole_or_gone() -> None:
     assert (whole.vdl, whole.group_ends) == (3, {0: 3, 1: 2})
 
 
-def test_what_one_segment_knows_to_be_durable_is_not_asked_of_the_others() -> None:
+def test_log_that_one_segment_knows_to_be_durable_is_not_required_of_the_others() -> None:
     # Slot 0 was told VDL 50 and reports from there; the others lag and report from 0.
     found = _recover(
         _tail(0, (51, 52), cpls=(52,), base=48, vdl=50),
@@ -96,7 +96,7 @@ def test_a_group_that_lies_behind_ends_where_its_chain_does() -> None:
     assert _recover(*zero, *one, groups=2).group_ends == {0: 51, 1: 12}
 
 
-def test_what_a_newer_timeline_annulled_is_passed_over() -> None:
+def test_log_that_a_newer_timeline_annulled_is_skipped() -> None:
     # Epoch 2 truncated the log after 4 and continued at LAL + 1. Slot 2 missed that and still has 5..8.
     newer = EMPTY_TIMELINE.annul(Epoch(2), Lsn(4), Lsn(LAL))
     found = _recover(
@@ -109,7 +109,7 @@ def test_what_a_newer_timeline_annulled_is_passed_over() -> None:
     assert found.next_lsn == 2 * LAL + 3
 
 
-def test_openings_without_a_write_make_one_growing_range() -> None:
+def test_recoveries_without_a_write_make_one_growing_range() -> None:
     tails = [_tail(0), _tail(1), _tail(2)]
     for epoch in range(1, 5):
         found = _recover(*tails, epoch=epoch)
@@ -118,7 +118,7 @@ def test_openings_without_a_write_make_one_growing_range() -> None:
         tails = [_tail(slot, timeline=found.timeline) for slot in range(3)]
 
 
-def test_an_opening_broken_off_before_completion_leaves_no_promise_to_keep() -> None:
+def test_a_recovery_that_is_interrupted_before_completion_guarantees_nothing() -> None:
     """Epoch 2 found the commit at 6 on one segment, installed its timeline somewhere, and died.
 
     That segment does not respond to the next recovery. LSN 6 was never acknowledged, so it is dropped, and
@@ -134,7 +134,7 @@ def test_an_opening_broken_off_before_completion_leaves_no_promise_to_keep() -> 
     assert third.next_lsn == LAL + 7
 
 
-def test_any_three_tell_of_what_four_hold() -> None:
+def test_any_three_segments_report_what_four_hold() -> None:
     full = [_tail(slot, (1, 9), cpls=(9,)) for slot in range(4)]
     for asked in combinations([*full, _tail(4), _tail(5, (1, 1), (4, 5))], 3):
         assert _recover(*asked).vdl == 9
@@ -162,7 +162,7 @@ def _live_through(seed: int) -> ModelVolume:
 
 
 @pytest.mark.parametrize("hundred", seeds(15, by_default=4))
-def test_random_histories_lose_nothing_and_show_no_half(hundred: int) -> None:
+def test_random_histories_lose_nothing_and_show_no_partial_commit(hundred: int) -> None:
     announced = openings = broken_off = 0
     for seed in range(100 * hundred, 100 * hundred + 100):
         try:

@@ -43,7 +43,7 @@ def records(draw: st.DrawFn) -> RedoRecord:
 
 
 @given(st.lists(records(), max_size=8))
-def test_records_come_back_as_they_went(wanted: list[RedoRecord]) -> None:
+def test_records_round_trip(wanted: list[RedoRecord]) -> None:
     body = b"".join(encode_record(record) for record in wanted)
     assert list(iter_records(body)) == wanted
 
@@ -94,7 +94,7 @@ def _header(
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_record_is_refused_that(why: str, body: bytes) -> None:
+def test_an_invalid_record_is_refused(why: str, body: bytes) -> None:
     with pytest.raises(CorruptRecord):
         list(iter_records(body))
 

@@ -65,13 +65,13 @@ def test_ranges_are_kept_ascending_and_apart(history: list[tuple[int, int]]) -> 
 
 
 @given(histories)
-def test_bytes_come_back_as_they_went(history: list[tuple[int, int]]) -> None:
+def test_a_timeline_round_trips(history: list[tuple[int, int]]) -> None:
     timeline = _timeline(history)
     assert Timeline.decode(timeline.encode()) == timeline
 
 
 @given(histories, st.data())
-def test_damaged_bytes_are_refused(history: list[tuple[int, int]], data: st.DataObject) -> None:
+def test_corrupt_bytes_are_refused(history: list[tuple[int, int]], data: st.DataObject) -> None:
     encoded = _timeline(history).encode()
     at = data.draw(st.integers(0, len(encoded) - 1))
     flipped = bytearray(encoded)

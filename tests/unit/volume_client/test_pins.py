@@ -50,7 +50,7 @@ async def _pin(world: World, holder: str, lsn: Lsn) -> Pin:
     return await Pin.take(control, SimClock(), holder, lsn)
 
 
-def test_a_pinned_moment_stays_while_writers_come_and_go_and_nodes_start_again() -> None:
+def test_a_pinned_read_point_survives_new_writers_and_node_restarts() -> None:
     async def scene(world: World) -> None:
         await asyncio.sleep(PIN_S)
         first = await world.open("w1")
@@ -96,7 +96,7 @@ def test_a_pin_that_cannot_be_renewed_is_lost() -> None:
     in_world(scene)
 
 
-def test_a_pin_is_released_soon_though_a_zone_is_silent() -> None:
+def test_a_pin_is_released_soon_though_a_zone_is_unreachable() -> None:
     async def scene(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
@@ -109,7 +109,7 @@ def test_a_pin_is_released_soon_though_a_zone_is_silent() -> None:
     in_world(scene)
 
 
-def test_storage_is_heard_though_some_nodes_are_silent() -> None:
+def test_storage_responds_although_some_nodes_are_unreachable() -> None:
     """Their errors arrive after the first response, and the simulation's event loop fails on unretrieved
     exceptions.
     """

@@ -23,7 +23,7 @@ async def view(world: World, at: ReadPoint, instance: str = "r") -> ReadSnapshot
     return await ReadSnapshot.open(control, SimClock(), world.rng, at, "az2", 64 * MIB)
 
 
-def test_a_view_does_not_change_when_the_volume_does() -> None:
+def test_a_read_snapshot_does_not_change_when_the_volume_does() -> None:
     async def story(world: World) -> None:
         first = await world.open("w1")
         await first.grow(5000)
@@ -65,7 +65,7 @@ def _is_kept(world: World, at: ReadPoint) -> bool:
     )
 
 
-def test_storage_keeps_what_a_view_needs_as_long_as_it_is_open() -> None:
+def test_storage_keeps_what_a_read_snapshot_needs_as_long_as_it_is_open() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         for node in world.nodes.values():
@@ -85,7 +85,7 @@ def test_storage_keeps_what_a_view_needs_as_long_as_it_is_open() -> None:
     in_world(story)
 
 
-def test_a_view_whose_pages_are_gone_says_so() -> None:
+def test_a_read_snapshot_whose_pages_are_gone_says_so() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         for node in world.nodes.values():
@@ -104,7 +104,7 @@ def test_a_view_whose_pages_are_gone_says_so() -> None:
     in_world(story)
 
 
-def test_a_view_finds_segments_that_have_moved() -> None:
+def test_a_read_snapshot_finds_segments_that_have_moved() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({ONE: page("then")}))

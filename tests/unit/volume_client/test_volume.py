@@ -24,7 +24,7 @@ from volume.page import ZERO_PAGE
 TWO, FAR = PageNumber(2), PageNumber(5000)
 
 
-def test_what_was_committed_is_there_for_the_next_writer() -> None:
+def test_the_next_writer_finds_all_commits() -> None:
     async def story(world: World) -> None:
         first = await world.open("w1")
         await first.grow(5000)
@@ -171,7 +171,7 @@ def test_bulk_work_waits_while_too_much_is_not_acknowledged(monkeypatch: pytest.
     in_world(story)
 
 
-def test_a_disk_that_does_not_keep_what_it_syncs_is_found_out() -> None:
+def test_a_disk_that_loses_synced_data_is_detected() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
@@ -229,7 +229,7 @@ def test_commits_wait_while_disks_are_full_and_continue_when_there_is_room() -> 
     in_world(story)
 
 
-def test_a_volume_opens_soon_though_a_zone_is_silent() -> None:
+def test_a_volume_opens_soon_though_a_zone_is_unreachable() -> None:
     """Two of the four remaining segments must fetch the end of the log, and rarely wait long for a lost peer."""
 
     async def scene(world: World) -> None:

@@ -11,7 +11,7 @@ def test_codes_and_sessions_expire():
     assert sessions.admits(session, SESSION_S) and not sessions.admits(session, SESSION_S + 1)
 
 
-def test_the_oldest_code_makes_room():
+def test_the_oldest_code_is_evicted():
     sessions = ConsoleSessions()
     codes = [sessions.new_code(0) for _ in range(KEPT_MAX + 1)]
     assert sessions.begin(codes[0], 1) is None and sessions.begin(codes[1], 1)

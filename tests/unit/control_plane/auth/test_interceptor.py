@@ -46,7 +46,7 @@ def test_every_method_of_the_control_port_has_an_action():
     assert methods and methods - METHODS.keys() == set(), "give each method its action in cluster/roles.py"
 
 
-def test_each_right_includes_the_lower_ones():
+def test_each_role_includes_the_lower_ones():
     def actions(who):
         return {each.name for each in Action if may(who, each)} - {"GREET", "JOIN"}
 
@@ -160,7 +160,7 @@ async def test_a_flood_of_refusals_takes_few_lines(tmp_path):
         assert len(stored) == 101 and sum(each.count for each in stored.values()) == 2000
 
 
-def test_a_flood_pushes_out_only_its_own_lines():
+def test_a_flood_evicts_only_its_own_lines():
     def line(room, who):
         return AuditEntry(0, room, who, "", "", "", "", "")
 

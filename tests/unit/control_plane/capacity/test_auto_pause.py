@@ -44,7 +44,7 @@ def test_only_idle_sessions_of_the_gateway_allow_a_pause():
     assert pause_blocker(serves=False) == "db1 is not accepting connections"
 
 
-def test_the_writer_starts_again_only_if_the_cluster_endpoint_changes_hands():
+def test_the_writer_restarts_only_if_the_cluster_endpoint_changes_its_owner():
     def restarts(state):
         return [each.restarts for each in state.instances]
 
@@ -126,7 +126,7 @@ async def test_a_hold_waits_for_each_gateway_and_lasts_until_the_next_writer_ser
     assert not gateways.hold_of("main").number
 
 
-async def test_a_client_or_a_silent_gateway_calls_a_pause_off():
+async def test_a_client_or_an_unresponsive_gateway_aborts_a_pause():
     gateways = GatewayRegistry(RealClock(), lambda: None)
     with gateways.asking("a"):
         assert not await gateways.hold("main", 0.01, pausing=True)

@@ -52,20 +52,20 @@ def test_readers_are_added_in_proportion_after_three_minutes_up_to_the_maximum()
     assert first_step(InstanceLoad("a", 60), writer=InstanceLoad("w", 99)) is None
 
 
-def test_a_dip_begins_the_three_minutes_anew():
+def test_a_dip_restarts_the_three_minutes():
     tracker = ScalingPolicy(SCALING)
     loads = {0: 90, 170: 50, 175: 90, 350: 90}
     assert not any(tracker.decide(WRITER, [InstanceLoad("a", loads[s])], 0, START_S + s) for s in loads)
 
 
-def test_a_peak_begins_the_fifteen_minutes_anew():
+def test_a_peak_restarts_the_fifteen_minutes():
     tracker = ScalingPolicy(SCALING)
     loads = {0: 0, 800: 59, 805: 0, 1700: 0}
     assert not any(tracker.decide(WRITER, [own("a", loads[s])], 0, START_S + s) for s in loads)
     assert isinstance(tracker.decide(WRITER, [own("a", 0)], 0, START_S + 1705), Drain)
 
 
-def test_cool_downs_and_a_starting_reader_hold_steps_back_but_the_bounds_do_not_wait():
+def test_cooldowns_and_a_starting_reader_delay_steps_but_bounds_apply_at_once():
     assert first_step(InstanceLoad("a", 70), scaled_s=START_S) == (300, Add, 1)
     assert first_step(own("a", 0), scaled_s=START_S, in_cooldown_s=1000) == (1000, Drain, "a")
     assert first_step(InstanceLoad("a", 70), own("b", None, starts=True)) is None
@@ -73,7 +73,7 @@ def test_cool_downs_and_a_starting_reader_hold_steps_back_but_the_bounds_do_not_
     assert first_step(own("a", 90), InstanceLoad("b", 90), scaled_s=START_S, max_readers=1) == (0, Drain, "a")
 
 
-def test_only_an_added_reader_goes_and_only_if_the_others_can_take_over():
+def test_only_an_added_reader_is_removed_and_only_if_the_others_can_take_over():
     assert first_step(InstanceLoad("a", 0, 0), own("b", 9, 5), own("c", 9, 2)) == (900, Drain, "c")
     assert first_step(InstanceLoad("a", 0), InstanceLoad("b", 0), max_readers=1) is None
     assert first_step(own("a", 0), min_readers=1) is None
@@ -114,7 +114,7 @@ def test_steps_are_recorded_with_an_event_and_never_hit_the_writer():
         {"in_cooldown_s": 0},
     ],
 )
-def test_bad_wishes_are_refused(bad):
+def test_bad_scaling_settings_are_refused(bad):
     with pytest.raises(InvalidRequest):
         set_scaling(rules.create_volume(State(), "main", 1), "main", replace(SCALING, **bad))
 

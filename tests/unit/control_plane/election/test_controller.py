@@ -115,7 +115,7 @@ class Machines:
         )
 
 
-async def test_members_come_go_and_are_replaced(tmp_path):
+async def test_members_join_leave_and_are_replaced(tmp_path):
     machines = Machines(tmp_path)
     try:
         await machines.until_voters("m1", "m2", "m3")
@@ -149,7 +149,7 @@ async def test_members_come_go_and_are_replaced(tmp_path):
 
 
 @pytest.mark.skipif("ETCD_3_5" not in os.environ, reason="ETCD_3_5 must name an etcd 3.5 executable")
-async def test_members_are_upgraded_one_by_one_and_never_go_back(tmp_path):
+async def test_members_are_upgraded_one_by_one_and_never_downgraded(tmp_path):
     machines, newer = Machines(tmp_path), os.environ["ETCD_3_5"]
     folders = {name: EtcdFiles(tmp_path / name) for name in machines.all}
 

@@ -80,7 +80,7 @@ def test_etcd_begins_with_the_third_machine():
     )
 
 
-def test_a_silent_machine_keeps_its_etcd_member_until_it_is_removed():
+def test_an_unreachable_machine_keeps_its_etcd_member_until_it_is_removed():
     world = World(1, 2, 3, 3)
     world.settle()
     world.silent.add("m3")
@@ -89,7 +89,7 @@ def test_a_silent_machine_keeps_its_etcd_member_until_it_is_removed():
     assert world.settle() == "m1 m2 m4"
 
 
-def test_a_silent_machine_gets_no_etcd_member():
+def test_an_unreachable_machine_gets_no_etcd_member():
     world = World(1, 2, 3, 2)
     world.silent.add("m3")
     assert world.settle() == "m1 m2 m4"

@@ -217,7 +217,9 @@ async def _add_storage(cluster: Cluster) -> None:
     await cluster.metadata.change(rules.grant_epoch, MAIN_VOLUME, "db1")
 
 
-async def test_a_silent_writer_is_replaced_once_storage_does_not_hear_it_either(cluster: Cluster) -> None:
+async def test_an_unresponsive_writer_is_replaced_once_storage_misses_its_heartbeats(
+    cluster: Cluster,
+) -> None:
     await _add_storage(cluster)
     cluster.network.hearing = {"s0", "s1", "s2", "s3"}
     cluster.network.silent = {"db1"}
@@ -228,7 +230,7 @@ async def test_a_silent_writer_is_replaced_once_storage_does_not_hear_it_either(
 
 
 @pytest.mark.parametrize(("machine", "overdue", "writers"), [("m1", 3, 2), ("m1", 2, 1), ("", 6, 1)])
-async def test_an_overdue_writer_on_a_silent_machine_is_replaced_before_its_lease_ends(
+async def test_an_overdue_writer_on_an_unreachable_machine_is_replaced_before_its_lease_ends(
     cluster: Cluster, machine: str, overdue: int, writers: int
 ) -> None:
     await _add_storage(cluster)
@@ -263,7 +265,7 @@ async def test_an_idle_cluster_gets_a_round_when_an_answer_is_late_or_the_metada
     await cluster.until_writes("db2")
 
 
-async def test_a_control_plane_that_starts_again_leaves_a_writer_that_is_well(cluster: Cluster) -> None:
+async def test_a_restarted_control_plane_keeps_a_healthy_writer(cluster: Cluster) -> None:
     await cluster.restart_control_plane()
     await cluster.until(lambda: cluster.failover.instance_watch.seen.keys() == {"db1", "db2", "db3"})
     await cluster.until(lambda: all(each.report for each in cluster.failover.instance_watch.seen.values()))
@@ -281,7 +283,7 @@ async def test_a_failover_continues_after_the_control_planes_restart(cluster: Cl
     await cluster.until_writes("db2")
 
 
-async def test_an_operator_chooses(cluster: Cluster) -> None:
+async def test_an_operator_chooses_the_next_writer(cluster: Cluster) -> None:
     assert (await cluster.failover.hand_over("db3")).writer == "db3"
     await cluster.until_writes("db3")
     assert cluster.network.checkpoints == ["db1"]
@@ -337,7 +339,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_pr
     assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
 
 
-async def test_it_continues_after_an_error(tmp_path: Path) -> None:
+async def test_the_controller_continues_after_an_error(tmp_path: Path) -> None:
     """Here, the list of processes is briefly missing."""
     control = ProcessSpec("control", "control", "", "127.0.0.1:1", "127.0.0.1:2")
     folder = DataDirectory(tmp_path)

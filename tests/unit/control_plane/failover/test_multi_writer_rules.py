@@ -37,7 +37,7 @@ def _step(founding, *members):
     return next_step(WriterGroup(tuple(each.member for each in members), 0.0, 1, founding), members, _NOW_S)
 
 
-def test_the_member_with_most_founds_and_fetches_from_all_that_count():
+def test_the_most_advanced_member_bootstraps_and_fetches_from_the_others():
     step = _step(
         None, _heard("a", "waiting"), _heard("b", "waiting", transactions=9), _heard("c", counts=False)
     )
@@ -45,7 +45,7 @@ def test_the_member_with_most_founds_and_fetches_from_all_that_count():
 
 
 @pytest.mark.parametrize("state", ["unknown", "joining", "cut off"])
-def test_a_majority_does_not_found_without_a_member_that_may_have_the_last_commit(state):
+def test_a_majority_does_not_bootstrap_without_a_member_that_may_have_the_last_commit(state):
     assert _step(None, _heard("a", "waiting"), _heard("b", "waiting"), _heard("c", state)) == Wait(("c",))
 
 
@@ -60,7 +60,7 @@ def test_a_majority_does_not_found_without_a_member_that_may_have_the_last_commi
         (_heard("a"), "waiting", Wait(("a",))),
     ],
 )
-def test_a_generation_is_founded_only_once(founder, other, expected):
+def test_a_generation_is_bootstrapped_only_once(founder, other, expected):
     assert _step(_FOUNDED, founder, _heard("b", other)) == expected
 
 
@@ -76,7 +76,7 @@ def test_a_generation_is_founded_only_once(founder, other, expected):
         (_heard("b", is_dead=True, counts=False), _heard("c", "waiting"), Admit("c", "run c")),
     ],
 )
-def test_a_living_group_is_completed(b, c, expected):
+def test_missing_members_join_a_running_group(b, c, expected):
     assert _step(_FOUNDED, _heard("a", "online", sees=("a",)), b, c) == expected
 
 
@@ -86,7 +86,7 @@ def test_nothing_happens_to_a_member_until_the_group_has_expelled_it():
 
 
 @pytest.mark.parametrize("gone", [_heard("b", is_dead=True), _heard("b", "waiting")])
-def test_nobody_is_admitted_while_the_group_has_not_noticed_an_ended_engine(gone):
+def test_no_member_joins_before_the_group_has_noticed_a_stopped_engine(gone):
     online = _heard("a", "online", sees=("a", "b"))
     assert _step(_FOUNDED, online, gone, _heard("c", "waiting", counts=False)) == Wait()
 

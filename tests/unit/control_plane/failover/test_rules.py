@@ -40,7 +40,7 @@ def test_promotion_order(why: str, readers: list[tuple[str, int, int, int]], exp
     assert [each.id for each in order] == expected
 
 
-def test_only_those_that_are_well_are_promoted() -> None:
+def test_only_healthy_instances_are_promoted() -> None:
     order = promotion_order([Candidate("a", _LOST), Candidate("b", _UNKNOWN), Candidate("c")])
     assert [each.id for each in order] == ["c"]
 
@@ -134,19 +134,19 @@ def test_a_crash_loop_slows_down() -> None:
     assert decide(loop, later, _NOW_S) == Promote("db1", "db2: killed", 1.0)
 
 
-def test_who_has_served_for_long_was_no_failure() -> None:
+def test_a_writer_that_served_for_long_is_not_a_failed_start() -> None:
     history = _wrote(("db1", 0.0, 1.0), ("db2", 100.0, 101.0), ("db1", 150.0, None), ("db2", 151.0, 152.0))
     assert failures_in_a_row(history, lost_at_s=155.0) == 2
     assert failures_in_a_row(history, lost_at_s=500.0) == 0
 
 
-def test_a_writer_that_handed_over_was_no_failure() -> None:
+def test_a_switchover_is_not_a_failed_start() -> None:
     history = _wrote(("db1", 0.0, 1.0), ("db2", 2.0, 3.0), ("db1", 4.0, 5.0), ("db2", 6.0, 7.0))
     assert failures_in_a_row(history, lost_at_s=8.0) == 4
     assert failures_in_a_row([replace(each, planned=True) for each in history], lost_at_s=8.0) == 1
 
 
-def test_pauses_grow_and_end() -> None:
+def test_the_back_off_grows_and_is_bounded() -> None:
     pauses = [pause_s(failures) for failures in range(50)]
     assert pauses == sorted(pauses)
     assert pauses[:3] == [0.0, 0.0, 0.0]

@@ -33,7 +33,7 @@ async def control(tmp_path):
 
 
 @pytest.mark.parametrize("has_just_died", [False, True])
-async def test_a_lost_machine_is_removed_once_it_has_been_silent_long_enough(control, has_just_died):
+async def test_a_lost_machine_is_removed_once_it_has_been_unreachable_long_enough(control, has_just_died):
     edge, machine_registry, _ = control
     if has_just_died:
         machine_registry.note(pb.ReportRequest(machine="m2"))
@@ -51,6 +51,6 @@ async def test_a_machine_that_reports_meanwhile_is_not_lost(control):
         await leaving
 
 
-async def test_a_silent_machine_is_not_drained(control):
+async def test_an_unreachable_machine_is_not_drained(control):
     with pytest.raises(InvalidRequest, match="add --lost"):
         await control[0].leave(pb.LeaveRequest(machine="m2"))

@@ -152,7 +152,7 @@ def test_a_join_is_refused_with_its_reason(az, host, name, why):
         ask(join_rules.add_token(first(), "secret", 0), az, host, name)
 
 
-def test_a_machine_leaves_only_if_its_copies_have_a_place():
+def test_a_machine_leaves_only_if_its_copies_can_move_elsewhere():
     state = settled(joined(first(), "az2", "az3"))
     for name, why in (("m1", "only control plane"), ("m3", "last machine of az3"), ("m9", "no machine")):
         with pytest.raises(InvalidRequest, match=why):
@@ -208,7 +208,7 @@ def test_ports_of_endpoints_are_free_on_every_machine():
         endpoints_for(state, "other", 5440)
 
 
-def test_the_events_tell_who_joins_and_leaves():
+def test_events_record_machines_that_join_and_leave():
     before = first(readers=1)
     states = [before, joined(before, "az2")]
     states += [settled(states[-1]), join_rules.leave(settled(states[-1]), "m2", stand_ins=True)]

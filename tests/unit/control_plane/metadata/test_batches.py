@@ -7,7 +7,7 @@ from control_plane.state import rules
 from volume.errors import InvalidRequest
 
 
-async def test_changes_of_one_moment_share_a_write_and_a_refusal_hits_only_its_own(tmp_path):
+async def test_concurrent_changes_share_a_write_and_a_refusal_affects_only_its_own(tmp_path):
     store = SqliteStore(tmp_path / "metadata.db")
     batches = ChangeBatcher(Metadata(store))
 

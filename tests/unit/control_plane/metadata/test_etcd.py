@@ -64,7 +64,7 @@ async def test_a_deposed_leader_writes_nothing(etcd_member):
     assert await new.read() == ({"a": b"1"}, revision)
 
 
-async def test_leading_ends_when_etcd_has_ended_the_lease(etcd_member):
+async def test_leadership_ends_when_the_etcd_lease_expires(etcd_member):
     store = await connect(etcd_member)
     leading = await store.lead("one", 2)
     for each in (await store.client.ask("KV/Range", pb.KeyRange(key=b"leader"), pb.RangeResponse)).kvs:
@@ -107,7 +107,7 @@ async def test_all_pages_of_a_read_have_one_revision(etcd_member):
     assert found.keys() == set(keys) and found[min(keys)] == found[max(keys)]
 
 
-async def test_a_leader_that_was_paused_answers_nothing_from_memory(etcd_member):
+async def test_a_leader_that_was_frozen_serves_nothing_from_memory(etcd_member):
     class Jumping(RealClock):
         """A real clock whose monotonic time a test can advance."""
 
@@ -190,7 +190,9 @@ async def control_plane(machine, name="control"):
     return leadership, metadata
 
 
-async def test_a_crash_at_any_step_of_the_move_leaves_one_store_in_charge(etcd_member, tmp_path, monkeypatch):
+async def test_a_crash_at_any_step_of_the_migration_leaves_one_authoritative_store(
+    etcd_member, tmp_path, monkeypatch
+):
     """The metadata changes after each crash, so that a copy that is left in etcd is stale."""
     steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFiles, "put_in_charge")]
     leadership, metadata = await control_plane(tmp_path)

@@ -58,7 +58,7 @@ async def test_two_opens_at_once_get_epochs_of_their_own(store: Metadata) -> Non
     assert sorted(state.volume("main").epoch for state in both) == [1, 2]
 
 
-async def test_everything_is_there_again_after_a_restart(tmp_path: Path) -> None:
+async def test_everything_survives_a_restart(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
     await store.change(rules.put_nodes, NODES, [])
     await store.change(rules.create_volume, "main", 1 << 20)
@@ -104,7 +104,7 @@ async def test_a_node_keeps_its_name_and_may_move(store: Metadata) -> None:
     assert moved[NodeId("s1")] == "127.0.0.1:9001"
 
 
-async def test_a_volume_nobody_made_is_not_found(store: Metadata) -> None:
+async def test_an_unknown_volume_is_not_found(store: Metadata) -> None:
     with pytest.raises(InvalidRequest):
         (await store.state()).volume("other")
 
@@ -117,7 +117,7 @@ async def test_a_second_control_plane_is_kept_out(
         Metadata(SqliteStore(tmp_path / "metadata.db"))
 
 
-async def test_a_full_disk_is_told_and_changes_nothing(store: Metadata) -> None:
+async def test_a_full_disk_is_reported_and_changes_nothing(store: Metadata) -> None:
     store._store._db.execute("PRAGMA max_page_count = 1")  # no more pages than it has, as on a full disk
     more = [Node(NodeId(f"s{number}"), "az1", "h:1" * 99) for number in range(7, 99)]
     with pytest.raises(VolumeBusy, match="write the metadata: database or disk is full"):
@@ -174,7 +174,7 @@ async def end(store: Metadata, epoch: int, *, keep_new: bool) -> Group:
     )
 
 
-async def test_a_replacement_is_begun_made_and_votes(placed: Metadata) -> None:
+async def test_a_replacement_is_started_created_and_gets_its_vote(placed: Metadata) -> None:
     begun = await begin(placed, S7, 1)
     assert begun == (await placed.state()).volume("main").groups[0]
     assert await members(placed) == "2: s1 s2 s3 s4 s5 s6+s7?"
@@ -185,7 +185,7 @@ async def test_a_replacement_is_begun_made_and_votes(placed: Metadata) -> None:
     assert await members(placed) == "3: s1 s2 s3 s4 s5 s7"
 
 
-async def test_a_replacement_is_given_up(placed: Metadata) -> None:
+async def test_a_replacement_is_cancelled(placed: Metadata) -> None:
     await begin(placed, S7, 1, Reason.MOVE)
     assert await members(placed) == "2: s1 s2 s3 s4 s5 s6+s7?>"
     await end(placed, 2, keep_new=False)
@@ -198,7 +198,7 @@ async def test_a_replacement_takes_the_place_of_another_one(placed: Metadata) ->
     assert await members(placed) == "3: s1 s2 s3 s4 s5 s6+s8?"
 
 
-async def test_what_is_gone_from_its_node_has_no_vote_while_it_is_filled_there(
+async def test_a_lost_segment_has_no_vote_while_it_is_refilled_on_its_node(
     placed: Metadata,
 ) -> None:
     await begin(placed, S6, 1)
@@ -209,7 +209,7 @@ async def test_what_is_gone_from_its_node_has_no_vote_while_it_is_filled_there(
     assert await members(placed) == "4: s1 s2 s3 s4 s5 s7?"
 
 
-async def test_two_slots_change_by_themselves(placed: Metadata) -> None:
+async def test_two_slots_change_independently(placed: Metadata) -> None:
     await begin(placed, S7, 1)
     await placed.change(rules.begin_change, "main", GROUP, Epoch(2), 0, S8, Reason.REPAIR)
     assert await members(placed) == "3: s1+s8? s2 s3 s4 s5 s6+s7?"
@@ -264,7 +264,7 @@ async def test_a_change_of_one_group_leaves_the_others(placed: Metadata) -> None
     assert (await placed.state()).volume("main").groups[1] == before
 
 
-async def test_a_loss_is_accepted_until_it_is_told_that_it_is_over(placed: Metadata) -> None:
+async def test_a_loss_stays_accepted_until_it_is_cleared(placed: Metadata) -> None:
     await placed.change(rules.set_loss_accepted, "main", GROUP, True)
     assert await members(placed) == "1*: s1 s2 s3 s4 s5 s6"
     await begin(placed, S6, 1)
@@ -287,7 +287,7 @@ async def test_a_node_is_drained_and_takes_segments_again(placed: Metadata) -> N
         await placed.change(rules.set_draining, NodeId("s99"), True)
 
 
-async def test_a_node_is_forgotten_once_it_holds_nothing(placed: Metadata) -> None:
+async def test_a_node_is_removed_once_it_holds_nothing(placed: Metadata) -> None:
     with pytest.raises(
         InvalidRequest, match=r"remove s6: it still holds segments \(1\); run `sixfold drain s6` first"
     ):
@@ -303,7 +303,7 @@ async def test_a_node_is_forgotten_once_it_holds_nothing(placed: Metadata) -> No
         await placed.change(rules.remove_node, S8)
 
 
-async def test_six_nodes_are_the_least(tmp_path: Path) -> None:
+async def test_six_nodes_are_the_minimum(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
     await store.change(rules.put_nodes, NODES, [])
     with pytest.raises(InvalidRequest, match="a volume needs 6 storage nodes"):
@@ -312,7 +312,7 @@ async def test_six_nodes_are_the_least(tmp_path: Path) -> None:
     await store.close()
 
 
-async def test_members_that_change_are_there_again_after_a_restart(tmp_path: Path) -> None:
+async def test_a_membership_change_survives_a_restart(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
     await store.change(rules.put_nodes, [*NODES, *SPARE], [])
     await store.change(rules.create_volume, "main", 1 << 20)
@@ -342,7 +342,7 @@ async def _forked(store: Metadata, name: str = "copy") -> PlacedVolume:
     return (await store.change(rules.create_fork, name, source, _origin(source), groups)).volume(name)
 
 
-async def test_a_fork_is_there_again_after_a_restart(store: Metadata, tmp_path: Path) -> None:
+async def test_a_fork_survives_a_restart(store: Metadata, tmp_path: Path) -> None:
     forked = await _forked(store)
     assert (forked.epoch, forked.window_s, forked.groups[0].created_count) == (5, WINDOW_S, 0)
     assert forked.groups[0].inherited_end == 70
@@ -374,7 +374,7 @@ async def test_a_source_stays_until_its_forks_have_its_layers(store: Metadata) -
     assert [volume.name for volume in (await store.state()).volumes()] == ["copy"]
 
 
-async def test_of_older_moments_the_newest_is_kept(store: Metadata) -> None:
+async def test_the_newest_of_the_older_vdl_samples_is_kept(store: Metadata) -> None:
     for time_s in range(10):
         await store.change(
             rules.note_moment, "main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5
@@ -391,7 +391,9 @@ async def test_endpoints_may_swap_addresses_but_not_share_one(store: Metadata) -
     assert (await store.state()).endpoints == (Endpoint("a", "h:2"),)
 
 
-async def test_a_cluster_begins_in_one_step_and_its_endpoints_end_with_it(store: Metadata) -> None:
+async def test_a_cluster_is_created_in_one_step_and_its_endpoints_are_deleted_with_it(
+    store: Metadata,
+) -> None:
     await store.change(rules.put_endpoints, [Endpoint("a", "h:1")])
     fork, before = await _forked(store), await store.state()
     instance, endpoint = Instance("x1", "az1", "h:3", cluster="new"), Endpoint("a", "h:2", cluster="new")
@@ -472,7 +474,7 @@ def write_format_1(path: Path) -> None:
     db.close()
 
 
-async def test_the_file_of_the_release_before_is_taken_over(tmp_path: Path) -> None:
+async def test_the_file_of_the_previous_release_is_migrated(tmp_path: Path) -> None:
     write_format_1(tmp_path / "metadata.db")
     for _ in range(2):
         store = Metadata(SqliteStore(tmp_path / "metadata.db"))
@@ -499,7 +501,7 @@ async def test_a_volume_of_an_older_release_gets_a_window(tmp_path: Path) -> Non
     await store.close()
 
 
-async def test_taking_over_is_done_whole_or_not_at_all(tmp_path: Path) -> None:
+async def test_the_migration_is_atomic(tmp_path: Path) -> None:
     write_format_1(tmp_path / "metadata.db")
     db = sqlite3.connect(tmp_path / "metadata.db")
     db.execute("CREATE VIEW revision AS SELECT 1")  # causes a conflict after the old tables are dropped

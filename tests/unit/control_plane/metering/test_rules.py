@@ -44,7 +44,7 @@ def test_an_instance_costs_at_least_ten_minutes(meter, lives_s, billed_s):
     assert seconds(meter) == billed_s
 
 
-def test_a_crash_is_no_start_but_a_stop_and_another_size_are(meter):
+def test_a_crash_is_not_billed_as_a_start_but_a_stop_and_a_resize_are(meter):
     look(meter, 1000, writes=50)
     look(meter, 1102, started_s=1002, writes=7)
     assert (seconds(meter), meter.usage[MAIN].writes) == (1100, 57)
@@ -83,7 +83,7 @@ def test_a_new_control_plane_counts_nothing_twice_and_loses_nothing(meter):
     assert (usage.used_byte_s, usage.high_water_byte_s) == (1999 * GIB, 3998 * GIB)
 
 
-def test_the_last_report_of_a_removed_instance_is_not_counted_for_its_namesake(meter):
+def test_the_last_report_of_a_removed_instance_is_not_counted_for_a_new_one_of_its_name(meter):
     look(meter, 10, writes=5)
     meter.keep_instances({})
     look(meter, 10, cluster="other", writes=5)
@@ -101,7 +101,7 @@ def test_a_stopped_instance_costs_nothing_until_its_next_start(meter):
     assert seconds(meter) == 1200
 
 
-def test_only_beginnings_and_ends_are_news(meter):
+def test_only_starts_and_stops_count_as_changes(meter):
     saved = meter.state()
     look(meter, 3000, writes=3, transactions=900)
     assert not meter.has_update_for(saved)

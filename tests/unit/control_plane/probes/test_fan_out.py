@@ -8,7 +8,7 @@ from tests.simulation.virtual_loop import run
 from volume.errors import PeerUnavailable
 
 
-def test_an_error_that_nobody_waits_for_any_more_is_no_bug() -> None:
+def test_an_error_that_is_no_longer_awaited_is_not_reported() -> None:
     """The simulation's event loop fails on exceptions that were never retrieved."""
 
     async def refuse() -> None:

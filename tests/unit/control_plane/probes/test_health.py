@@ -61,7 +61,7 @@ def test_state_of_a_process(
     assert process_state(facts, answered_ago_s) == expected
 
 
-def test_a_crashed_process_says_how_and_when_again() -> None:
+def test_a_crashed_process_shows_its_exit_and_its_next_restart() -> None:
     facts = ProcessStatus(
         "s1", "storage", "az1", "", RUNNING, crashes=2, restart_in_s=0.42, last_exit="exited with status 1"
     )
@@ -98,7 +98,7 @@ def _facts(silent_s: float = 0.1, answered: bool = True, **more: Any) -> NodeObs
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
-def test_health_of_a_node_among_five_that_are_well(
+def test_health_of_a_node_among_five_healthy_ones(
     why: str, facts: NodeObservations, expected: Health, told: str
 ) -> None:
     others = {NodeId(f"s{number}"): _facts(sync_us=4_000, read_us=2_000) for number in range(2, 7)}
@@ -107,19 +107,19 @@ def test_health_of_a_node_among_five_that_are_well(
     assert {each.health for node, each in found.items() if node != "s1"} == {Health.OK}
 
 
-def test_where_all_are_slow_nobody_is() -> None:
+def test_no_node_is_slow_if_all_are_equally_slow() -> None:
     facts = {NodeId(f"s{number}"): _facts(sync_us=100_000 + number) for number in range(6)}
     assert {each.health for each in node_health(facts, 30.0).values()} == {Health.OK}
 
 
-def test_the_silent_are_no_measure_for_the_others() -> None:
+def test_unreachable_nodes_are_not_the_baseline_for_the_others() -> None:
     silent = {NodeId(f"s{number}"): _facts(LONG, sync_us=1_000) for number in range(2, 7)}
     assert (
         node_health({NodeId("s1"): _facts(sync_us=90_000), **silent}, 30.0)[NodeId("s1")].health is Health.OK
     )
 
 
-def test_what_is_known_of_nodes_comes_from_reports_metadata_and_the_writer() -> None:
+def test_node_state_comes_from_reports_metadata_and_the_writer() -> None:
     nodes = [Node(NodeId("s1"), "az1", "h:1", draining=True), Node(NodeId("s2"), "az1", "h:2")]
     group = Group(
         GroupId(0), Epoch(1), (SlotHolder(0, NodeId("s1"), True), SlotHolder(1, NodeId("s9"), True))

@@ -26,7 +26,7 @@ def _report(free_bytes: int, state: SegmentState = SegmentState.OK) -> NodeRepor
     return NodeReport((segment,), free_bytes)
 
 
-def test_a_node_that_could_make_no_segment_is_left_alone_until_it_makes_one() -> None:
+def test_a_node_that_failed_to_create_a_segment_is_avoided_until_it_creates_one() -> None:
     refusals = NodesOutOfSpace()
     refusals.note(_NODE, 10.0)
     refusals.note_report(_NODE, _report(1000), 11.0)
@@ -36,7 +36,7 @@ def test_a_node_that_could_make_no_segment_is_left_alone_until_it_makes_one() ->
     assert refusals.current(12.0) == set()
 
 
-def test_a_node_that_was_full_and_is_not_any_more_is_asked_again() -> None:
+def test_a_node_that_has_space_again_is_used_again() -> None:
     for refused in (True, False):
         refusals = NodesOutOfSpace()
         if refused:
@@ -51,7 +51,7 @@ def test_a_node_that_was_full_and_is_not_any_more_is_asked_again() -> None:
         assert refusals.current(12.0) == set()
 
 
-def test_more_room_that_is_not_enough_is_no_room() -> None:
+def test_too_little_new_space_does_not_count() -> None:
     refusals = NodesOutOfSpace()
     for free_bytes in (10, 1000, 100_000):
         refusals.note_report(_NODE, _report(free_bytes, SegmentState.LACKS_ROOM), 10.0)

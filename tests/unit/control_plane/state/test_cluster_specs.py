@@ -45,14 +45,14 @@ def backtracked(state, name):
 DEV = cloned(MAIN, "main", "dev")
 
 
-def test_a_cluster_stays_one_without_instances_even_if_an_older_release_made_it():
+def test_a_cluster_without_instances_stays_a_cluster_even_if_an_older_release_created_it():
     old = rules.change_profile(DEV, "dev", is_cluster=False)
     state = forked(rules.remove_instance(old, "dev-db1"), "dev", "kept")
     assert state.is_cluster("dev") and not state.is_cluster("kept")
     assert "add-reader --cluster dev" in cluster_specs.why_idle(state, "dev")
 
 
-def test_a_copy_with_an_end_ends_no_later_than_its_source():
+def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
     state = cloned(cloned(cluster_specs.set_end(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
     state = cluster_specs.set_end(state, "branch", 500, 1000)
     assert state.profile("branch").expires_s == 1100
@@ -63,7 +63,7 @@ def test_a_copy_with_an_end_ends_no_later_than_its_source():
         cluster_specs.set_end(state, "main", 10, 1000)
 
 
-def test_a_protected_cluster_outlives_its_end_and_passes_on_neither():
+def test_a_protected_cluster_outlives_its_ttl_and_copies_inherit_neither():
     record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
     state = backtracked(put_api_records(cluster_specs.set_end(DEV, "dev", 10, 1000), [record]), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
@@ -130,7 +130,7 @@ def test_a_name_that_could_collide_is_refused(name):
         cluster_specs.check_instance_name(DEV, name)
 
 
-def test_what_was_chosen_for_an_instance_outlives_its_configuration():
+def test_an_instances_stored_settings_survive_its_configuration():
     state = cluster_specs.change_instance(DEV, "dev-db1", tier=7, restarts=2)
     found = cluster_specs.as_configured(state, replace(DEV.instance("dev-db1"), sql="h:1"))
     assert (found.tier, found.restarts, found.sql) == (7, 2, "h:1")
@@ -161,7 +161,7 @@ def test_api_records_need_their_version_and_go_with_what_they_describe():
     assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").memos) == ["free"]
 
 
-def test_events_are_read_off_the_changes():
+def test_events_are_derived_from_the_changes():
     def told(old, new):
         return [(it.kind, it.subject, it.category) for it in with_events(old, new, 5.0).events.values()]
 

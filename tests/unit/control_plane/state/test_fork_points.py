@@ -42,12 +42,12 @@ def _found(slot: int, end: int, *, scl: int = 99, epoch: int = 3, promised: int 
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_how_far_the_log_goes(why: str, tails: list[SegmentTail], lsn: int, end: int) -> None:
+def test_the_end_of_the_log(why: str, tails: list[SegmentTail], lsn: int, end: int) -> None:
     found = end_of_log(tails, [GROUP])
     assert (found.lsn, found.group_ends, found.timeline) == (lsn, {GROUP: end}, THREE)
 
 
-def test_two_of_six_cannot_tell_how_far_the_log_goes() -> None:
+def test_two_of_six_cannot_determine_the_end_of_the_log() -> None:
     for count in range(3):
         with pytest.raises(QuorumLost):
             end_of_log([_tail(slot, 15) for slot in range(count)], [GROUP])
@@ -69,7 +69,7 @@ def test_two_of_six_cannot_tell_how_far_the_log_goes() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_the_end_is_a_moment_once_no_writer_can_annul_it(
+def test_the_end_is_a_restore_point_once_no_writer_can_annul_it(
     why: str, found: list[CommitLookup], end: int | None
 ) -> None:
     log_end = replace(end_of_log([_tail(slot, 15) for slot in range(3)], [GROUP]), group_ends={})
@@ -77,7 +77,7 @@ def test_the_end_is_a_moment_once_no_writer_can_annul_it(
     assert (point.group_ends[GROUP] if point is not None else None) == end
 
 
-def test_what_one_group_knew_to_be_durable_is_looked_for_in_the_others() -> None:
+def test_a_vdl_that_one_group_knows_is_looked_up_in_the_others() -> None:
     """This group was asked early, and has received log since, so its first response is incomplete."""
     late = [_tail(slot, 20, OTHER, known_vdl=20) for slot in range(3)]
     early = [_tail(slot, 10) for slot in range(3)]
@@ -104,7 +104,7 @@ def test_a_fork_counts_nothing_that_its_source_writes_after() -> None:
     assert not counts(Lsn(10**12))
 
 
-def test_who_votes_for_a_slot_makes_the_forks_segment_or_who_is_to_vote_next() -> None:
+def test_a_slots_voter_or_its_replacement_creates_the_forks_segment() -> None:
     six = tuple(SlotHolder(slot, NodeId(f"s{slot + 1}"), created=True) for slot in range(6))
     filling = SlotHolder(2, NodeId("s7"), reason=Reason.REPAIR)
     both = Group(GROUP, Epoch(1), (*six, filling))

@@ -62,7 +62,7 @@ def test_a_promotion_ends_a_switchover() -> None:
         rules.commit_switchover(rules.merge_topology(a, _promoted(c, 5, 6).charter), a.pause, "b", "x", 7)
 
 
-def test_of_two_promotions_the_later_counts_and_the_other_goes_back() -> None:
+def test_the_later_of_two_promotions_wins_and_the_other_region_fails_back() -> None:
     a, b, c = _regions("abc")
     b, c = _begun(_promoted(b, 5, 10), "p5"), _begun(_promoted(c, 7, 11), "p7")
     assert rules.merge_topology(c, b.charter) == c
@@ -86,7 +86,7 @@ def test_the_limit_outlasts_a_promotion_only_if_a_secondary_is_left(names: str, 
     assert _promoted(rules.merge_topology(b, rules.limited(a, 20).charter), 5, 6).charter.max_lag_s == limit_s
 
 
-def test_a_standing_is_stored_and_sent_whole() -> None:
+def test_a_region_state_is_stored_and_sent_whole() -> None:
     region_state = _begun(_promoted(_regions("ab")[1], 5, 6), "p")
     assert decode(encode_changes(State(), State(standing=region_state))).standing == region_state
     assert region_state_from(region_state_message(region_state)) == region_state

@@ -82,7 +82,7 @@ def view(instance_ago_s: float = 0.1, state: str = "ok") -> StatusSources:
     )
 
 
-def test_the_writer_tells_the_vdl_while_it_answers_and_the_segments_after() -> None:
+def test_the_vdl_comes_from_the_writer_while_it_responds_and_then_from_the_segments() -> None:
     found = shown(view())
     assert (found["cluster"], found["writer"], found["epoch"], found["vdl"]) == ("main", "w1", 3, 95)
     assert shown(view(instance_ago_s=SILENT))["vdl"] == 98
@@ -93,7 +93,7 @@ def test_the_space_on_disk_is_divided_into_live_data_and_history() -> None:
     assert (size["disk_bytes"], size["live_bytes"], size["history_bytes"]) == (440, 320, 120)
 
 
-def test_each_segment_says_how_it_is_and_how_far_behind() -> None:
+def test_each_segment_shows_its_state_and_its_lag() -> None:
     segments = shown(view())["segments"]
     assert [(each["node"], each["az"], each["scl"], each["lag"], each["state"]) for each in segments] == [
         ("s1", "az1", 99, 0, "ok"),
@@ -119,7 +119,7 @@ def test_every_process_is_listed_once_local_or_not() -> None:
     }
 
 
-def test_an_instance_says_why_it_is_not_well() -> None:
+def test_an_instance_shows_why_it_is_unhealthy() -> None:
     processes = {each["id"]: each for each in shown(view(state="read-only: 3 of 6"))["processes"]}
     assert processes["w1"]["detail"] == "read-only: 3 of 6"
 
@@ -191,7 +191,7 @@ def test_a_slot_may_have_a_second_member_that_is_being_filled() -> None:
     assert len(found["segments"]) == 7
 
 
-def test_a_change_says_from_where_to_where_why_and_how_far() -> None:
+def test_a_change_shows_its_source_target_reason_and_progress() -> None:
     view = wide_view(SlotHolder(2, NodeId("s8"), True, Reason.MOVE))
     (report,) = view.node_reports[NodeId("s8")].report.segments
     filling = NodeReport((replace(report, fill=Fill("s4", 300, 1_000, 70)),), 1)
@@ -228,7 +228,7 @@ def test_a_group_without_its_read_quorum_is_named(gone: int, copies: int | None)
         assert found == [{"group": 0, "copies": copies, "needed": 3, "loss_accepted": False}]
 
 
-def test_each_node_says_how_well_it_is() -> None:
+def test_each_node_shows_its_health() -> None:
     found = {each["id"]: each for each in shown(view())["nodes"]}
     assert {id: each["health"] for id, each in found.items()} == {
         "s1": "ok",
@@ -252,7 +252,7 @@ def test_each_node_says_how_well_it_is() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
-def test_a_drain_tells_which_segments_have_nowhere_to_go(
+def test_a_drain_shows_which_segments_cannot_move(
     why: str, node: str, spares: int, silent: tuple[str, ...], stuck: list[dict[str, int]]
 ) -> None:
     nodes = [replace(each, draining=each.id == node) for each in [*NODES, *SPARES[:spares]]]
@@ -261,13 +261,13 @@ def test_a_drain_tells_which_segments_have_nowhere_to_go(
     assert found[node]["health"] == "draining"
 
 
-def test_what_a_lost_node_held_is_told_if_it_cannot_be_made_anew_anywhere() -> None:
+def test_segments_of_a_lost_node_are_reported_if_they_cannot_be_rebuilt() -> None:
     found = {each["id"]: each for each in shown(wide_view(silent=("s1", "s5")))["nodes"]}
     assert (found["s1"]["health"], found["s1"]["stuck"]) == ("gone", [])
     assert (found["s5"]["health"], found["s5"]["stuck"]) == ("gone", [{"group": 0, "slot": 4}])
 
 
-def test_a_segment_that_is_on_its_way_is_not_stuck() -> None:
+def test_a_segment_that_is_moving_is_not_stuck() -> None:
     nodes = [replace(each, draining=each.id == "s5") for each in NODES]
     found = shown(wide_view(SlotHolder(4, NodeId("s7"), True, Reason.MOVE), nodes=[*nodes, *SPARES]))
     assert {each["id"]: each["stuck"] for each in found["nodes"]}["s5"] == []

@@ -167,7 +167,7 @@ def _told(step: Step) -> str:
 # Suspects
 
 
-def test_a_group_that_is_well_is_left_alone() -> None:
+def test_a_healthy_group_is_left_alone() -> None:
     assert scene(_SIX, g="az3").plan() == []
 
 
@@ -228,7 +228,7 @@ def test_suspects(why: str, seen: Scene, expected: list[str]) -> None:
     assert seen.plan() == expected
 
 
-def test_what_is_missing_on_a_node_that_is_drained_is_made_elsewhere() -> None:
+def test_a_segment_missing_on_a_draining_node_is_created_elsewhere() -> None:
     seen = scene(_SIX, g="az3").bad("f", 5.2)
     seen.draining = {"f"}
     assert seen.plan() == ["pg0: g for f (repair: f does not have it)"]
@@ -239,7 +239,9 @@ def test_what_is_missing_on_a_node_that_is_drained_is_made_elsewhere() -> None:
     [("abc", []), ("abcd", ["pg0: f for f (repair: f does not have it)"])],
     ids=["nobody can have written to three", "four may have been written to, and it with them"],
 )
-def test_what_was_never_made_is_missing_once_the_group_can_be_written(made: str, expected: list[str]) -> None:
+def test_a_segment_never_created_counts_as_missing_once_the_group_is_writable(
+    made: str, expected: list[str]
+) -> None:
     seen = scene(_SIX, g="az3").bad("f", 99)
     (group,) = seen.groups
     seen.groups = [replace(group, members=tuple(replace(m, created=m.node in made) for m in group.members))]
@@ -254,7 +256,7 @@ def test_a_segment_that_fails_before_anybody_confirmed_it_is_replaced() -> None:
     assert seen.plan() == ["pg0: g goes (its replacement: failed: hot log)"]
 
 
-def test_a_group_of_which_only_three_could_be_made_is_made_elsewhere() -> None:
+def test_a_group_with_only_three_created_segments_gets_the_rest_elsewhere() -> None:
     half = scene(_SIX, g="az3")
     members = [replace(each, created=each.node in "abc") for each in half.groups[0].members]
     half.groups[0] = replace(half.groups[0], members=tuple(members))
@@ -275,7 +277,7 @@ def test_a_loss_that_is_accepted_leaves_one_to_fill_from() -> None:
 
 
 @pytest.mark.parametrize("away", ["def", "ef", ""])
-def test_an_accepted_loss_is_over_once_three_are_well(away: str) -> None:
+def test_an_accepted_loss_is_cleared_once_three_segments_are_healthy(away: str) -> None:
     lost = dict.fromkeys(away, 99.0)
     assert scene(_SIX, loss_accepted=True, g="az3").silent(**lost).plan() == ["pg0: its loss is over"]
 
@@ -290,7 +292,7 @@ def test_two_suspects_of_a_group_are_replaced_one_after_the_other() -> None:
     ]
 
 
-def test_of_two_groups_each_is_changed_and_the_work_is_shared_out() -> None:
+def test_two_groups_are_both_changed_and_share_the_work() -> None:
     assert scene(_SIX, _SIX, g="az3", h="az3").silent(f=99).plan() == [
         "pg0: g for f (repair: f has not answered for 99 s)",
         "pg1: h for f (repair: f has not answered for 99 s)",
@@ -405,18 +407,18 @@ def test_a_replacement_gets_no_vote_before_its_node_has_confirmed_it() -> None:
 # Sending the membership, and dropping segments
 
 
-def test_a_member_that_does_not_know_the_epoch_is_told_once_it_answers() -> None:
+def test_a_member_with_an_old_epoch_gets_the_membership_once_it_responds() -> None:
     assert scene(_SIX, epoch=3).says("d", membership_epoch=Epoch(2)).plan() == ["pg0: tell 3"]
     assert scene(_SIX, epoch=3).says("d", membership_epoch=Epoch(2)).silent(d=5).plan() == []
 
 
-def test_who_is_no_member_any_more_drops_its_segment() -> None:
+def test_a_former_member_drops_its_segment() -> None:
     was_f = scene("a b c d e g", epoch=3, g="az3").says("f", "removed", membership_epoch=Epoch(2))
     assert was_f.plan() == ["pg0: f drops"]
     assert replace(was_f, silent_s={"f": 5.0}).plan() == []
 
 
-def test_nobody_drops_before_three_that_vote_know_that_it_is_no_member() -> None:
+def test_no_segment_is_dropped_before_three_voters_know_of_its_removal() -> None:
     seen = scene("a b c d e g", epoch=3, g="az3").says("f", "removed", membership_epoch=Epoch(2))
     for node in "abcd":
         seen.says(node, membership_epoch=Epoch(2))
@@ -473,7 +475,7 @@ def test_two_drained_members_of_a_zone_move_together() -> None:
     assert replace(seen, draining={"e", "a"}).plan() == ["pg0: tell 1"]
 
 
-def test_few_segments_go_elsewhere_without_need_at_a_time() -> None:
+def test_concurrent_optional_moves_are_limited() -> None:
     many = [_SIX] * (MOVES_AT_ONCE + 3)
     begun = _drained("f", scene(*many, g="az3", h="az3")).plan()
     assert len(begun) == MOVES_AT_ONCE
@@ -500,22 +502,22 @@ def _told_by(nodes: str, scl: int = 7, timeline: int = 2, promised: int = 3) -> 
     return {NodeId(node): MembershipAck(Lsn(scl), Epoch(timeline), Epoch(promised)) for node in nodes}
 
 
-def test_three_that_vote_make_a_fence() -> None:
+def test_three_voters_make_a_fence() -> None:
     group = group_of(_FILLING, epoch=2)
     told = _told_by("a") | _told_by("b", scl=9, timeline=1) | _told_by("c", promised=5)
     assert fence_of(group, told, None, 10.0) == Fence(Epoch(2), 10.0, Lsn(9), Epoch(2), Epoch(5))
 
 
-def test_two_that_vote_and_the_one_that_fills_make_none() -> None:
+def test_two_voters_and_a_filling_member_make_no_fence() -> None:
     assert fence_of(group_of(_FILLING, epoch=2), _told_by("abg", scl=99), None, 10.0) is None
 
 
-def test_what_the_one_that_fills_has_is_no_mark() -> None:
+def test_the_scl_of_a_filling_member_does_not_set_the_fence() -> None:
     found = fence_of(group_of(_FILLING, epoch=2), _told_by("abc") | _told_by("g", scl=99), None, 10.0)
     assert found == Fence(Epoch(2), 10.0, Lsn(7), Epoch(2), Epoch(3))
 
 
-def test_a_fence_stands_since_it_was_first_made() -> None:
+def test_a_fence_keeps_its_first_time() -> None:
     group = group_of(_FILLING, epoch=2)
     first = fence_of(group, _told_by("abc"), None, 10.0)
     assert fence_of(group, _told_by("abcd", scl=8), first, 12.0) == replace(first, scl=Lsn(8))
@@ -524,7 +526,7 @@ def test_a_fence_stands_since_it_was_first_made() -> None:
     )
 
 
-def test_a_fence_of_an_older_epoch_is_none() -> None:
+def test_a_fence_of_an_older_epoch_does_not_count() -> None:
     old = fence_of(group_of(_FILLING, epoch=2), _told_by("abc"), None, 10.0)
     newer = group_of("a b c+h d e f+g", epoch=3)
     assert fence_of(newer, _told_by("abc"), old, 12.0).since_s == 12.0
@@ -537,13 +539,13 @@ def test_time_without_a_fence_does_not_count() -> None:
     assert fence_of(group, _told_by("abc"), before, 15.0).since_s == 15.0
 
 
-def test_where_loss_is_accepted_those_that_are_left_make_a_fence() -> None:
+def test_after_an_accepted_loss_the_survivors_make_a_fence() -> None:
     lost = replace(group_of(_FILLING, epoch=2), loss_accepted=True)
     assert fence_of(lost, _told_by("a"), None, 10.0) is not None
     assert fence_of(lost, {}, None, 10.0) is None
 
 
-def test_of_those_that_are_left_all_are_heard_before_anything_is_decided() -> None:
+def test_all_survivors_must_respond_before_any_decision() -> None:
     lost = replace(group_of(_FILLING, epoch=2), loss_accepted=True)
     assert fence_of(lost, _told_by("a"), None, 10.0, {"a", "b"}) is None
     both = fence_of(lost, _told_by("a") | _told_by("b", scl=8), None, 11.0, {"a", "b"})
@@ -552,7 +554,7 @@ def test_of_those_that_are_left_all_are_heard_before_anything_is_decided() -> No
     assert fence_of(lost, _told_by("a"), both, 40.0, {"a"}).scl == 7, "until it is gone as well"
 
 
-def test_who_is_left_is_told_with_the_plan() -> None:
+def test_the_plan_names_the_survivors() -> None:
     lost = scene(_FILLING, loss_accepted=True, g="az3").silent(b=20, c=99, d=99, e=99, f=99)
     assert [step.awaited for step in lost.steps() if isinstance(step, Tell)] == [{"a", "b"}]
     well = scene(_FILLING, g="az3").silent(b=20, f=99)

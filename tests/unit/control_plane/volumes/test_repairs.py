@@ -62,7 +62,7 @@ def _wipe(cluster: Cluster, *nodes: str) -> None:
         cluster.machines[NodeId(node)].wipe()
 
 
-def test_a_node_that_is_gone_is_replaced_and_commits_continue_all_the_time() -> None:
+def test_a_lost_node_is_replaced_while_commits_continue() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
@@ -79,7 +79,7 @@ def test_a_node_that_is_gone_is_replaced_and_commits_continue_all_the_time() -> 
     _with_cluster(story, _NINE)
 
 
-def test_what_a_control_plane_that_was_paused_did_not_hear_makes_no_suspect() -> None:
+def test_reports_that_a_frozen_control_plane_missed_make_no_suspect() -> None:
     async def story(cluster: Cluster) -> None:
         await cluster.round()
         cluster.hidden_from_control = {NodeId("f")}  # its only response since then is late
@@ -121,7 +121,7 @@ def test_a_node_that_comes_back_empty_is_filled_again_in_its_own_place() -> None
     _with_cluster(story, _SIX)
 
 
-def test_a_segment_whose_making_nobody_heard_of_is_filled_when_it_is_lost() -> None:
+def test_a_segment_whose_creation_was_not_confirmed_is_refilled_when_it_is_lost() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "a", "b")  # so e and f are needed for four acknowledgements
         cluster.write(cluster.logs[_GROUP].writers[-1])
@@ -136,7 +136,7 @@ def test_a_segment_whose_making_nobody_heard_of_is_filled_when_it_is_lost() -> N
     _with_cluster(story, _SIX, unheard="ef")
 
 
-def test_a_segment_that_its_node_tells_of_is_made() -> None:
+def test_a_segment_that_its_node_reports_counts_as_created() -> None:
     async def story(cluster: Cluster) -> None:
         assert [group.created_count for group in await cluster.groups()] == [4]
         await cluster.round()
@@ -190,7 +190,7 @@ def test_a_replacement_takes_over_the_lease_and_need_not_wait_for_its_end() -> N
     _with_cluster(story, _NINE)
 
 
-def test_a_control_plane_that_starts_anew_waits_for_a_lease_that_an_older_node_does_not_take_over() -> None:
+def test_a_restarted_control_plane_waits_for_a_lease_that_an_older_node_does_not_take_over() -> None:
     async def story(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].keeps_lease = False
         _down(cluster, "f")
@@ -225,7 +225,7 @@ def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot
 
 
 @pytest.mark.parametrize("wiped", [False, True])
-def test_a_node_that_cannot_make_a_segment_is_passed_over(wiped: bool) -> None:
+def test_a_node_that_cannot_create_a_segment_is_skipped(wiped: bool) -> None:
     async def story(cluster: Cluster) -> None:
         await cluster.add("j", "az3")
         cluster.machines[NodeId("i")].full = True
@@ -265,7 +265,7 @@ def test_a_repair_that_can_go_nowhere_else_waits_for_its_node() -> None:
 
 
 @pytest.mark.parametrize("drained", [False, True])
-def test_a_node_without_room_for_a_copy_is_passed_over(drained: bool) -> None:
+def test_a_node_without_space_for_a_copy_is_skipped(drained: bool) -> None:
     async def story(cluster: Cluster) -> None:
         await cluster.add("j", "az3")
         cluster.machines[NodeId("i")].cramped = True
@@ -300,7 +300,7 @@ def test_a_copy_that_can_go_nowhere_else_waits_for_room() -> None:
     _with_cluster(story, _NINE)
 
 
-def test_a_move_to_a_node_that_cannot_make_it_is_given_up() -> None:
+def test_a_move_to_a_node_that_cannot_create_the_segment_is_cancelled() -> None:
     async def story(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].full = True
         await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
@@ -337,7 +337,7 @@ def test_after_a_start_nothing_is_placed_on_a_node_that_has_not_answered_yet() -
     _with_cluster(story, _NINE)
 
 
-def test_a_writer_that_hears_of_nothing_is_not_acknowledged_by_those_that_know() -> None:
+def test_a_writer_with_a_stale_membership_is_not_acknowledged_by_informed_members() -> None:
     async def story(cluster: Cluster) -> None:
         log = cluster.logs[_GROUP]
         old = log.writers[-1]
@@ -370,7 +370,7 @@ def test_a_replacement_has_made_the_promises_of_its_group_before_it_votes() -> N
     _with_cluster(story, _NINE)
 
 
-def test_without_three_that_vote_nothing_is_changed_unless_the_loss_is_accepted() -> None:
+def test_without_three_voters_nothing_changes_unless_the_loss_is_accepted() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "c", "d", "e", "f")
         for _ in range(20):
@@ -403,7 +403,7 @@ def test_one_copy_that_is_left_is_enough_when_the_loss_is_accepted() -> None:
     _with_cluster(story, _SIX | {"g": "az1", "h": "az2", "i": "az3", "j": "az2", "k": "az3"})
 
 
-def test_what_one_of_two_copies_alone_holds_is_not_lost_while_it_is_unreachable_for_a_moment() -> None:
+def test_log_on_only_one_of_two_copies_survives_its_brief_outage() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "a")
         cluster.write(cluster.logs[_GROUP].writers[-1])
@@ -458,7 +458,7 @@ def test_an_accepted_loss_is_over_once_the_copies_are_back() -> None:
     _with_cluster(story, _SIX)
 
 
-def test_a_segment_that_nobody_heard_of_is_not_made_anew_while_lost_ones_are_filled_in_their_place() -> None:
+def test_an_unconfirmed_segment_is_not_recreated_while_lost_ones_are_refilled() -> None:
     async def story(cluster: Cluster) -> None:
         _down(cluster, "d", "e")  # so a b c f acknowledge
         cluster.write(cluster.logs[_GROUP].writers[-1])
@@ -580,7 +580,7 @@ class Story:
 
 
 @pytest.mark.parametrize("seed", seeds(30, by_default=8))
-def test_whatever_happens_nothing_is_lost_and_in_the_end_all_is_well(seed: int) -> None:
+def test_random_scenarios_lose_nothing_and_end_healthy(seed: int) -> None:
     rng = random.Random(seed)
     groups = rng.choice([1, 1, 2])
 

@@ -59,7 +59,7 @@ def test_where_a_window_begins(
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_when_a_moment_is_noted(
+def test_when_the_vdl_is_sampled(
     why: str, moments: list[VdlSample], window_s: int, now_s: float, vdl: int, due: bool
 ) -> None:
     assert is_due(moments, window_s, now_s, Lsn(vdl)) == due

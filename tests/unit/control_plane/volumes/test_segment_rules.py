@@ -10,12 +10,12 @@ def _asked(members: list[SlotHolder]) -> list[tuple[int, str]]:
     return [(wanted.member.slot, wanted.member.node) for wanted in plan_segments([volume], answering)]
 
 
-def test_segments_are_asked_for_until_confirmed_and_only_where_somebody_answers() -> None:
+def test_segments_are_requested_until_confirmed_and_only_from_reachable_nodes() -> None:
     members = [SlotHolder(slot, NodeId(f"s{slot}"), created=slot < 3) for slot in range(6)]
     assert _asked(members) == [(3, "s3"), (5, "s5")]
 
 
-def test_once_four_are_made_only_replacements_are_asked_for() -> None:
+def test_once_four_are_created_only_replacements_are_requested() -> None:
     members = [SlotHolder(slot, NodeId(f"s{slot}"), created=slot < 4) for slot in range(6)]
     filling = SlotHolder(4, NodeId("s6"), reason=Reason.REPAIR)
     assert _asked([*members, filling]) == [(4, "s6")]

@@ -133,7 +133,7 @@ async def test_nodes_that_are_late_at_the_start_are_waited_for(cluster: Cluster)
     assert await created(cluster) == [6]
 
 
-async def test_three_that_vote_are_enough_to_open_while_the_others_are_filled_in_their_place(
+async def test_three_voters_are_enough_to_open_while_the_others_are_refilled(
     cluster: Cluster,
 ) -> None:
     await cluster.begin()
@@ -155,7 +155,7 @@ async def test_without_enough_nodes_there_is_no_group_and_no_epoch(cluster: Clus
     assert (await cluster.metadata.state()).volume("main").epoch == 0
 
 
-async def test_four_segments_are_enough_and_none_is_made_empty_from_then_on(cluster: Cluster) -> None:
+async def test_four_segments_are_enough_and_no_empty_one_is_created_after_that(cluster: Cluster) -> None:
     cluster.storage.down = {"h:4", "h:5"}
     await cluster.begin()
     assert (await cluster.volumes.open("main", "w1")).epoch == 1
@@ -225,7 +225,7 @@ NINE = [*NODES, *(Node(NodeId(f"t{az}"), f"az{az}", f"h:{5 + az}") for az in (1,
 
 
 @pytest.mark.parametrize("known", [True, False], ids=["failed", "full"])
-async def test_a_volume_grows_where_disks_are_well(cluster: Cluster, known: bool) -> None:
+async def test_a_volume_grows_onto_healthy_disks(cluster: Cluster, known: bool) -> None:
     """One node in each zone is unhealthy, and holds the least because its segments have moved."""
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
@@ -343,7 +343,7 @@ async def test_a_writer_that_is_not_the_newest_is_not_confirmed(cluster: Cluster
     assert cluster.volumes.lease_left_s(MAIN) == 0
 
 
-async def test_a_look_at_the_volume_gives_no_lease(cluster: Cluster) -> None:
+async def test_reading_the_layout_grants_no_lease(cluster: Cluster) -> None:
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
     cluster.clock.at_s += 10
@@ -360,7 +360,7 @@ async def test_a_lease_outlives_the_grant_of_a_newer_epoch(cluster: Cluster) -> 
     assert cluster.volumes.lease_left_s(MAIN) == LEASE_S
 
 
-async def test_a_control_plane_that_was_started_anew_does_not_know_what_was_confirmed(
+async def test_a_restarted_control_plane_does_not_know_the_earlier_leases(
     cluster: Cluster,
 ) -> None:
     assert cluster.volumes.lease_left_s(MAIN) == LEASE_S
@@ -389,7 +389,7 @@ async def test_a_replacement_is_asked_for_with_all_members(cluster: Cluster) -> 
     assert group.replacements == (SlotHolder(5, NodeId("s7"), created=True, reason=Reason.REPAIR),)
 
 
-async def test_a_replacement_makes_no_group_that_can_be_written(cluster: Cluster) -> None:
+async def test_a_replacement_does_not_make_a_group_writable(cluster: Cluster) -> None:
     """Four of six are needed, and a replacement has no vote yet."""
     cluster.storage.down = {"h:3", "h:4", "h:5"}
     await cluster.begin()
@@ -404,7 +404,7 @@ async def test_a_replacement_makes_no_group_that_can_be_written(cluster: Cluster
         await cluster.volumes.open("main", "w1")
 
 
-async def test_what_was_removed_is_told_of_no_more(cluster: Cluster) -> None:
+async def test_a_removed_member_is_no_longer_listed(cluster: Cluster) -> None:
     await cluster.begin()
     await cluster.metadata.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
     await cluster.metadata.change(rules.create_volume, "copy", 1 << 20)

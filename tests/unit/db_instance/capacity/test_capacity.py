@@ -21,7 +21,7 @@ def course(loads, least=0.5, most=16):
 
 
 @pytest.mark.parametrize("load", [Demand(0.0, throttled=0.2), Demand(0.0, lacks_cache=True)])
-def test_capacity_doubles_each_second_while_the_engine_is_held_back(load):
+def test_capacity_doubles_each_second_while_the_engine_is_throttled(load):
     assert course([load] * 7, most=12) == [1, 2, 4, 8, 12, 12, 12]
 
 
@@ -37,11 +37,11 @@ def test_capacity_falls_only_after_half_a_minute_and_in_small_steps():
     assert found[-1] == 2
 
 
-def test_an_engine_that_is_held_back_at_the_maximum_keeps_it():
+def test_an_engine_that_is_throttled_at_the_maximum_keeps_it():
     assert set(course([Demand(0.0, lacks_cache=True), IDLE] * 50, most=1)) == {1}
 
 
-def test_capacity_stays_above_the_memory_that_cannot_be_taken_back():
+def test_capacity_stays_above_the_unreclaimable_memory():
     assert course([Demand(3.2)] + [Demand(0.0, fixed_bytes=3 * GIB)] * 300)[-1] == 2
 
 

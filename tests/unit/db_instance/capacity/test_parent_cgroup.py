@@ -48,14 +48,14 @@ def test_version_1_is_found_beside_an_empty_version_2_and_in_a_container(tmp_pat
 
 
 @pytest.mark.parametrize("controllers", ["cpu io memory", "cpu"])
-def test_controllers_that_are_handed_down_are_taken_as_they_are_also_from_the_leaf(tmp_path, controllers):
+def test_delegated_controllers_are_used_unchanged_also_from_the_leaf(tmp_path, controllers):
     proc, own = version_2(tmp_path, subtree_control=controllers, procs="1")
     for path in ("own", f"own/{SERVICES}"):
         (proc / "cgroup").write_text(f"0::/{path}\n")
         assert prepare_parent(proc) == ParentCgroup(own, 2, "memory" in controllers)
 
 
-def test_own_processes_move_into_the_leaf_and_then_the_controllers_are_handed_down(tmp_path, ours):
+def test_own_processes_move_into_the_leaf_and_then_the_controllers_are_delegated(tmp_path, ours):
     proc, own = version_2(tmp_path, procs=ours[1])
     (own / SERVICES).mkdir()
     prepare_parent(proc)

@@ -375,7 +375,7 @@ class Operations(ContentOperations):
 
 
 @pytest.mark.parametrize("machine", [ContentOperations, Operations])
-def test_a_crash_at_any_commit_leaves_a_tree_that_once_was(
+def test_a_crash_at_any_commit_leaves_a_tree_that_once_existed(
     machine: type[ContentOperations], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Small files are then synced in several portions, and a few operations are a commit of their own.

@@ -53,7 +53,7 @@ def test_neighbours_are_one_extent(steps: list[tuple[bool, int, int, int]]) -> N
     assert all(end < following for (_, end), (following, _) in zip(runs, runs[1:], strict=False))
 
 
-def test_what_is_not_in_order_is_refused() -> None:
+def test_unordered_extents_are_refused() -> None:
     extents = Extents()
     extents.put(0, PageNumber(7), 4)
     encoded = extents.encode(0, 1)

@@ -347,7 +347,7 @@ def test_a_small_file_does_not_hold_the_end_of_the_volume(machine: Machine) -> N
     assert machine.files.space.use().last_page < 100
 
 
-def test_what_is_written_again_leaves_the_end_of_the_volume(machine: Machine) -> None:
+def test_rewritten_files_move_away_from_the_end_of_the_volume(machine: Machine) -> None:
     """PostgreSQL renames and rewrites its old WAL files, which would otherwise keep the high-water mark up
     for ever.
     """
@@ -397,7 +397,7 @@ def test_a_sync_waits_for_what_others_have_committed(machine: Machine) -> None:
         (1, b"6INO" + b"\xff" * 100, CorruptPage),
     ],
 )
-def test_what_makes_no_sense_is_refused(page: int, data: bytes, error: type[Exception]) -> None:
+def test_invalid_requests_are_refused(page: int, data: bytes, error: type[Exception]) -> None:
     machine = Machine()
     machine.flush()
     machine.restart()

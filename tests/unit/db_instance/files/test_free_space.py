@@ -70,7 +70,7 @@ def test_files_that_grow_side_by_side_do_not_split_each_other() -> None:
     assert jumps <= 3 * (1 + 512 // 64)
 
 
-def test_pages_set_aside_are_found_when_nothing_else_is_left() -> None:
+def test_reserved_pages_are_used_when_nothing_else_is_left() -> None:
     space = free_space(VolumeInMemory(), 1000)
     space.need(2)
     space.allocate(1, near=900)
@@ -152,7 +152,7 @@ def test_a_new_instance_continues_making_free_pages_empty() -> None:
 @given(
     st.lists(st.tuples(st.sampled_from(["take", "free", "durable", "empty"]), st.integers(1, 9)), max_size=40)
 )
-def test_nobody_empties_a_page_that_is_needed(steps: list[tuple[str, int]]) -> None:
+def test_a_page_in_use_is_never_emptied(steps: list[tuple[str, int]]) -> None:
     volume = VolumeInMemory()
     space = free_space(volume, 1000)
     files: list[list[Run]] = []

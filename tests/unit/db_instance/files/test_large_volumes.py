@@ -191,7 +191,7 @@ def test_a_later_format_is_refused() -> None:
         is_formatted(struct.pack("<12sI", b"sixfoldfiles", 3).ljust(PAGE, b"\0"))
 
 
-def test_a_damaged_table_is_refused() -> None:
+def test_a_corrupt_table_is_refused() -> None:
     volume = VolumeInMemory()
     volume.stored[TABLE.page] = b"\2" * PAGE
     with pytest.raises(CorruptPage):

@@ -92,7 +92,7 @@ def test_one_commit_serves_both_logs_and_a_sync_of_the_redo_waits_for_it() -> No
 
 
 @pytest.mark.parametrize("log", ["redo", "binlog"])
-def test_an_index_that_nobody_syncs_is_durable_before_its_transaction(log) -> None:
+def test_an_unsynced_index_is_durable_before_its_transaction(log) -> None:
     data = Data()
     ino = data.redo[0] if log == "redo" else data.binlog
     data.append(data.table, 3 * KIB * KIB)

@@ -23,7 +23,7 @@ def test_a_missing_device(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> No
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_device_that_is_closed_to_us(
+def test_a_device_without_permission(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, why: str, mode: int, number: int, advice: str
 ) -> None:
     device = tmp_path / "fuse"

@@ -45,7 +45,7 @@ def test_bodies_with_names() -> None:
     assert protocol.decode_link(body(struct.pack("<Q", 7) + b"also\0")) == (7, b"also")
 
 
-def test_a_write_is_a_view_of_the_buffer() -> None:
+def test_a_write_does_not_copy_the_buffer() -> None:
     message = struct.pack("<QQIIQII", 0, 8192, 4, 0, 0, 0, 0) + b"data" + b"of an earlier request"
     assert protocol.decode_write(body(message)) == (8192, b"data")
 

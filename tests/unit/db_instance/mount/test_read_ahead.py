@@ -22,7 +22,7 @@ def test_a_file_that_is_read_in_order_misses_only_at_first() -> None:
     assert requests <= 64 + AHEAD_BYTES_MAX // PART_BYTES
 
 
-def test_what_is_ahead_of_many_scans_fits_into_the_cache() -> None:
+def test_the_read_ahead_of_many_scans_fits_into_the_cache() -> None:
     ahead, fetched = ReadAhead(CACHE_BYTES), [0] * 16
 
     def scan(files: range, begin: int, end: int) -> int:
@@ -38,13 +38,13 @@ def test_what_is_ahead_of_many_scans_fits_into_the_cache() -> None:
     assert scan(range(1), 32 * MIB, 128 * MIB) >= AHEAD_BYTES_MAX - PART_BYTES // 2, "the others have ended"
 
 
-def test_what_is_read_here_and_there_fetches_nothing_more() -> None:
+def test_random_reads_cause_no_read_ahead() -> None:
     ahead, rng = ReadAhead(CACHE_BYTES), random.Random(1)
     places = rng.sample(range(0, 1 << 40, 4 * MIB), 1000)
     assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in places)
 
 
-def test_what_is_in_memory_costs_nothing() -> None:
+def test_cached_data_is_not_read_ahead() -> None:
     ahead = ReadAhead(CACHE_BYTES)
     assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=False) for place in range(0, MIB, 8 * KIB))
 
@@ -56,7 +56,7 @@ def test_a_part_is_read_ahead_however_small_the_cache_is() -> None:
     assert ahead.on_read(FILE, 16 * KIB, 8 * KIB, missed=True) == (24 * KIB, PART_BYTES)
 
 
-def test_reads_by_key_in_a_small_table_are_no_scan() -> None:
+def test_reads_by_key_in_a_small_table_are_not_a_scan() -> None:
     ahead, rng = ReadAhead(CACHE_BYTES), random.Random(1)
     places = rng.sample(range(0, 100 * MIB, 8 * KIB), 2000)
     assert not any(ahead.on_read(FILE, place, 8 * KIB, missed=True) for place in places)

@@ -64,7 +64,7 @@ READ = struct.pack("<QQIIQII", 0, 0, 4096, 0, 0, 0, 0)
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_when_a_write_is_over(
+def test_when_a_write_is_complete(
     why: str, operation: Operation, body: bytes, thread: int, is_over: bool
 ) -> None:
     """The kernel may send one write() as several requests, so what ends inside a block is held back at first."""

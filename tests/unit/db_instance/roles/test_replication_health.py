@@ -43,5 +43,5 @@ def test_wal_positions_are_read_with_and_without_leading_zeros(printed, serves) 
     ("typed", "value"),
     [("''", ""), ('""', ""), ("'it''s'", "it's"), ('"$user", a', '"$user", a'), ("'a' 'b'", "'a' 'b'")],
 )
-def test_a_value_may_temporary_node_quotes(typed, value) -> None:
+def test_a_value_may_be_quoted(typed, value) -> None:
     assert setting_of(f"name={typed}") == ("name", value)

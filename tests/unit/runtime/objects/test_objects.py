@@ -33,7 +33,7 @@ def bucket(s3, tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["folder", "bucket", "empty pages"])
-async def test_what_a_store_does(kind, s3, bucket, tmp_path) -> None:
+async def test_the_operations_of_a_store(kind, s3, bucket, tmp_path) -> None:
     objects = open_objects(ObjectStoreAccess(str(tmp_path / "new"))) if kind == "folder" else bucket
     s3.empty_pages = kind == "empty pages"
     assert await objects.sizes() == {}

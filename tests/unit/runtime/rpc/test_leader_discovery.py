@@ -51,7 +51,7 @@ async def test_a_file_names_the_control_planes_and_may_change(transport, address
     await leader.stop()
 
 
-async def test_a_silent_address_does_not_hold_up_the_others(transport, addresses):
+async def test_an_unreachable_address_does_not_hold_up_the_others(transport, addresses):
     silent = await asyncio.get_running_loop().create_server(asyncio.Protocol, *addresses[0].split(":"))
     leader = await lead(transport, addresses[2])
     assert await where(transport, ",".join(addresses)) == addresses[2]
@@ -59,7 +59,7 @@ async def test_a_silent_address_does_not_hold_up_the_others(transport, addresses
     silent.close()
 
 
-async def test_one_that_stands_by_passes_a_caller_on_once_there_is_a_leader(transport, addresses):
+async def test_a_standby_relays_a_caller_once_there_is_a_leader(transport, addresses):
     await (standby := Standby(addresses[0], lambda: addresses[1])).start()
     asking = asyncio.create_task(where(transport, addresses[0]))
     leader = await lead(transport, addresses[1])

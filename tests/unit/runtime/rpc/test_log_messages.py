@@ -36,13 +36,13 @@ def test_messages_are_read_back(number: int, sizes: list[int]) -> None:
     assert read_ack(encode_ack(number % 2**32, number)) == (number % 2**32, number)
 
 
-def test_damaged_messages_are_refused() -> None:
+def test_corrupt_messages_are_refused() -> None:
     message = encode_log(1, 1, 7, [_frame(10)])
     assert read_log(message[:-1]) is read_log(message[:-1] + b"\1") is read_log(b"") is None
     assert read_ack(encode_ack(1, 300)[:-1]) is read_ack(b"") is None
 
 
-def test_messages_that_say_more_are_refused() -> None:
+def test_messages_with_extra_fields_are_refused() -> None:
     def read(size: int = 1, **more: object) -> object:
         return read_log(AppendRequest(frames=_frame(size), vdl=7, read_floor=5, **more).SerializeToString())
 

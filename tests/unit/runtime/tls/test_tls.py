@@ -52,7 +52,7 @@ async def test_messages_of_every_size_arrive(world):
     ],
 )
 @pytest.mark.parametrize("admits_unauthenticated", [False, True])
-async def test_a_refused_client_is_told_why(world, options, told, noted, admits_unauthenticated):
+async def test_a_refused_client_gets_the_reason(world, options, told, noted, admits_unauthenticated):
     server = world.machine("m1", policy=Policy(removed=("gone",)))
     address = await world.serve(server, admits_unauthenticated=admits_unauthenticated)
     with pytest.raises(NotTrusted, match=told):
@@ -130,7 +130,7 @@ async def test_open_streams_end_when_the_policy_refuses_them(world, monkeypatch,
     stays.cancel()
 
 
-async def test_new_files_count_without_a_restart_and_damaged_ones_do_not(world):
+async def test_new_files_count_without_a_restart_and_corrupt_ones_do_not(world):
     address, client = await world.serve(world.machine("m1", age_s=LIFETIME_S + 60)), world.machine("m2")
     world.machine("m1")
     assert await world.ask(address, client)

@@ -39,7 +39,7 @@ def control(monkeypatch: pytest.MonkeyPatch) -> FakeControl:
     return fake
 
 
-def test_a_control_plane_that_cannot_write_is_not_said_to_be_away(tmp_path: Path) -> None:
+def test_a_control_plane_that_cannot_write_is_not_reported_as_unreachable(tmp_path: Path) -> None:
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
     store._store._db.execute("PRAGMA max_page_count = 1")  # no more pages than it has, as on a full disk
     with pytest.raises(VolumeBusy, match="write the metadata: database or disk is full"):
@@ -60,7 +60,7 @@ def process(id: str, state: str, crashes: int = 0) -> dict[str, Any]:
     }
 
 
-def test_a_node_is_written_down_told_and_waited_for(
+def test_a_node_is_stored_registered_and_waited_for(
     control: FakeControl, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = DataDirectory(tmp_path)
@@ -97,7 +97,9 @@ def test_the_zone_with_fewest_nodes_gets_the_next() -> None:
     assert emptiest_zone(without, "storage") == "az3"
 
 
-def test_a_node_elsewhere_is_only_told(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_external_node_is_only_registered(
+    control: FakeControl, capsys: pytest.CaptureFixture[str]
+) -> None:
     nodes.add_node(az="az1", id="s7", address="host:1", control="control:1")
     assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az1", address="host:1")]
     assert "Added storage node s7" in capsys.readouterr().out
@@ -119,7 +121,7 @@ def found(left: int, to: str | None = None, stuck: int = 0, draining: bool = Tru
     }
 
 
-def test_a_drain_is_over_when_no_segment_is_left(
+def test_a_drain_completes_when_no_segment_is_left(
     control: FakeControl, capsys: pytest.CaptureFixture[str]
 ) -> None:
     control.statuses = [found(1), found(1, to="s7"), found(1, to="s7"), found(0)]
@@ -155,7 +157,7 @@ def test_a_drain_that_somebody_undid_ends(control: FakeControl) -> None:
         nodes.drain("s3", control="h:1")
 
 
-def test_a_drain_forgives_a_control_plane_that_is_unreachable_for_a_moment(
+def test_a_drain_tolerates_a_briefly_unreachable_control_plane(
     control: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     control.statuses = [found(1), PeerUnavailable("away"), PeerUnavailable("away"), found(0)]
@@ -180,7 +182,7 @@ def test_a_drain_is_undone(control: FakeControl) -> None:
     assert control.told == [control_pb2.DrainRequest(node="s3", undo=True)]
 
 
-def test_what_a_drain_is_doing_or_waiting_for() -> None:
+def test_the_progress_line_of_a_drain() -> None:
     moving = ClusterStatus(**found(1, to="s7"))
     assert progress(moving.nodes[0], moving) == "1 segment left on s3. pg0/c -> s7: 1.0 MiB of 4.0 MiB"
     waiting = found(1)
@@ -203,7 +205,7 @@ def test_a_group_is_named(text: str, group: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "pg", "s3", "pg-1", "pg3/a"])
-def test_what_is_no_group(text: str) -> None:
+def test_invalid_groups(text: str) -> None:
     with pytest.raises(CommandFailed, match="is not a protection group"):
         parse_group(text)
 
@@ -225,7 +227,7 @@ def test_the_groups_name_has_to_be_typed(
     assert "Type pg3" in told[2]
 
 
-def test_it_is_not_asked_for_with_yes(control: FakeControl) -> None:
+def test_yes_skips_the_confirmation(control: FakeControl) -> None:
     control.statuses = [{"without_read_quorum": [LOST]}]
     accept_loss.accept_loss("pg3", yes=True, control="h:1")
     assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]

@@ -40,7 +40,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
     return run
 
 
-def test_it_waits_until_all_are_done(run: Any) -> None:
+def test_scrub_waits_until_all_nodes_are_done(run: Any) -> None:
     sound, out, control = run(
         {"s1": reply(running=True), "s2": reply(running=True)},
         {"s1": reply(), "s2": reply(running=True)},
@@ -57,13 +57,13 @@ def test_it_waits_until_all_are_done(run: Any) -> None:
     ]
 
 
-def test_a_terminal_sees_how_far_it_is(run: Any) -> None:
+def test_a_terminal_shows_the_progress(run: Any) -> None:
     _, out, _ = run({"s1": reply(running=True), "s2": AWAY}, {"s1": reply(bytes_done=1024)}, terminal=True)
     assert "s1" in out
     assert "512 B" in out
 
 
-def test_what_was_found_is_told_line_by_line(run: Any) -> None:
+def test_findings_are_printed_line_by_line(run: Any) -> None:
     found = {"found": ["pg0/a: bad", "s1: worse; not mended: why"], "mended": ["pg0/a: bad; a peer's"]}
     sound, out, _ = run({"s1": reply(**found), "s2": reply()})
     assert not sound
@@ -75,31 +75,31 @@ def test_what_was_found_is_told_line_by_line(run: Any) -> None:
     ]
 
 
-def test_one_that_does_not_answer_is_not_waited_for(run: Any) -> None:
+def test_an_unreachable_node_is_not_waited_for(run: Any) -> None:
     sound, out, _ = run({"s1": reply(), "s2": AWAY})
     assert not sound
     assert "s2  no response  PeerUnavailable: away\n" in out
     assert out.endswith("on 1 node: no corruption found; 1 node did not respond\n")
 
 
-def test_one_that_falls_silent_is_given_up_after_a_while(run: Any) -> None:
+def test_a_node_that_becomes_unreachable_times_out(run: Any) -> None:
     sound, out, _ = run({"s1": reply(running=True)}, PeerUnavailable("control is away"), {"s1": AWAY})
     assert not sound
     assert "s1  no response" in out
 
 
-def test_a_moment_of_silence_is_forgiven(run: Any) -> None:
+def test_a_brief_outage_is_tolerated(run: Any) -> None:
     sound, _, _ = run({"s1": reply(running=True)}, {"s1": AWAY}, PeerUnavailable("away"), {"s1": reply()})
     assert sound
 
 
-def test_a_node_that_is_started_again_has_lost_its_scrub(run: Any) -> None:
+def test_a_node_that_is_restarted_has_lost_its_scrub(run: Any) -> None:
     sound, out, _ = run({"s1": reply(running=True, number=3)}, {"s1": reply(number=0)})
     assert not sound
     assert "restarted" in out
 
 
-def test_what_the_control_plane_refuses_fails_the_command(run: Any) -> None:
+def test_a_refusal_of_the_control_plane_fails_the_command(run: Any) -> None:
     with pytest.raises(InvalidRequest, match="no storage node of that name"):
         run(InvalidRequest("scrub s9: there is no storage node of that name"))
     with pytest.raises(CommandFailed, match="no storage nodes"):

@@ -28,7 +28,7 @@ def test_a_new_cluster_has_the_defaults(tmp_path: Path) -> None:
     assert prepare(folder, Settings()) == cluster_spec() == folder.load()
 
 
-def test_an_old_one_keeps_its_own_and_wants_everything_again(tmp_path: Path) -> None:
+def test_an_existing_deployment_keeps_its_settings_and_starts_every_process(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000, "/opt/pg", ("work_mem=8MB",)))
     folder.change(lambda spec: spec.with_wanted({"s1", "db1"}, DesiredState.KILLED))
@@ -44,7 +44,7 @@ def test_an_old_one_keeps_its_own_and_wants_everything_again(tmp_path: Path) -> 
         (Settings(engine=EngineName.MYSQL, engine_settings=("work_mem=1",)), "unknown variable"),
     ],
 )
-def test_what_the_engine_would_not_take_is_not_remembered(
+def test_a_setting_that_the_engine_would_reject_is_not_stored(
     tmp_path: Path, settings: Settings, message: str
 ) -> None:
     with pytest.raises(CommandFailed, match=message):
@@ -61,7 +61,7 @@ def test_ports_binaries_and_settings_may_change_between_two_starts(tmp_path: Pat
     assert prepare(folder, Settings(engine_settings=("work_mem=",))).settings == ("jit=off",)
 
 
-def test_ports_do_not_change_under_what_still_runs(tmp_path: Path) -> None:
+def test_ports_do_not_change_while_processes_run(tmp_path: Path) -> None:
     """The control plane has crashed, and the other processes continue to serve."""
     folder = DataDirectory(tmp_path)
     made = prepare(folder, Settings(1 << 20, 7000))
@@ -119,7 +119,7 @@ def test_the_last_lines_of_a_failed_process_are_found(tmp_path: Path) -> None:
     assert last_lines(folder, "s2") == []
 
 
-def test_what_to_type_next_names_the_directory_unless_it_is_the_usual_one(tmp_path: Path) -> None:
+def test_the_suggested_commands_name_the_directory_unless_it_is_the_default(tmp_path: Path) -> None:
     spec = cluster_spec(7000)
     assert any(line.endswith(" down") for line in what_next(spec, DataDirectory(Path(".sixfold")), Login()))
     elsewhere = what_next(spec, DataDirectory(tmp_path / "a b"), Login())

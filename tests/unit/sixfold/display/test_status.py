@@ -75,7 +75,7 @@ def test_a_process_and_a_group_are_a_line_each() -> None:
     assert lines[-1] == ["pg0", "9", *(word for slot in range(1, 7) for word in (f"s{slot}", "ok"))]
 
 
-def test_health_is_told_with_its_reason() -> None:
+def test_health_is_shown_with_its_reason() -> None:
     found = drawn(
         processes=[process("s1", "killed", "its own story"), process("w1")],
         nodes=[node("s1", "gone", "no response for 40 s", stuck=2)],
@@ -102,7 +102,7 @@ def test_an_empty_slot_shows_its_replacement() -> None:
     assert "s7 filling   s2 ok" in drawn(segments=[*segments, segment(0, "s7", "filling", reason="repair")])
 
 
-def test_changes_show_how_far_they_are() -> None:
+def test_changes_show_their_progress() -> None:
     change = {
         **{"group": 0, "slot": 1, "from_": "s2", "to": "s7", "reason": "repair", "state": "filling"},
         **{"source": "s1", "bytes_done": 1 << 20, "bytes_total": 3 << 29, "bytes_per_s": 2 << 20},
@@ -135,7 +135,7 @@ def test_a_group_without_its_read_quorum_has_a_line_of_its_own() -> None:
         (1 << 60, "1048576.0 TiB"),
     ],
 )
-def test_sizes_as_a_human_says_them(size: int, expected: str) -> None:
+def test_sizes_are_human_readable(size: int, expected: str) -> None:
     assert size_text(size) == expected
 
 

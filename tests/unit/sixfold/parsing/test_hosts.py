@@ -30,7 +30,7 @@ def test_addresses(text, host, port) -> None:
 
 
 @pytest.mark.parametrize("text", ["", ":5440", "a b", "host:0", "host:70000", "host:port", "10.0.0.0/24"])
-def test_what_is_no_address(text) -> None:
+def test_invalid_addresses(text) -> None:
     with pytest.raises(typer.BadParameter, match="invalid address"):
         parse_address(text)
 

@@ -45,17 +45,17 @@ def _in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("2 days ago", _NOW - timedelta(days=2)),
     ],
 )
-def test_it_means_this(text: str, expected: datetime) -> None:
+def test_times_are_parsed(text: str, expected: datetime) -> None:
     assert parse_time(text, _NOW) == expected
 
 
 @pytest.mark.parametrize("text", ["", "soon", "25:00", "5 parsecs ago", "2026-13-01 10:00", "10"])
-def test_what_is_no_time_is_refused_with_examples(text: str) -> None:
+def test_an_invalid_time_is_refused_with_examples(text: str) -> None:
     with pytest.raises(CommandFailed, match="5 minutes ago"):
         parse_time(text, _NOW)
 
 
-def test_a_time_to_come_is_refused() -> None:
+def test_a_future_time_is_refused() -> None:
     with pytest.raises(CommandFailed, match="is in the future"):
         parse_time("2026-12-17 10:31", _NOW)
 
@@ -65,13 +65,13 @@ def test_yesterday_may_have_had_another_utc_offset() -> None:
     assert parse_time("23:50", now) == datetime(2026, 10, 24, 23, 50, tzinfo=_SUMMER)
 
 
-def test_a_length_of_time() -> None:
+def test_durations_are_parsed() -> None:
     assert parse_duration("3 days") == timedelta(days=3)
     with pytest.raises(CommandFailed, match="12 hours"):
         parse_duration("3")
 
 
-def test_a_length_is_told_in_its_largest_unit() -> None:
+def test_a_duration_is_shown_in_its_largest_unit() -> None:
     for text in ("1 day", "3 days", "36 hours", "90 minutes", "61 seconds"):
         assert format_duration(int(parse_duration(text).total_seconds())) == text
 
@@ -138,7 +138,7 @@ def test_any_text_is_a_past_time_or_is_refused(pieces: list[str]) -> None:
         assert 0 < parse_time("".join(pieces), _NOW).timestamp() <= _NOW.timestamp()
 
 
-def test_long_lengths() -> None:
+def test_long_durations() -> None:
     assert parse_duration("a year 1 month 2 weeks") == timedelta(days=409)
     with pytest.raises(CommandFailed, match="too long"):
         parse_duration("9999999999999 days")

@@ -63,7 +63,7 @@ def _check_round_trip(pages: Pages, asked: range) -> None:
 
 @settings(max_examples=30, deadline=None)
 @given(pages, st.integers(0, 1990))
-def test_pages_come_back_and_others_do_not(pages: Pages, start: int) -> None:
+def test_written_pages_are_found_and_others_are_not(pages: Pages, start: int) -> None:
     _check_round_trip(pages, range(start, start + 12))
     _check_round_trip(pages, range(min(pages) - 1, min(pages) + 3))
 
@@ -80,7 +80,7 @@ def test_blobs_larger_than_what_is_written_at_once() -> None:
     _check_round_trip(pages, range(5))
 
 
-def test_every_flipped_bit_is_noticed_or_harmless() -> None:
+def test_every_flipped_bit_is_detected_or_harmless() -> None:
     pages: Pages = {2: (7, b"two"), 3: (8, b"three"), 9: (9, b"nine" * 9)}
     content = _write(pages)
     noticed = 0
@@ -115,7 +115,7 @@ def _count_of_block(content: bytes) -> range:
     return range(end - 8, end - 4)
 
 
-def test_a_rotten_count_is_noticed() -> None:
+def test_a_corrupt_count_is_detected() -> None:
     pages: Pages = {2: (7, b"two"), 9: (9, b"nine")}
     content = bytearray(_write(pages))
     content[_count_of_block(content)[0]] = 1
@@ -123,7 +123,7 @@ def test_a_rotten_count_is_noticed() -> None:
         assert _all(_open(bytes(content))) == pages
 
 
-def test_a_rotten_header_is_noticed() -> None:
+def test_a_corrupt_header_is_detected() -> None:
     content = bytearray(_write({2: (7, b"two")}))
     content[16] ^= 1
     with pytest.raises(CorruptPage):
@@ -141,7 +141,7 @@ def test_a_file_cut_short_or_grown_is_refused(pages: Pages, data: st.DataObject)
 
 @settings(max_examples=50, deadline=None)
 @given(st.binary(max_size=200))
-def test_garbage_is_no_layer(blob: bytes) -> None:
+def test_garbage_is_not_a_layer(blob: bytes) -> None:
     with pytest.raises((CorruptPage, UnknownFormat)):
         _open(blob)
 

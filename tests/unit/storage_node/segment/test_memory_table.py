@@ -57,7 +57,7 @@ def test_frames_after_an_lsn_hold_all_that_is_above_and_no_frame_below(
 
 @settings(max_examples=50, deadline=None)
 @given(writes, places, st.integers(0, 40))
-def test_clipping_leaves_just_what_counts(writes: list[tuple[int, int]], places: list[int], at: int) -> None:
+def test_clipping_keeps_only_valid_records(writes: list[tuple[int, int]], places: list[int], at: int) -> None:
     log, table = _table(writes, places)
     log.truncate(min(at, log.lsn))
     clipped = table.clipped(log.timeline)

@@ -203,7 +203,7 @@ def test_an_idle_cache_writes_nothing() -> None:
     in_world(scene)
 
 
-def test_versions_with_the_same_crc32c_are_told_apart() -> None:
+def test_versions_with_the_same_crc32c_are_distinguished() -> None:
     old, new = (each[:-4] + checksum(each[:-4]).to_bytes(4, "little") for each in (OLD[0], NEW))
     assert checksum(old) == checksum(new)
     index = CacheIndex(8)
@@ -218,7 +218,7 @@ def test_a_page_in_use_keeps_its_slot_once() -> None:
     assert (index.among(RUN), index.count) == ([9], 1)
 
 
-def test_an_index_that_is_damaged_or_of_another_size_is_empty() -> None:
+def test_an_index_that_is_corrupt_or_of_another_size_is_empty() -> None:
     index = CacheIndex(8)
     index.admit(RUN[:2], OLD[0] + OLD[1])
     data = b"".join(index.encode(NO_STAMP))
@@ -228,7 +228,7 @@ def test_an_index_that_is_damaged_or_of_another_size_is_empty() -> None:
             assert CacheIndex.decode(damaged, 8)[0].count == 0
 
 
-def test_pages_with_the_same_lower_32_bits_are_told_apart() -> None:
+def test_pages_with_the_same_lower_32_bits_are_distinguished() -> None:
     index, high = CacheIndex(256), range(2**35 - 3, 2**35 - 1)
     index.admit(high, OLD[0] + OLD[1])
     index, _ = CacheIndex.decode(b"".join(index.encode(NO_STAMP)), 256)

@@ -136,7 +136,7 @@ heartbeats = st.lists(st.tuples(some_nodes, some_nodes, st.floats(0.0, LEASE_S))
 
 @settings(max_examples=150, deadline=None)
 @given(heartbeats, heartbeats, st.permutations("abcdef"))
-def test_once_a_newer_writer_has_waited_the_older_one_reads_no_more(
+def test_the_older_writer_stops_reading_before_the_newer_one_has_finished_waiting(
     before: list[tuple[set[str], set[str], float]],
     after: list[tuple[set[str], set[str], float]],
     asked: list[str],

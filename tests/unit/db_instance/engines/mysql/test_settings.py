@@ -46,7 +46,7 @@ def test_settings_that_would_lose_commits_are_refused(setting, is_refused) -> No
         (b"data/undo_001", Purpose.OTHER),
     ],
 )
-def test_the_path_tells_the_purpose(path, purpose) -> None:
+def test_the_path_determines_the_purpose(path, purpose) -> None:
     assert reduce(FILE_NAMES.purpose, path.split(b"/"), Purpose.OTHER) is purpose
 
 

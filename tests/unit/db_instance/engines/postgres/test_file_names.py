@@ -19,5 +19,5 @@ from db_instance.files.file_names import Purpose
         (b"data/global/1262", Purpose.OTHER),
     ],
 )
-def test_the_path_tells_the_purpose(path, purpose) -> None:
+def test_the_path_determines_the_purpose(path, purpose) -> None:
     assert reduce(FILE_NAMES.purpose, path.split(b"/"), Purpose.OTHER) is purpose

@@ -18,7 +18,7 @@ def _host(folder: Path) -> EngineHost:
     return host
 
 
-async def test_a_server_that_ends_right_after_its_start_may_be_started_again(tmp_path: Path) -> None:
+async def test_a_server_that_ends_right_after_its_start_may_be_restarted(tmp_path: Path) -> None:
     async with _host(tmp_path) as host:
         starting = asyncio.create_task(host.engine.ready())
         await asyncio.sleep(0.1)
@@ -34,7 +34,7 @@ async def test_a_server_without_a_lease_is_killed_even_if_its_processes_cannot_e
         await _host(tmp_path).engine.ready()
 
 
-async def test_a_server_that_runs_and_refuses_its_instance_is_not_started_again(
+async def test_a_server_that_runs_and_refuses_its_instance_is_not_restarted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "_REFUSED_S", 0.1)

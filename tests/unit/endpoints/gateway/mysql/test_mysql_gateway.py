@@ -74,7 +74,7 @@ def test_login_packets_are_read_as_they_are_written():
     assert not handshake.read_hello(HELLO.payload(b""), has_tls=False)[0].flags & handshake.TLS
 
 
-def test_a_damaged_login_raises_only_value_errors():
+def test_a_corrupt_login_raises_only_value_errors():
     chance, whole = random.Random(1), HELLO.payload(b"proof")
     for _ in range(2000):
         data = bytearray(whole[: chance.randint(1, len(whole))])
