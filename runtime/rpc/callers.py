@@ -44,7 +44,7 @@ _current: Final = ContextVar("caller", default=NO_CALLER)
 
 
 def caller() -> Caller:
-    """Return the current client, in a handler and in the tasks that it starts. Elsewhere return NOBODY."""
+    """Return the current client, in a handler and in the tasks that it starts. Elsewhere return NO_CALLER."""
     return _current.get()
 
 

@@ -425,7 +425,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "LEASE_S": _LEASE_S,
         "HEARTBEAT_S": 0.4,
         "BUSY_HEARTBEAT_S": 0.1,
-        "STANDSTILL_S": 1.5,
+        "STALL_TOLERANCE_S": 1.5,
     },
     storage_node.flusher: {"_SEGMENT_FLUSH_BYTES": 4_000},
 }
