@@ -37,8 +37,8 @@ VolumeError.
 """
 
 
-def make_app(plane: ControlClient, keys: AccessKey) -> Starlette:
-    console = BrowserConsole(plane, read_body)
+def make_app(control: ControlClient, keys: AccessKey) -> Starlette:
+    console = BrowserConsole(control, read_body)
     services: dict[str, SignedService] = {
         "console": console.new_code,
         "monitoring": cloudwatch.answer,
@@ -46,17 +46,19 @@ def make_app(plane: ControlClient, keys: AccessKey) -> Starlette:
         "rds-data": DataApi().answer,
         "secretsmanager": secrets.answer,
     }
-    return Starlette(routes=console.routes(), middleware=[Middleware(_SignedRequests, plane, keys, services)])
+    return Starlette(
+        routes=console.routes(), middleware=[Middleware(_SignedRequests, control, keys, services)]
+    )
 
 
 class _SignedRequests:
     """ASGI middleware that verifies the signature of an AWS request and dispatches it to its service."""
 
     def __init__(
-        self, others: ASGIApp, plane: ControlClient, keys: AccessKey, services: dict[str, SignedService]
+        self, others: ASGIApp, control: ControlClient, keys: AccessKey, services: dict[str, SignedService]
     ) -> None:
         self._others = others
-        self._plane = plane
+        self._control = control
         self._keys = keys
         self._services = services
 
@@ -73,8 +75,8 @@ class _SignedRequests:
             if signed.service not in self._services:
                 known = ", ".join(self._services)
                 raise ApiError("InvalidAction", f"Sixfold does not support {signed.service}, only {known}")
-            plane = replace(self._plane, caller=Caller(who, host_of(request), "api"))
-            return await self._services[signed.service](plane, request, body, signed)
+            control = replace(self._control, caller=Caller(who, host_of(request), "api"))
+            return await self._services[signed.service](control, request, body, signed)
         except ApiError as error:
             return error_response(request, error)
         except VolumeError as error:
@@ -93,11 +95,11 @@ class _SignedRequests:
                 raise BadSignature(
                     "MissingAuthenticationToken", "sign the request with the deployment's access key"
                 )
-            who, keys = await self._plane.people.key_of(key_id) if key_id else (KEY_HOLDER, self._keys)
+            who, keys = await self._control.people.key_of(key_id) if key_id else (KEY_HOLDER, self._keys)
             headers = request.headers.items()
             return who, check_request(keys, request.method, path, query, headers, body, time.time())
         except BadSignature as error:
-            await self._plane.people.note(
+            await self._control.people.note(
                 Principal("", key_id=key_id), host_of(request), "api", "a request", str(error)
             )
             raise ApiError(error.code, str(error), 403) from None

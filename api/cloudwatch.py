@@ -40,23 +40,23 @@ _SHORT_PERIODS_S: Final = (1, 5, 10, 20, 30)
 """CloudWatch accepts these periods even for metrics with one value a minute."""
 
 
-async def answer(plane: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
+async def answer(control: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
     if "cbor" in request.headers.get("content-type", ""):
         raise ApiError(
             "UnsupportedOperation", "Sixfold's CloudWatch supports the JSON and Query protocols, not CBOR"
         )
     if target := request.headers.get("x-amz-target"):
         action = _offered(target.rpartition(".")[2])
-        plane = await plane.admit(Action.LOOK, f"cloudwatch:{action}")
+        control = await control.admit(Action.LOOK, f"cloudwatch:{action}")
         try:
             given = await asyncio.to_thread(read_json, "cloudwatch", action, body)
         except BadBody as error:
             raise invalid(str(error)) from None
-        content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](plane, given))
+        content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](control, given))
         return Response(content, media_type="application/x-amz-json-1.0")
     action, given = _CODEC.read(body)
-    plane = await plane.admit(Action.LOOK, f"cloudwatch:{_offered(action)}")
-    result = await _ACTIONS[action](plane, given)
+    control = await control.admit(Action.LOOK, f"cloudwatch:{_offered(action)}")
+    result = await _ACTIONS[action](control, given)
     return Response(await asyncio.to_thread(_CODEC.write, action, result), media_type="text/xml")
 
 
@@ -68,9 +68,9 @@ def _offered(action: str) -> str:
     return action
 
 
-async def list_metrics(plane: ControlClient, given: Fields) -> Fields:
+async def list_metrics(control: ControlClient, given: Fields) -> Fields:
     since_s = time.time() - _RECENT_S if "RecentlyActive" in given else 0
-    reply = await plane.ask(GetSeriesRequest(since_s=since_s, newest=True), GetSeriesReply)
+    reply = await control.ask(GetSeriesRequest(since_s=since_s, newest=True), GetSeriesReply)
     found = {
         json.dumps([name, dimensions]): (name, dimensions)
         for name, metric in METRICS.items()
@@ -99,7 +99,7 @@ def _has_all(dimensions: Dimensions, filters: Iterable[Fields]) -> bool:
     )
 
 
-async def get_metric_data(plane: ControlClient, given: Fields) -> Fields:
+async def get_metric_data(control: ControlClient, given: Fields) -> Fields:
     """Handle GetMetricData. NextToken holds the query and the next point's time, so new samples do not shift
     the pages.
     """
@@ -119,7 +119,7 @@ async def get_metric_data(plane: ControlClient, given: Fields) -> Fields:
     results: list[Fields] = []
     for number, query in list(enumerate(queries))[first:]:
         stat = query["MetricStat"]
-        value_of, values = statistic(stat["Stat"]), await _values(plane, given | stat | stat["Metric"])
+        value_of, values = statistic(stat["Stat"]), await _values(control, given | stat | stat["Metric"])
         times = sorted(values, reverse=sign < 0)
         if number == first and from_s is not None:
             times = [each for each in times if sign * each >= sign * from_s]
@@ -160,13 +160,13 @@ def _position(token: str | None, queries: int) -> tuple[int, int | None]:
     return int(found[1]), int(found[2])
 
 
-async def get_metric_statistics(plane: ControlClient, given: Fields) -> Fields:
+async def get_metric_statistics(control: ControlClient, given: Fields) -> Fields:
     plain = {name: statistic(name) for name in given.get("Statistics", [])}
     extended = {name: statistic(name) for name in given.get("ExtendedStatistics", [])}
     if not plain and not extended:
         raise ApiError("InvalidParameterCombination", "specify Statistics or ExtendedStatistics")
     points = []
-    for time_s, values in (await _values(plane, given)).items():
+    for time_s, values in (await _values(control, given)).items():
         point: Fields = {name: float(value_of(values)) for name, value_of in plain.items()}
         if extended:
             point["ExtendedStatistics"] = {name: value_of(values) for name, value_of in extended.items()}
@@ -174,7 +174,7 @@ async def get_metric_statistics(plane: ControlClient, given: Fields) -> Fields:
     return {"Label": given["MetricName"], "Datapoints": points}
 
 
-async def _values(plane: ControlClient, given: Fields) -> dict[int, list[float]]:
+async def _values(control: ControlClient, given: Fields) -> dict[int, list[float]]:
     """Return one metric's values by period. As in CloudWatch, an unknown instance or another unit yields
     none.
     """
@@ -191,7 +191,7 @@ async def _values(plane: ControlClient, given: Fields) -> dict[int, list[float]]
     request = GetSeriesRequest(
         cluster=dimensions.get(CLUSTER, ""), instance=dimensions.get(INSTANCE, ""), since_s=span.start
     )
-    reply = await plane.ask(request, GetSeriesReply)
+    reply = await control.ask(request, GetSeriesReply)
     return await asyncio.to_thread(periods, metric, dimensions, reply.series, span)
 
 

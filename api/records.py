@@ -53,9 +53,9 @@ class ApiRecord:
         )
 
 
-async def get_records(plane: ControlClient, prefix: str) -> dict[str, ApiRecord]:
+async def get_records(control: ControlClient, prefix: str) -> dict[str, ApiRecord]:
     """The records whose keys begin with the prefix, by key."""
-    reply = await plane.ask(pb.GetRecordsRequest(prefix=prefix), pb.GetRecordsReply)
+    reply = await control.ask(pb.GetRecordsRequest(prefix=prefix), pb.GetRecordsReply)
     return {
         each.key: ApiRecord(each.key, _fields_of(each), each.cluster, each.instance, each.version)
         for each in reply.record
@@ -69,6 +69,6 @@ def _fields_of(record: pb.Record) -> Fields:
     return cluster_record(record.json) if cluster_in_key(record.key) else dict(json.loads(record.json))
 
 
-async def put_records(plane: ControlClient, *records: pb.Record) -> None:
+async def put_records(control: ControlClient, *records: pb.Record) -> None:
     """Apply the record changes atomically."""
-    await plane.ask(pb.PutRecordsRequest(record=records), pb.ChangeReply)
+    await control.ask(pb.PutRecordsRequest(record=records), pb.ChangeReply)

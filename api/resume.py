@@ -11,11 +11,11 @@ _RESUME_S_MAX: Final = 30.0
 """An instance that still does not serve this long after a resume has another problem."""
 
 
-async def resume(plane: ControlClient, cluster: str, what: str) -> None:
+async def resume(control: ControlClient, cluster: str, what: str) -> None:
     """Resume the cluster. Any database client can do that, so the caller does not need the role `operate`."""
-    who = f"{what} (from {plane.caller.address})" if plane.caller else what
+    who = f"{what} (from {control.caller.address})" if control.caller else what
     request = capacity_pb2.WakeRequest(cluster=cluster, who=who)
-    await replace(plane, caller=None).ask(request, capacity_pb2.CapacityReply)
+    await replace(control, caller=None).ask(request, capacity_pb2.CapacityReply)
 
 
 def is_resuming(cluster: clusters_pb2.Cluster) -> bool:

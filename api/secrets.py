@@ -46,7 +46,7 @@ def new_secret(name: str, fields: Fields, cluster: str = "") -> ApiRecord:
     return ApiRecord(_PREFIX + name, {"VersionId": str(uuid.uuid4())} | fields | own, cluster)
 
 
-async def find_secret(plane: ControlClient, secret_id: str) -> ApiRecord | None:
+async def find_secret(control: ControlClient, secret_id: str) -> ApiRecord | None:
     """Find a secret by name or ARN, with or without the suffix.
 
     A secret past its recovery window is removed.
@@ -54,17 +54,17 @@ async def find_secret(plane: ControlClient, secret_id: str) -> ApiRecord | None:
     name = re.sub(r"^arn:[\w-]+:secretsmanager:[\w-]*:\d*:secret:", "", secret_id)
     keys = [_PREFIX + name] if name == secret_id else [_PREFIX + name[:-_SUFFIX_LENGTH], _PREFIX + name]
     for key in keys:
-        secret = (await get_records(plane, key)).get(key) if key != _PREFIX else None
+        secret = (await get_records(control, key)).get(key) if key != _PREFIX else None
         if not secret or _PREFIX + name not in (key, secret.fields["ARN"]):
             continue
         if secret.fields.get("DeletionDate", float("inf")) > time.time():
             return secret
-        await put_records(plane, secret.removed())
+        await put_records(control, secret.removed())
     return None
 
 
-async def _existing(plane: ControlClient, given: Fields) -> ApiRecord:
-    if secret := await find_secret(plane, given["SecretId"]):
+async def _existing(control: ControlClient, given: Fields) -> ApiRecord:
+    if secret := await find_secret(control, given["SecretId"]):
         return secret
     raise ApiError("ResourceNotFoundException", "Secrets Manager can't find the specified secret.")
 
@@ -81,7 +81,7 @@ def _only(fields: Fields, *names: str) -> Fields:
     return {name: fields[name] for name in names if name in fields}
 
 
-async def _create_secret(plane: ControlClient, given: Fields) -> Fields:
+async def _create_secret(control: ControlClient, given: Fields) -> Fields:
     if not re.fullmatch(r"[A-Za-z0-9/_+=.@-]+", given["Name"]):
         raise ApiError("InvalidParameterException", "A name consists of letters, digits and /_+=.@-")
     if len(_only(given, *_VALUES)) != 1:
@@ -92,18 +92,18 @@ async def _create_secret(plane: ControlClient, given: Fields) -> Fields:
         )
     fields = _only(given, *_VALUES, "Description", "KmsKeyId", "Tags")
     fields["VersionId"] = given.get("ClientRequestToken") or str(uuid.uuid4())
-    if secret := await find_secret(plane, given["Name"]):
+    if secret := await find_secret(control, given["Name"]):
         _refuse_deleted(secret)
         if _only(secret.fields, *fields) != fields:  # otherwise this is a retry
             raise ApiError("ResourceExistsException", f"The secret {given['Name']} already exists.")
     else:
         secret = new_secret(given["Name"], fields)
-        await put_records(plane, secret.saved())
+        await put_records(control, secret.saved())
     return _only(secret.fields, "ARN", "Name", "VersionId")
 
 
-async def _get_secret_value(plane: ControlClient, given: Fields) -> Fields:
-    secret = await _existing(plane, given)
+async def _get_secret_value(control: ControlClient, given: Fields) -> Fields:
+    secret = await _existing(control, given)
     _refuse_deleted(secret)
     version = secret.fields["VersionId"]
     if (given.get("VersionId", version), given.get("VersionStage", _STAGE)) != (version, _STAGE):
@@ -113,8 +113,8 @@ async def _get_secret_value(plane: ControlClient, given: Fields) -> Fields:
     }
 
 
-async def _describe_secret(plane: ControlClient, given: Fields) -> Fields:
-    fields = (await _existing(plane, given)).fields
+async def _describe_secret(control: ControlClient, given: Fields) -> Fields:
+    fields = (await _existing(control, given)).fields
     return _only(fields, *_DESCRIBED) | {
         "VersionIdsToStages": {fields["VersionId"]: [_STAGE]},
         "LastChangedDate": fields.get("LastChangedDate", fields["CreatedDate"]),
@@ -122,14 +122,14 @@ async def _describe_secret(plane: ControlClient, given: Fields) -> Fields:
     }
 
 
-async def _delete_secret(plane: ControlClient, given: Fields) -> Fields:
+async def _delete_secret(control: ControlClient, given: Fields) -> Fields:
     at_once, days = given.get("ForceDeleteWithoutRecovery"), given.get("RecoveryWindowInDays", 30)
     if not 7 <= days <= 30 or (at_once and "RecoveryWindowInDays" in given):
         raise ApiError(
             "InvalidParameterException",
             "Give RecoveryWindowInDays from 7 to 30, or ForceDeleteWithoutRecovery.",
         )
-    secret, now_s = await _existing(plane, given), time.time()
+    secret, now_s = await _existing(control, given), time.time()
     if secret.cluster:
         raise ApiError(
             "InvalidRequestException",
@@ -138,14 +138,14 @@ async def _delete_secret(plane: ControlClient, given: Fields) -> Fields:
     secret = secret.with_fields(
         {"DeletedDate": now_s, "DeletionDate": now_s + (0 if at_once else days * _DAY_S)}
     )
-    await put_records(plane, secret.removed() if at_once else secret.saved())
+    await put_records(control, secret.removed() if at_once else secret.saved())
     return _only(secret.fields, "ARN", "Name", "DeletionDate")
 
 
-async def _restore_secret(plane: ControlClient, given: Fields) -> Fields:
-    secret = await _existing(plane, given)
+async def _restore_secret(control: ControlClient, given: Fields) -> Fields:
+    secret = await _existing(control, given)
     fields = _only(secret.fields, *secret.fields.keys() - {"DeletedDate", "DeletionDate"})
-    await put_records(plane, ApiRecord(secret.key, fields, secret.cluster, version=secret.version).saved())
+    await put_records(control, ApiRecord(secret.key, fields, secret.cluster, version=secret.version).saved())
     return _only(fields, "ARN", "Name")
 
 
@@ -158,16 +158,16 @@ _OPERATIONS: Final[dict[str, Callable[[ControlClient, Fields], Awaitable[Fields]
 }
 
 
-async def answer(plane: ControlClient, request: Request, body: bytes, _: SignatureScope) -> Response:
+async def answer(control: ControlClient, request: Request, body: bytes, _: SignatureScope) -> Response:
     action = request.headers.get("x-amz-target", "").removeprefix("secretsmanager.")
     if action not in _OPERATIONS:
         known = ", ".join(_OPERATIONS)
         raise ApiError(
             "InvalidAction", f"Sixfold's Secrets Manager does not support {action[:64]}, only {known}."
         )
-    plane = await plane.admit(Action.USE, f"secretsmanager:{action}")
+    control = await control.admit(Action.USE, f"secretsmanager:{action}")
     try:
         given = await asyncio.to_thread(read_json, "secretsmanager", action, body)
     except BadBody as error:
         raise ApiError("InvalidParameterException", str(error)) from None
-    return JSONResponse(await _OPERATIONS[action](plane, given), media_type="application/x-amz-json-1.1")
+    return JSONResponse(await _OPERATIONS[action](control, given), media_type="application/x-amz-json-1.1")

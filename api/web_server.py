@@ -27,12 +27,12 @@ _LAST_REQUESTS_S: Final = 1
 async def serve_until(
     stopping: asyncio.Event,
     listener: socket.socket,
-    plane: ControlClient,
+    control: ControlClient,
     keys: AccessKey,
     tls: Tls | None = None,
 ) -> None:
     config = uvicorn.Config(
-        tracking_waits(make_app(plane, keys)),
+        tracking_waits(make_app(control, keys)),
         log_config=None,
         log_level="warning",
         access_log=False,

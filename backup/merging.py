@@ -19,8 +19,8 @@ from volume.ids import LSN_ZERO, Lsn
 from volume.limits import MIB
 from volume.page import checksum
 
-_JOINED_BYTES_MAX: Final = 16 * MIB
-_PIECES_MIN: Final = 8
+_MERGED_BYTES_MAX: Final = 16 * MIB
+_CHUNKS_MIN: Final = 8
 """Fewer log chunks are not worth another upload."""
 
 _AT_ONCE: Final = 8
@@ -39,8 +39,8 @@ def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterat
         total = 0
         for start in (*(each for each in starts if max(low, done) <= each < high), high):
             size = sizes.get(span.chunk_name(start), 0)
-            if start == high or total + size > _JOINED_BYTES_MAX:
-                if len(run) >= _PIECES_MIN:
+            if start == high or total + size > _MERGED_BYTES_MAX:
+                if len(run) >= _CHUNKS_MIN:
                     yield [*run, start]
                 run, total = [], 0
             run.append(start)

@@ -29,7 +29,7 @@ from volume.timeline import Timeline
 
 _END_US: Final = 2**63 - 1
 _HEADS_AT_ONCE: Final = 16
-_ROOM: Final = 1 << 40
+_LSN_GAP: Final = 1 << 40
 """As after a fork, the restored volume's own log starts far above its source's."""
 
 
@@ -68,7 +68,7 @@ class RestorePlan:
         """The restored volume's first timeline, which annuls everything above the restore point."""
         lsn, old = self.mark.lsn, self.mark.timeline
         top = max([lsn, *map(self.base.complete, self.groups), *(up_to for _, up_to in old.annulled)])
-        return old.annul(Epoch(old.epoch + 1), lsn, Lsn(top + _ROOM))
+        return old.annul(Epoch(old.epoch + 1), lsn, Lsn(top + _LSN_GAP))
 
     def of_group(self, group: GroupId) -> GroupRestorePlan:
         complete, end = self.base.complete(group), self.mark.end_of(group)

@@ -20,7 +20,7 @@ _DENSE_STEPS: Final = 6
 """All base backups of this many steps are kept, because one close to the target time makes a restore fast."""
 
 _OF_BASE: Final = re.compile(r"bases/(\d+)/\d+-[0-9a-f-]+|layers/(\d+)/[a-z]+-[0-9a-f-]+\.\d+")
-_PIECE: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})")
+_CHUNK: Final = re.compile(r"(?:log/(\d+)|joined/(\d+)-[0-9a-f]+)/([0-9a-f]{16})")
 
 
 def trimmed(
@@ -83,14 +83,14 @@ def unused(index: BackupIndex, parts: Set[str], listed: Iterable[str]) -> list[s
     if index.holds:
         return []
     named = parts | {base.name for base in index.bases}
-    return sorted(name for name in listed if name not in named and _is_past(index, name))
+    return sorted(name for name in listed if name not in named and _is_obsolete(index, name))
 
 
-def _is_past(index: BackupIndex, name: str) -> bool:
+def _is_obsolete(index: BackupIndex, name: str) -> bool:
     """Is the object obsolete? False for one that an uploader may be about to index, or that is not ours."""
     if found := _OF_BASE.fullmatch(name):
         return int(found[1] or found[2]) < index.generation
-    if not (found := _PIECE.fullmatch(name)) or not index.spans:
+    if not (found := _CHUNK.fullmatch(name)) or not index.spans:
         return False
     number, after = int(found[1] or found[2]), Lsn(int(found[3], 16))
     if (span := index.span(number)) is None:

@@ -37,17 +37,17 @@ class BackupVerifier:
     async def run(self, index: BackupIndex) -> VerificationResult:
         """Verify all base backups and the log. Raises StoreUnavailable."""
         for entry in index.bases:
-            with self._noting(entry.name):
+            with self._recording_errors(entry.name):
                 await self._read_base(entry)
         for span in index.spans:
             marks = [self._marks[entry] for entry in span.bases if entry in self._marks]
             while marks:  # after corruption, continue at the next base backup
-                with self._noting(span.folder):
+                with self._recording_errors(span.folder):
                     await self._read_log(span, marks.pop(0), marks)
         return self.found
 
     @contextmanager
-    def _noting(self, name: str) -> Iterator[None]:
+    def _recording_errors(self, name: str) -> Iterator[None]:
         try:
             yield
         except (ArchiveDamaged, UnknownFormat) as error:
@@ -63,7 +63,7 @@ class BackupVerifier:
         self.found.bases += 1
         for layer in (each for layers in base.layers for each in layers if each.name not in self._layers):
             self._layers.add(layer.name)
-            with self._noting(layer.name):
+            with self._recording_errors(layer.name):
                 await self._read_layer(layer)
 
     async def _read_layer(self, layer: BackupLayer) -> None:
@@ -82,7 +82,7 @@ class BackupVerifier:
         Each base backup that it reaches is removed from `ahead`.
         """
         async for chunk in chunks_from(self._archive, span, mark.lsn):
-            with self._noting(chunk.name):
+            with self._recording_errors(chunk.name):
                 await self._read_chunk(mark, chunk)
             mark = chunk.head.end
             if ahead and ahead[0].lsn == mark.lsn:

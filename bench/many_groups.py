@@ -27,7 +27,7 @@ from control_plane.state import rules
 from control_plane.state.model import Node, NodeId, segments_by_node
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
-from control_plane.storage_controller import CLUSTER_EVERY_S, IDLE_EVERY_S, LOOK_S_MAX, StorageController
+from control_plane.storage_controller import CLUSTER_EVERY_S, IDLE_EVERY_S, POLL_S_MAX, StorageController
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.placement_rules import place
 from control_plane.volumes.repair_controller import RepairController
@@ -122,7 +122,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
 
     async def one_round(pause_s: float) -> float:
         began_s = time.process_time() - world.cpu_s
-        await observer.look(60 * LOOK_S_MAX)
+        await observer.look(60 * POLL_S_MAX)
         await supervisor.act()
         await volumes.are_settled()
         world.now_s += pause_s

@@ -30,7 +30,7 @@ QUIET_EVERY_S: Final = 1.0
 IDLE_EVERY_S: Final = 2.0
 """The interval between such rounds while no segment changes."""
 
-LOOK_S_MAX: Final = 1.0
+POLL_S_MAX: Final = 1.0
 
 
 class StorageController:
@@ -48,7 +48,7 @@ class StorageController:
         rng: random.Random,
     ) -> None:
         """`segment_size` is that of the volume of `main`, or None if a restore creates that volume."""
-        self._observer = observer
+        self._node_poller = observer
         self._volumes = volumes
         self._repairs = repairs
         self._machines = machines
@@ -62,13 +62,13 @@ class StorageController:
     async def run(self) -> None:
         """Run both loops until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._watch_cluster())
+            tasks.create_task(self._reconcile_loop())
             tasks.create_task(self._machines.run())
 
-    async def _watch_cluster(self) -> None:
+    async def _reconcile_loop(self) -> None:
         errors = ErrorLog("supervisor.round_failed", VolumeError, OSError, LocalClusterError)
         while True:
-            await self._observer.look(LOOK_S_MAX)
+            await self._node_poller.look(POLL_S_MAX)
             with errors:
                 await self.act()
             if await self._volumes.are_settled():
@@ -80,24 +80,24 @@ class StorageController:
         """Has a segment changed since the last call?"""
         before, self._seen = (
             self._seen,
-            [each.report.segments for each in self._observer.node_reports().values()],
+            [each.report.segments for each in self._node_poller.node_reports().values()],
         )
         return self._seen != before
 
     async def act(self) -> None:
         """Run one round of actions, based on the latest reports."""
-        await self._tell_health()
+        await self._log_health_changes()
         if self._segment_size is not None:
             await self._volumes.create_main(self._segment_size)
         await self._volumes.create_missing()
         await self._volumes.leases.drop_expired()
         await self._repairs.act()
         await self._volumes.windows.act()
-        await self._gauges.update(self._observer, self._machines)
+        await self._gauges.update(self._node_poller, self._machines)
 
-    async def _tell_health(self) -> None:
+    async def _log_health_changes(self) -> None:
         """Log each change of a node's health."""
-        for node, now in (await self._observer.node_health()).items():
+        for node, now in (await self._node_poller.node_health()).items():
             before = self._health.get(node, Health.OK)
             if now.health in (before, Health.UNKNOWN):
                 continue

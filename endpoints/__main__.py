@@ -38,7 +38,7 @@ from volume.ids import MAIN_VOLUME
 
 log = logs.get_logger("endpoints")
 
-_AGAIN_S: Final = (0.2, 2.0)
+_RETRY_S: Final = (0.2, 2.0)
 """The initial and the maximum back-off between attempts to reach the control plane."""
 
 _MACHINES_WAIT_S: Final = 1.0
@@ -67,9 +67,9 @@ class Endpoints:
         self._control = control
         self.gateways: Final = Gateway(transport, control, host or "local", tls)
         self._relays: dict[Endpoint, Relay | GatewayListener] = {}
-        self._wanted: list[Endpoint] = []
-        self._turn = asyncio.Lock()
-        self._gateway_waits = asyncio.Event()
+        self._desired: list[Endpoint] = []
+        self._lock = asyncio.Lock()
+        self._reopen_needed = asyncio.Event()
         self._targets: list[Target] = []
         self._not_open: dict[Endpoint, float] = {}
         """The time from which a failure to listen is logged; infinity once it has been logged."""
@@ -80,9 +80,9 @@ class Endpoints:
 
     async def run(self) -> None:
         """Listen at the endpoints that the control plane knows, until cancelled."""
-        version, delay = 0, _AGAIN_S[0]
+        version, delay = 0, _RETRY_S[0]
         ask = partial(endpoints_after, wait_s=_MACHINES_WAIT_S) if self._host else endpoints_after
-        chores = [asyncio.create_task(each) for each in (self.gateways.report_loop(), self._keep_opening())]
+        tasks = [asyncio.create_task(each) for each in (self.gateways.report_loop(), self._reopen_loop())]
         try:
             while True:
                 try:
@@ -90,34 +90,34 @@ class Endpoints:
                 except VolumeError:
                     await RealClock().sleep(delay * random.uniform(0.5, 1.0))
                     version = 0  # versions restart with the next control plane
-                    delay = delay if self._host else min(2 * delay, _AGAIN_S[1])
+                    delay = delay if self._host else min(2 * delay, _RETRY_S[1])
                     continue
-                version, delay = found.version, _AGAIN_S[0]
+                version, delay = found.version, _RETRY_S[0]
                 self._targets = found.targets
-                self._wanted = self._here(
+                self._desired = self._local_endpoints(
                     [it for it in found.endpoints if not it.gateway or it.engine in STARTUP_HANDLERS]
                 )
                 self.gateways.take(found)
                 await self._listen()
-                self._leave_old_writers()
+                self._disconnect_old_writers()
         finally:
-            for chore in chores:
-                chore.cancel()
-            self._wanted = []
+            for task in tasks:
+                task.cancel()
+            self._desired = []
             await self._listen()
 
-    async def _keep_opening(self) -> None:
+    async def _reopen_loop(self) -> None:
         """Retry the gateway's listeners, because a writer keeps the cluster endpoint until it restarts."""
         while True:
-            await self._gateway_waits.wait()
+            await self._reopen_needed.wait()
             delay = _REOPEN_S
             while any(each.gateway for each in self._not_open):
                 await asyncio.sleep(delay)
                 await self._listen()
                 delay = min(1.1 * delay, _REOPEN_S_MAX)
-            self._gateway_waits.clear()
+            self._reopen_needed.clear()
 
-    def _here(self, endpoints: list[Endpoint]) -> list[Endpoint]:
+    def _local_endpoints(self, endpoints: list[Endpoint]) -> list[Endpoint]:
         if not self._host:
             return endpoints
         return [
@@ -126,7 +126,7 @@ class Endpoints:
             for host in (self._host, "127.0.0.1")
         ]
 
-    def _leave_old_writers(self) -> None:
+    def _disconnect_old_writers(self) -> None:
         """Abort connections to former writers. Behind a relay, a client cannot detect that its writer's
         machine is partitioned.
         """
@@ -137,12 +137,12 @@ class Endpoints:
 
     async def _listen(self) -> None:
         """Open the desired endpoints and close all others. Existing connections stay open."""
-        async with self._turn:
-            self._not_open = {each: it for each, it in self._not_open.items() if each in self._wanted}
-            for gone in self._relays.keys() - set(self._wanted):
+        async with self._lock:
+            self._not_open = {each: it for each, it in self._not_open.items() if each in self._desired}
+            for gone in self._relays.keys() - set(self._desired):
                 await self._relays.pop(gone).close()
-            for endpoint in self._wanted:
-                if endpoint not in self._relays and endpoint in self._wanted:
+            for endpoint in self._desired:
+                if endpoint not in self._relays and endpoint in self._desired:
                     await self._open(endpoint)
 
     async def _open(self, endpoint: Endpoint) -> None:
@@ -151,7 +151,9 @@ class Endpoints:
             relay = self.gateways.listener(endpoint)
         else:
             kind = RegionRelay if endpoint.cluster == PRIMARY_REGION else Relay
-            relay = kind(endpoint.address, partial(self._choose, endpoint), partial(self._awake, endpoint))
+            relay = kind(
+                endpoint.address, partial(self._choose, endpoint), partial(self._resume_cluster, endpoint)
+            )
         try:
             await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())
         except OSError as error:
@@ -167,9 +169,11 @@ class Endpoints:
             log.error("endpoint.not_open", endpoint=endpoint.name, reason=str(error))
             self._not_open[endpoint] = math.inf
         if endpoint.gateway:
-            self._gateway_waits.set()
+            self._reopen_needed.set()
 
-    async def _awake(self, endpoint: Endpoint, host: str, spoken: Callable[[], Awaitable[object]]) -> None:
+    async def _resume_cluster(
+        self, endpoint: Endpoint, host: str, spoken: Callable[[], Awaitable[object]]
+    ) -> None:
         """Resume a paused cluster for a relay's client, and wait for the writer.
 
         A relay does not parse the startup message, so a PostgreSQL client's first bytes trigger the resume.
@@ -199,7 +203,7 @@ async def _start_when_free(relay: Relay) -> None:
     for _ in range(_TRIES):
         with suppress(OSError):
             return await relay.start()
-        await asyncio.sleep(_AGAIN_S[0])
+        await asyncio.sleep(_RETRY_S[0])
     await relay.start()
 
 

@@ -26,7 +26,7 @@ _TIMEOUT_S: Final = 10.0
 _LINGER_S: Final = 5.0
 """How long a client may keep its connection after the instance has closed the other one."""
 
-_AGAIN_S: Final = 0.2
+_RETRY_S: Final = 0.2
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
 
 
@@ -35,7 +35,7 @@ class _Connection(PipeEnd):
 
     def __init__(self) -> None:
         super().__init__()
-        self._heard_s = 0.0
+        self._last_data_s = 0.0
         """When the last data arrived."""
         self._peer: _Connection | None = None
         self._has_eof = False
@@ -49,7 +49,7 @@ class _Connection(PipeEnd):
                 half._forward_eof()
 
     def data_received(self, data: bytes) -> None:
-        self._heard_s = time.monotonic()
+        self._last_data_s = time.monotonic()
         super().data_received(data)
 
     def eof_received(self) -> bool:
@@ -82,17 +82,17 @@ class _ClientConnection(_Connection):
 
     def __init__(self, relay: "Relay") -> None:
         super().__init__()
-        self.opening = StartupParser()
+        self.startup = StartupParser()
         self.host = ""
         self.target: Target | None = None
         """The instance that the client is connected or connecting to."""
-        self.has_spoken = asyncio.Event()
+        self.has_sent_data = asyncio.Event()
         self._relay = relay
 
     def waited_s(self, now_s: float) -> float:
         """Return how long the client has been waiting for a response."""
-        is_answered = self._peer is None or self._peer._heard_s >= self._heard_s
-        return 0.0 if is_answered else now_s - self._heard_s
+        is_answered = self._peer is None or self._peer._last_data_s >= self._last_data_s
+        return 0.0 if is_answered else now_s - self._last_data_s
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -101,12 +101,12 @@ class _ClientConnection(_Connection):
 
     def data_received(self, data: bytes) -> None:
         if self._peer is None:
-            self.has_spoken.set()
-        if not self.opening.is_over and self._peer is not None and self._peer._heard_s:
-            self.opening.on_server_data()
-        if not self.opening.is_over:
-            data = self.opening.receive(data)
-            if self.opening.cancel_request:
+            self.has_sent_data.set()
+        if not self.startup.is_over and self._peer is not None and self._peer._last_data_s:
+            self.startup.on_server_data()
+        if not self.startup.is_over:
+            data = self.startup.receive(data)
+            if self.startup.cancel_request:
                 self._relay.on_cancel_request(self)
         if data:
             super().data_received(data)
@@ -177,7 +177,7 @@ class Relay:
         self._start_for(client, self._connect(client))
 
     def on_cancel_request(self, client: _ClientConnection) -> None:
-        self._start_for(client, self._cancel_everywhere(client))
+        self._start_for(client, self._broadcast_cancel(client))
 
     def on_client_lost(self, client: _ClientConnection) -> None:
         self._assign(client, None)
@@ -202,14 +202,14 @@ class Relay:
         self._tasks.add(task)
         task.add_done_callback(on_end)
 
-    async def _cancel_everywhere(self, client: _ClientConnection) -> None:
+    async def _broadcast_cancel(self, client: _ClientConnection) -> None:
         """Send the cancel request to every instance that has a session.
 
         The client's connection is closed last. The client waits for that, so the request cannot cancel its
         next query.
         """
         addresses = {each.target.sql for clients in self._clients.values() for each in clients if each.target}
-        request = client.opening.cancel_request
+        request = client.startup.cancel_request
         await asyncio.gather(*(_send_cancel_request(address, request) for address in addresses))
         client.transport.close()
 
@@ -218,7 +218,7 @@ class Relay:
         sessions = [
             Session(each.target.id, each.waited_s(now_s))
             for each in self._clients[client.host]
-            if each.opening.hides_cancelling and each.target
+            if each.startup.hides_cancelling and each.target
         ]
         targets = self._choose(self.connections)
         if not is_loopback(client.host):  # an engine asks for no password on loopback
@@ -228,10 +228,10 @@ class Relay:
     async def _connect(self, client: _ClientConnection) -> None:
         try:
             if self._awake is not None:
-                await self._awake(client.host, client.has_spoken.wait)
+                await self._awake(client.host, client.has_sent_data.wait)
         except OSError:
             return client.transport.close()
-        if not await poll_until(partial(self._try_all, client), _AGAIN_S, _TIMEOUT_S):
+        if not await poll_until(partial(self._try_all, client), _RETRY_S, _TIMEOUT_S):
             events.warning("endpoint.no_instance", endpoint=self._address)
             client.transport.close()
 

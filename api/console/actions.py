@@ -28,20 +28,20 @@ _TIME_S_MAX: Final = 2**32
 Answer = dict[str, Any]
 
 
-async def _add_reader(plane: ControlClient, *, cluster: str, az: str = "") -> Answer:
-    added = await plane.ask(
+async def _add_reader(control: ControlClient, *, cluster: str, az: str = "") -> Answer:
+    added = await control.ask(
         pb.AddInstanceRequest(cluster=cluster, az=az, tier=TIER_USUAL), pb.AddInstanceReply
     )
     return {"instance": added.instance, "az": added.az}
 
 
-async def _remove_reader(plane: ControlClient, *, instance: str) -> Answer:
-    await plane.ask(pb.RemoveInstanceRequest(instance=instance), pb.RemoveInstanceReply, SLOW_S_MAX)
+async def _remove_reader(control: ControlClient, *, instance: str) -> Answer:
+    await control.ask(pb.RemoveInstanceRequest(instance=instance), pb.RemoveInstanceReply, SLOW_S_MAX)
     return {}
 
 
-async def _failover(plane: ControlClient, *, cluster: str, to: str = "") -> Answer:
-    done = await plane.ask(pb.FailoverRequest(cluster=cluster, to=to), pb.FailoverReply, SLOW_S_MAX)
+async def _failover(control: ControlClient, *, cluster: str, to: str = "") -> Answer:
+    done = await control.ask(pb.FailoverRequest(cluster=cluster, to=to), pb.FailoverReply, SLOW_S_MAX)
     return {"writer": done.writer}
 
 
@@ -52,50 +52,52 @@ def _moment(time_s: float) -> pb.Moment:
     return pb.Moment(time_us=round(time_s * 1e6))
 
 
-async def _find_moment(plane: ControlClient, *, cluster: str, time_s: float) -> Answer:
-    found = await plane.ask(pb.FindPointRequest(volume=cluster, at=_moment(time_s)), pb.FindPointReply)
+async def _find_moment(control: ControlClient, *, cluster: str, time_s: float) -> Answer:
+    found = await control.ask(pb.FindPointRequest(volume=cluster, at=_moment(time_s)), pb.FindPointReply)
     return {"landed_s": found.landed.time_us / 1e6}
 
 
-async def _clone(plane: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+async def _clone(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
     request = clusters_pb2.MakeClusterRequest(name=name, source=cluster, at=_moment(time_s), with_writer=True)
-    await plane.ask(request, clusters_pb2.MakeClusterReply, SLOW_S_MAX)
+    await control.ask(request, clusters_pb2.MakeClusterReply, SLOW_S_MAX)
     return {}
 
 
-async def _snapshot(plane: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+async def _snapshot(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
     fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
-    await plane.ask(fork, pb.ForkVolumeReply, SLOW_S_MAX)
+    await control.ask(fork, pb.ForkVolumeReply, SLOW_S_MAX)
     return {}
 
 
-async def _backtrack(plane: ControlClient, *, cluster: str, time_s: float) -> Answer:
+async def _backtrack(control: ControlClient, *, cluster: str, time_s: float) -> Answer:
     request = pb.BacktrackRequest(cluster=cluster, time_us=_moment(time_s).time_us)
-    return {"left_s": (await plane.ask(request, pb.BacktrackReply, SLOW_S_MAX)).left_s}
+    return {"left_s": (await control.ask(request, pb.BacktrackReply, SLOW_S_MAX)).left_s}
 
 
-async def _delete(plane: ControlClient, *, cluster: str) -> Answer:
-    await plane.ask(pb.DeleteClusterRequest(name=cluster), pb.DeleteClusterReply, SLOW_S_MAX)
+async def _delete(control: ControlClient, *, cluster: str) -> Answer:
+    await control.ask(pb.DeleteClusterRequest(name=cluster), pb.DeleteClusterReply, SLOW_S_MAX)
     return {}
 
 
-async def _start_cluster(plane: ControlClient, *, cluster: str) -> Answer:
-    await plane.ask(clusters_pb2.ChangeClusterRequest(name=cluster, stopped=False), clusters_pb2.ChangeReply)
+async def _start_cluster(control: ControlClient, *, cluster: str) -> Answer:
+    await control.ask(
+        clusters_pb2.ChangeClusterRequest(name=cluster, stopped=False), clusters_pb2.ChangeReply
+    )
     return {}
 
 
-async def _kill(plane: ControlClient, *, target: str) -> Answer:
+async def _kill(control: ControlClient, *, target: str) -> Answer:
     if target in ("control", "api"):
         raise invalid(f"The console could not start {target} again: use `sixfold kill {target}`.")
-    return await _want(plane, target, "killed")
+    return await _set_desired_state(control, target, "killed")
 
 
-async def _start(plane: ControlClient, *, target: str) -> Answer:
-    return await _want(plane, target, "running")
+async def _start(control: ControlClient, *, target: str) -> Answer:
+    return await _set_desired_state(control, target, "running")
 
 
-async def _want(plane: ControlClient, target: str, wanted: str) -> Answer:
-    done = await plane.ask(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply)
+async def _set_desired_state(control: ControlClient, target: str, wanted: str) -> Answer:
+    done = await control.ask(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply)
     return {"processes": list(done.process)}
 
 
@@ -125,17 +127,17 @@ ACTIONS: Final = {
 }
 
 
-async def perform(plane: ControlClient, name: str, fields: Mapping[str, Any]) -> Answer:
+async def perform(control: ControlClient, name: str, fields: Mapping[str, Any]) -> Answer:
     """Authorize, validate and run an action. Raises ApiError and VolumeError."""
     if name not in ACTIONS:
         raise ApiError("NotFound", f"The console has no action {name!a}.", 404)
     action = ACTIONS[name]
-    plane = await plane.admit(action.needs, name)
+    control = await control.admit(action.needs, name)
     _check(name, inspect.signature(action.run), fields)
     if action.needs is not Action.LOOK:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)
-    return await action.run(plane, **fields)
+    return await action.run(control, **fields)
 
 
 def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -> None:

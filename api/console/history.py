@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from api.console.state import LOOK_S_MAX
+from api.console.state import QUERY_S_MAX
 from api.control_client import ControlClient
 from proto import meter_pb2 as pb
 
@@ -14,11 +14,11 @@ _Line = dict[float, float]
 """Values by time."""
 
 
-async def history(plane: ControlClient, *, cluster: str) -> dict[str, Any]:
+async def history(control: ControlClient, *, cluster: str) -> dict[str, Any]:
     """Return each chart's lines by name. A line has a value or None for each entry of `time_s`."""
     request = pb.GetSeriesRequest(cluster=cluster, since_s=time.time() - SPAN_S, fine=True)
     series = sorted(
-        (await plane.ask(request, pb.GetSeriesReply, LOOK_S_MAX)).series, key=lambda it: it.instance
+        (await control.ask(request, pb.GetSeriesReply, QUERY_S_MAX)).series, key=lambda it: it.instance
     )
     times = sorted({time_s for each in series for time_s in each.time_s})
 

@@ -50,8 +50,8 @@ _Handler = Callable[[Request], Awaitable[Response]]
 class BrowserConsole:
     """The HTTP handlers of the web console."""
 
-    def __init__(self, plane: ControlClient, read_body: Callable[[Request, int], Awaitable[bytes]]) -> None:
-        self._plane = plane
+    def __init__(self, control: ControlClient, read_body: Callable[[Request, int], Awaitable[bytes]]) -> None:
+        self._control = control
         self._read_body = read_body
         self._sessions = ConsoleSessions()
         self._files = {
@@ -65,17 +65,17 @@ class BrowserConsole:
             Route("/", _guarded(self._file)),
             Route("/console/sign-in", _guarded(self._sign_in), methods=["POST"]),
             Route("/console/sign-out", _guarded(self._sign_out), methods=["POST"]),
-            Route("/console/do/{action}", _guarded(self._do), methods=["POST"]),
+            Route("/console/do/{action}", _guarded(self._perform_action), methods=["POST"]),
             Route("/console/{file:path}", _guarded(self._file)),
         ]
 
     async def new_code(
-        self, plane: ControlClient, request: Request, body: bytes, signed: SignatureScope
+        self, control: ControlClient, request: Request, body: bytes, signed: SignatureScope
     ) -> Response:
         """Handle the signed service `console`: issue a one-time code with the role of the caller's access
         key.
         """
-        return JSONResponse({"code": self._sessions.new_code(time.time(), plane.who), "valid_s": CODE_S})
+        return JSONResponse({"code": self._sessions.new_code(time.time(), control.who), "valid_s": CODE_S})
 
     async def _file(self, request: Request) -> Response:
         found = self._files.get(request.path_params.get("file", "index.html"))
@@ -86,7 +86,7 @@ class BrowserConsole:
     async def _sign_in(self, request: Request) -> Response:
         session = self._sessions.begin(str((await self._fields(request)).get("code")), time.time())
         if session is None:
-            await self._plane.people.note(
+            await self._control.people.note(
                 Principal(""), host_of(request), "console", "sign-in", "a wrong or old link"
             )
             raise ApiError("BadCode", "That link was already used, or has expired. Get a new one:", 401)
@@ -107,25 +107,25 @@ class BrowserConsole:
         response.delete_cookie(_cookie_name(request), httponly=True, samesite="strict")
         return response
 
-    async def _do(self, request: Request) -> Response:
+    async def _perform_action(self, request: Request) -> Response:
         who = self._sessions.admits(_session_of(request), time.time())
-        if who is None or not await self._still_holds(who, request):
+        if who is None or not await self._is_token_valid(who, request):
             raise ApiError(
                 "SignedOut", "This browser is not signed in. On a machine of the deployment, run:", 401
             )
         fields = await self._fields(request)
-        plane = replace(self._plane, caller=Caller(who, host_of(request), "console"))
-        return JSONResponse(await perform(plane, request.path_params["action"], fields))
+        control = replace(self._control, caller=Caller(who, host_of(request), "console"))
+        return JSONResponse(await perform(control, request.path_params["action"], fields))
 
-    async def _still_holds(self, who: Principal, request: Request) -> bool:
+    async def _is_token_valid(self, who: Principal, request: Request) -> bool:
         """Return whether the session's access token is still valid, and end the session if it is not."""
         try:
             if who.key_id:
-                await self._plane.people.key_of(who.key_id)
+                await self._control.people.key_of(who.key_id)
         except BadSignature as error:
             self._sessions.end(_session_of(request))
             gone = Principal("", key_id=who.key_id)
-            await self._plane.people.note(gone, host_of(request), "console", "a request", str(error))
+            await self._control.people.note(gone, host_of(request), "console", "a request", str(error))
             return False
         return True
 

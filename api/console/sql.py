@@ -18,14 +18,14 @@ from runtime.password_file import read_password
 
 RUNS_MAX: Final = 8
 
-_WAKE_S_MAX: Final = 20.0
-_LOOK_S: Final = 0.2
+_RESUME_S_MAX: Final = 20.0
+_POLL_S: Final = 0.2
 
 _runs: Final = asyncio.Semaphore(RUNS_MAX)
 
 
 async def run_sql(
-    plane: ControlClient, *, cluster: str, sql: str, instance: str = "", database: str = ""
+    control: ControlClient, *, cluster: str, sql: str, instance: str = "", database: str = ""
 ) -> dict[str, Any]:
     """Run a script.
 
@@ -38,17 +38,17 @@ async def run_sql(
             429,
         )
     async with _runs:
-        await _until_awake(plane, cluster, instance)
-        status = (await plane.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status
+        await _until_resumed(control, cluster, instance)
+        status = (await control.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status
         chosen = _instance(status, instance)
         login = Login(chosen.report.login.user, database or chosen.report.login.database)
         # A driver is slow to import, and a cluster needs only one.
         run = await asyncio.to_thread(_driver, status.engine)
-        await plane.note(f"sql cluster={cluster} instance={chosen.id} database={login.database}")
+        await control.note(f"sql cluster={cluster} instance={chosen.id} database={login.database}")
         output, began_s = SqlOutput(), time.monotonic()
         try:
             async with asyncio.timeout(RUN_S_MAX):
-                await run(chosen.report.sql_address, login, _password(plane), sql, output)
+                await run(chosen.report.sql_address, login, _password(control), sql, output)
         except TimeoutError:
             output.error = f"Cancelled after {RUN_S_MAX} s. `sixfold sql` has no such limit."
     return {
@@ -60,26 +60,26 @@ async def run_sql(
     }
 
 
-async def _until_awake(plane: ControlClient, cluster: str, instance: str) -> None:
+async def _until_resumed(control: ControlClient, cluster: str, instance: str) -> None:
     async def described() -> clusters_pb2.Cluster:
-        found = (await plane.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)).cluster
+        found = (await control.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply)).cluster
         return next((each for each in found if each.name == cluster), clusters_pb2.Cluster())
 
     found = await described()
     if found.stopped or not found.capacity.HasField("min_acu") or found.capacity.min_acu:
         return
-    await resume(plane, cluster, "the console")  # this also resets the idle timer
-    deadline_s = time.monotonic() + _WAKE_S_MAX
+    await resume(control, cluster, "the console")  # this also resets the idle timer
+    deadline_s = time.monotonic() + _RESUME_S_MAX
     while found.instance and time.monotonic() < deadline_s:
         if any(it.serves and (it.name == instance if instance else it.writes) for it in found.instance):
             return
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)
         found = await described()
 
 
-def _password(plane: ControlClient) -> str:
+def _password(control: ControlClient) -> str:
     """Return the superuser's password. A deployment on loopback has none."""
-    folder = DataDirectory(plane.folder.parent)
+    folder = DataDirectory(control.folder.parent)
     return read_password(folder.password_file) if folder.exists() and folder.load().machine else ""
 
 

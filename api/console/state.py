@@ -19,17 +19,17 @@ from proto.status_pb2 import ClusterStatus
 from volume.ids import MAIN_VOLUME
 from volume.quorum import WRITE_QUORUM
 
-LOOK_S_MAX: Final = 3.0
+QUERY_S_MAX: Final = 3.0
 FAILOVERS_MAX: Final = 5
 
 
-async def state(plane: ControlClient, *, cluster: str = "") -> dict[str, Any]:
+async def state(control: ControlClient, *, cluster: str = "") -> dict[str, Any]:
     """Return all clusters and snapshots, and the details of `cluster`, or of `main` if that does
     not exist.
     """
     described, volumes = await asyncio.gather(
-        plane.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply, LOOK_S_MAX),
-        plane.ask(pb.GetClustersRequest(), pb.GetClustersReply, LOOK_S_MAX),
+        control.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply, QUERY_S_MAX),
+        control.ask(pb.GetClustersRequest(), pb.GetClustersReply, QUERY_S_MAX),
     )
     clusters = {each.name: _cluster(each, volumes.cluster) for each in described.cluster}
     chosen = clusters.get(cluster) or clusters.get(MAIN_VOLUME)
@@ -38,14 +38,14 @@ async def state(plane: ControlClient, *, cluster: str = "") -> dict[str, Any]:
     found: dict[str, Any] = {"clusters": list(clusters.values()), "cluster": chosen}
     if chosen["ready"] and not chosen["is_snapshot"]:
         status, writers = await asyncio.gather(
-            plane.ask(pb.StatusRequest(cluster=chosen["name"]), pb.StatusReply, LOOK_S_MAX),
-            plane.ask(pb.GetWritersRequest(cluster=chosen["name"]), pb.GetWritersReply, LOOK_S_MAX),
+            control.ask(pb.StatusRequest(cluster=chosen["name"]), pb.StatusReply, QUERY_S_MAX),
+            control.ask(pb.GetWritersRequest(cluster=chosen["name"]), pb.GetWritersReply, QUERY_S_MAX),
         )
         found |= {"status": _status(status.status), "failovers": _failovers(writers.writer)}
-    return found | {"now_s": time.time(), "you": _you(plane.who)}
+    return found | {"now_s": time.time(), "you": _current_user(control.who)}
 
 
-def _you(who: Principal) -> dict[str, Any]:
+def _current_user(who: Principal) -> dict[str, Any]:
     allowed = [each for each in (Action.OPERATE, Action.ADMINISTER) if may(who, each)]
     return {"name": who.name if who.key_id else "", "may": [each.name.lower() for each in allowed]}
 

@@ -63,15 +63,17 @@ class Connections:
         """
         self._tasks: set[asyncio.Future[Any]] = set()
 
-    async def run(self, target: CallTarget, transaction_id: str, work: Work[T], *, go_on: bool = False) -> T:
-        """Run `work` in the transaction, if one is given. With `go_on`, it continues after the call times
+    async def run(
+        self, target: CallTarget, transaction_id: str, work: Work[T], *, continue_after_timeout: bool = False
+    ) -> T:
+        """Run `work` in the transaction, if one is given. With `continue_after_timeout`, it continues after the call times
         out.
         """
         if transaction_id:
             return await self._within_time(
-                self._in_transaction(self._take(target, transaction_id), work), go_on
+                self._in_transaction(self._take(target, transaction_id), work), continue_after_timeout
             )
-        return await self._within_time(self._alone(target, work), go_on)
+        return await self._within_time(self._autocommit(target, work), continue_after_timeout)
 
     async def begin(self, target: CallTarget) -> str:
         if len(self._transactions) + self._beginning >= self._limits.transactions:
@@ -124,7 +126,7 @@ class Connections:
         transaction.expiry = None
         return transaction
 
-    async def _alone(self, target: CallTarget, work: Work[T]) -> T:
+    async def _autocommit(self, target: CallTarget, work: Work[T]) -> T:
         session = await self._open(target)
         try:
             async with asyncio.timeout(self._limits.lifetime_s):
@@ -145,14 +147,16 @@ class Connections:
                 self._broken.append(transaction.id)
                 await self._end(transaction)
 
-    async def _within_time(self, work: Awaitable[T], go_on: bool = False) -> T:
+    async def _within_time(self, work: Awaitable[T], continue_after_timeout: bool = False) -> T:
         task = self._start(work)
         try:
-            return await asyncio.wait_for(asyncio.shield(task) if go_on else task, self._limits.call_s)
+            return await asyncio.wait_for(
+                asyncio.shield(task) if continue_after_timeout else task, self._limits.call_s
+            )
         except TimeoutError:
             fate = (
                 "The statement keeps running."
-                if go_on
+                if continue_after_timeout
                 else "It is cancelled, and so is its transaction. See continueAfterTimeout."
             )
             raise ApiError(
@@ -171,7 +175,7 @@ class Connections:
             task.exception()  # Otherwise asyncio would log the engine's message, which may quote user data.
 
     async def _open(self, target: CallTarget) -> DataSession:
-        await self._wait_for_place()
+        await self._acquire_slot()
         try:
             async with asyncio.timeout(self._limits.connect_s):
                 return await target.connect()
@@ -181,7 +185,7 @@ class Connections:
                 raise unavailable(f"no login within {self._limits.connect_s:g} s") from None
             raise
 
-    async def _wait_for_place(self) -> None:
+    async def _acquire_slot(self) -> None:
         full = _busy(f"All {self._limits.connections} connections of the Data API are in use")
         if self._waiting >= self._limits.waiting_calls:
             raise full

@@ -52,7 +52,7 @@ async def connect(account: Account) -> "MysqlSession":
             denied = f"Access denied for user '{account.user}'; Error code: 1045; SQLState: 28000"
             raise ApiError("DatabaseErrorException", denied) from None
         if error.args and error.args[0] in _REFUSALS:
-            raise ApiError("DatabaseErrorException", _words(error)) from None
+            raise ApiError("DatabaseErrorException", _format_error(error)) from None
         raise unavailable(str(error.args[-1] if error.args else "no connection")) from None
 
 
@@ -166,7 +166,7 @@ class MysqlSession:
                 self._connection.close()
                 raise connection_lost() from None
             self._connection._result = None  # an error is the last result
-            raise ApiError("DatabaseErrorException", _words(error)) from None
+            raise ApiError("DatabaseErrorException", _format_error(error)) from None
         self._in_statement = False
         if rows.refusal:
             raise rows.refusal
@@ -186,6 +186,6 @@ class MysqlSession:
         return Result([column(field) for field in result.fields], rows.kept if rows else ())
 
 
-def _words(error: Exception) -> str:
+def _format_error(error: Exception) -> str:
     """Format the error as Aurora does, because clients parse it."""
     return f"{error.args[-1]}; Error code: {error.args[0]}; SQLState: {getattr(error, 'sqlstate', None) or 'HY000'}"

@@ -21,7 +21,7 @@ def _bits(data: bytes) -> int:
     return int.from_bytes(data)
 
 
-def _truth(data: bytes) -> bool | int:
+def _boolean(data: bytes) -> bool | int:
     """Read a BOOLEAN, which is TINYINT(1) and can hold other numbers too."""
     return bool(int(data)) if data in (b"0", b"1") else int(data)
 
@@ -58,7 +58,7 @@ _STRINGS: Final = {
     254: (_Type("CHAR", 1), _Type("BINARY", -2, bytes)),
 }
 _LONG_STRINGS: Final = (_Type("TEXT", -1), _Type("BLOB", -4, bytes))
-_SHORT: Final = {1: _Type("BIT", -7, _truth), 16: _Type("BIT", -7, any)}
+_SHORT: Final = {1: _Type("BIT", -7, _boolean), 16: _Type("BIT", -7, any)}
 """The types that are booleans when their length is 1."""
 
 

@@ -115,7 +115,7 @@ class PostgresSession:
         self._connection = connection
         self._libpq = connection.pgconn
         self._in_transaction = False
-        self._tap = LibpqRelay(self._libpq.socket)
+        self._relay = LibpqRelay(self._libpq.socket)
         self._message_bytes = 0
         self._libpq.notice_handler = self._message_ended
 
@@ -155,7 +155,7 @@ class PostgresSession:
                     await self._connection.cancel_safe(timeout=_CANCEL_S)
         finally:
             self._libpq.finish()
-            self._tap.close()
+            self._relay.close()
 
     async def _columns(self, result: PGresult, describe: bool) -> list[Column]:
         places = range(result.nfields)
@@ -193,8 +193,8 @@ class PostgresSession:
         self._libpq.send_query_params(sql, data, oids, [int(each.binary) for each in values])
         self._libpq.set_single_row_mode()
         while self._libpq.flush():
-            await self._tap.send()
-        await self._tap.send()
+            await self._relay.send()
+        await self._relay.send()
 
     async def _read(self, rows: Rows) -> PGresult:
         while (result := await self._next_result()) and result.status == ExecStatus.SINGLE_TUPLE:
@@ -213,7 +213,7 @@ class PostgresSession:
     async def _next_result(self) -> PGresult | None:
         self._message_ended()
         while self._libpq.is_busy():
-            self._message_bytes += await self._tap.receive()
+            self._message_bytes += await self._relay.receive()
             if self._message_bytes > MAX_MESSAGE_BYTES:
                 raise row_too_large()
             await asyncio.sleep(0)  # a server that keeps sending must not starve the event loop

@@ -50,7 +50,7 @@ class ColumnSource(NamedTuple):
     schema: str = ""
     table: str = ""
     not_null: bool = False
-    counts_up: bool = False
+    is_auto_increment: bool = False
 
 
 def bound(parameter: Parameter) -> PostgresValue:
@@ -82,7 +82,7 @@ def column(label: str, modifier: int, source: ColumnSource) -> Column:
         "schemaName": source.schema,
         "tableName": source.table,
         "nullable": int(not source.not_null) if source.table else 2,
-        "isAutoIncrement": source.counts_up,
+        "isAutoIncrement": source.is_auto_increment,
         "isSigned": name == "numeric" or _KINDS.get(name) in (int, float),
         "isCurrency": name == "money",
         "isCaseSensitive": _JDBC_TYPES.get(name, _JDBC_OTHER) in (1, 12, _JDBC_OTHER),

@@ -42,23 +42,23 @@ class DataApi:
         }
 
     async def answer(
-        self, plane: ControlClient, request: Request, body: bytes, _: SignatureScope
+        self, control: ControlClient, request: Request, body: bytes, _: SignatureScope
     ) -> Response:
         try:
-            reply = await self.call(plane, request.scope["path"], body)
+            reply = await self.call(control, request.scope["path"], body)
         except ApiError as error:
             raise ApiError(error.code, error.message, _STATUS.get(error.code, error.status)) from None
         return await asyncio.to_thread(JSONResponse, reply)
 
-    async def call(self, plane: ControlClient, path: str, body: bytes) -> Fields:
+    async def call(self, control: ControlClient, path: str, body: bytes) -> Fields:
         if path not in self._operations:  # Aurora, too, has ExecuteSql only for Serverless v1
             known = ", ".join(name for name, _ in self._operations.values())
             raise ApiError("BadRequestException", f"The Data API does not support {path[1:64]}. Use {known}.")
         name, operation = self._operations[path]
         try:
-            plane = await plane.admit(Action.USE, f"rds-data:{name}")
+            control = await control.admit(Action.USE, f"rds-data:{name}")
             given = await asyncio.to_thread(read_json, "rds-data", name, body)
-            target = await find_target(plane, given)
+            target = await find_target(control, given)
         except BadBody as error:
             raise ApiError("BadRequestException", str(error)) from None
         except NotAllowed as error:
@@ -70,7 +70,7 @@ class DataApi:
         try:
             return await operation(target, given)
         except NotAllowed as error:
-            await plane.note(f"rds-data:{name}", str(error))
+            await control.note(f"rds-data:{name}", str(error))
             raise ApiError("AccessDeniedException", str(error), 403) from None
 
     async def _execute(self, target: CallTarget, given: Fields) -> Fields:
@@ -81,7 +81,7 @@ class DataApi:
             target,
             given.get("transactionId", ""),
             lambda session: session.run(given["sql"], parameters, rows, describe=describe),
-            go_on=given.get("continueAfterTimeout", False),
+            continue_after_timeout=given.get("continueAfterTimeout", False),
         )
         return await asyncio.to_thread(results.answer, result, given)
 

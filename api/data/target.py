@@ -51,7 +51,7 @@ class CallTarget(NamedTuple):
         return await postgres.connect(Account(host, int(port), database, user, password, self.needs_password))
 
 
-async def find_target(plane: ControlClient, given: Fields) -> CallTarget:
+async def find_target(control: ControlClient, given: Fields) -> CallTarget:
     if given.get("schema"):
         raise ApiError(
             "BadRequestException", "The parameter schema is not supported. Name the schema in the SQL."
@@ -59,10 +59,10 @@ async def find_target(plane: ControlClient, given: Fields) -> CallTarget:
     if "\0" in given.get("database", ""):
         raise ApiError("BadRequestException", "The name of a database cannot hold U+0000.")
     # The secret is read first, so that the cluster's state includes any rotation that the secret shows.
-    secret = await find_secret(plane, given["secretArn"])
-    cluster = await _cluster(plane, given["resourceArn"])
+    secret = await find_secret(control, given["secretArn"])
+    cluster = await _cluster(control, given["resourceArn"])
     key = arn("cluster", cluster.name)
-    if not (await get_records(plane, key)).get(key, ApiRecord(key)).fields.get("HttpEndpointEnabled"):
+    if not (await get_records(control, key)).get(key, ApiRecord(key)).fields.get("HttpEndpointEnabled"):
         raise ApiError(
             "HttpEndpointNotEnabledException",
             f"HttpEndpoint is not enabled for resource {key}. Call EnableHttpEndpoint.",
@@ -72,13 +72,13 @@ async def find_target(plane: ControlClient, given: Fields) -> CallTarget:
             "SecretsErrorException", "The secret in secretArn does not exist, or is marked for deletion."
         )
     if cluster.paused and not cluster.stopped and not given.get("transactionId"):
-        await resume(plane, cluster.name, "the Data API")
-    return CallTarget(cluster, secret, given.get("database", ""), not may(plane.who, Action.ADMINISTER))
+        await resume(control, cluster.name, "the Data API")
+    return CallTarget(cluster, secret, given.get("database", ""), not may(control.who, Action.ADMINISTER))
 
 
-async def _cluster(plane: ControlClient, resource: str) -> pb.Cluster:
+async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:
     named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:(.+)", resource.lower())
-    for cluster in (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster:
+    for cluster in (await control.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster:
         if named and cluster.name == named[1] and not cluster.is_snapshot:
             return cluster
     raise ApiError(

@@ -20,31 +20,31 @@ from volume.errors import InvalidRequest, LsnCollected, RecordChanged
 _FILTERS: Final = {"db-cluster-backtrack-id": "BacktrackIdentifier", "db-cluster-backtrack-status": "Status"}
 
 
-async def backtrack_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    cluster = (await read_inventory(plane)).cluster(given["DBClusterIdentifier"])
+async def backtrack_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    cluster = (await read_inventory(control)).cluster(given["DBClusterIdentifier"])
     check_runs(cluster)
     if given["BacktrackTo"] > time.time():
         raise invalid(f"BacktrackTo is in the future: it is now {format_time(time.time())}")
     times_s = [given["BacktrackTo"]]
     if given.get("UseEarliestTimeOnPointInTimeUnavailable") and cluster.readable_since_s:
         times_s.append(min(cluster.readable_since_s, time.time()))
-    done = await _go_back(plane, cluster, times_s)
-    await wait_for_writer(plane, cluster.name, done.term)
+    done = await _backtrack(control, cluster, times_s)
+    await wait_for_writer(control, cluster.name, done.term)
     found, landed = (
-        await _backtracks(plane, cluster),
+        await _backtracks(control, cluster),
         {"BacktrackTo": done.landed.time_us / 1e6 or times_s[0]},
     )
     listed = {_key(cluster, each["BacktrackedFrom"]) for each in found}
-    old = [each for each in (await get_records(plane, _key(cluster))).values() if each.key not in listed]
+    old = [each for each in (await get_records(control, _key(cluster))).values() if each.key not in listed]
     new = ApiRecord(_key(cluster, done.left_s), landed, cluster.name)
     with suppress(RecordChanged):  # an error here would repeat the backtrack
-        await put_records(plane, new.saved(), *(each.removed() for each in old))
+        await put_records(control, new.saved(), *(each.removed() for each in old))
     status = found[-1]["Status"] if found else "completed"
     return _fields(cluster, done.left_s, status) | landed
 
 
-async def describe_db_cluster_backtracks(plane: ControlClient, given: Fields) -> Fields:
-    found = await _backtracks(plane, (await read_inventory(plane)).cluster(given["DBClusterIdentifier"]))
+async def describe_db_cluster_backtracks(control: ControlClient, given: Fields) -> Fields:
+    found = await _backtracks(control, (await read_inventory(control)).cluster(given["DBClusterIdentifier"]))
     if id := given.get("BacktrackIdentifier"):
         found = [each for each in found if each["BacktrackIdentifier"] == id.lower()]
         if not found:
@@ -52,14 +52,14 @@ async def describe_db_cluster_backtracks(plane: ControlClient, given: Fields) ->
     return paged(given, "DBClusterBacktracks", filtered(given, found, _FILTERS), "BacktrackIdentifier")
 
 
-async def _go_back(
-    plane: ControlClient, cluster: pb.Cluster, times_s: list[float]
+async def _backtrack(
+    control: ControlClient, cluster: pb.Cluster, times_s: list[float]
 ) -> control_pb2.BacktrackReply:
     """Backtrack to the first of these times that lies within the retention window."""
     for time_s in times_s:
         request = control_pb2.BacktrackRequest(cluster=cluster.name, time_us=microseconds(time_s))
         try:
-            return await plane.ask(request, control_pb2.BacktrackReply)
+            return await control.ask(request, control_pb2.BacktrackReply)
         except LsnCollected:
             continue
         except InvalidRequest as error:
@@ -67,12 +67,12 @@ async def _go_back(
     raise too_early("InvalidParameterValue", cluster)
 
 
-async def _backtracks(plane: ControlClient, cluster: pb.Cluster) -> list[Fields]:
+async def _backtracks(control: ControlClient, cluster: pb.Cluster) -> list[Fields]:
     """Return the cluster's backtracks, oldest first."""
-    volumes = (await plane.ask(control_pb2.GetClustersRequest(), control_pb2.GetClustersReply)).cluster
+    volumes = (await control.ask(control_pb2.GetClustersRequest(), control_pb2.GetClustersReply)).cluster
     request = control_pb2.GetWritersRequest(cluster=cluster.name)
-    writers = (await plane.ask(request, control_pb2.GetWritersReply)).writer
-    records = await get_records(plane, _key(cluster))
+    writers = (await control.ask(request, control_pb2.GetWritersReply)).writer
+    records = await get_records(control, _key(cluster))
     times_s = sorted(each.past_until_s for each in volumes if each.past_of == cluster.name)
     serves = any(each.served_at_s for each in writers[:1])
     return [

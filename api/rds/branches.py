@@ -34,8 +34,8 @@ _OF_THE_CLUSTER: Final = (
 )
 
 
-async def create_branch(plane: ControlClient, given: Fields) -> Fields:
-    inventory, name = await read_inventory(plane), given["BranchName"]
+async def create_branch(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), given["BranchName"]
     root = inventory.cluster(given["SourceDBClusterIdentifier"])
     _check_new(inventory, root, name)
     source, ttl_s = _source_and_ttl(inventory, root, given)
@@ -53,15 +53,15 @@ async def create_branch(plane: ControlClient, given: Fields) -> Fields:
     }
     request.record.append(ApiRecord(arn("branch", request.name), fields, request.name).saved())
     request.ttl_s, request.with_writer = ttl_s, True
-    await plane.ask(request, pb.MakeClusterReply)
-    return {"Branch": _find(await read_inventory(plane), root.name, name)}
+    await control.ask(request, pb.MakeClusterReply)
+    return {"Branch": _find(await read_inventory(control), root.name, name)}
 
 
-async def describe_branches(plane: ControlClient, given: Fields) -> Fields:
+async def describe_branches(control: ControlClient, given: Fields) -> Fields:
     """List branches. A missing one yields an empty list, because botocore's waiter `branch_deleted` does not
     know BranchNotFound.
     """
-    inventory, root = await read_inventory(plane), name_in(given.get("DBClusterIdentifier", ""))
+    inventory, root = await read_inventory(control), name_in(given.get("DBClusterIdentifier", ""))
     if name := given.get("BranchName"):
         if not root and not name.startswith("arn:"):
             raise ApiError(
@@ -80,8 +80,8 @@ async def describe_branches(plane: ControlClient, given: Fields) -> Fields:
     return paged(given, "Branches", filtered(given, found, _FILTERS), "BranchArn")
 
 
-async def delete_branch(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def delete_branch(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     branch = _find(inventory, name_in(given["DBClusterIdentifier"]), given["BranchName"])
     if children := [
         each["BranchName"] for each in _branches(inventory) if each["SourceArn"] == branch["BranchArn"]
@@ -91,7 +91,7 @@ async def delete_branch(plane: ControlClient, given: Fields) -> Fields:
         )
     request = control_pb2.DeleteClusterRequest(name=inventory.cluster(branch["BranchArn"]).name)
     try:
-        await plane.ask(request, control_pb2.DeleteClusterReply)
+        await control.ask(request, control_pb2.DeleteClusterReply)
     except Protected as error:
         raise ApiError("InvalidBranchState", str(error)) from None
     return {"Branch": branch | {"Status": "deleting"}}

@@ -48,18 +48,18 @@ def _asked_for(given: Fields, items: list[Fields], *names: str) -> list[Fields]:
     return [each for each in items if all(given.get(name) in (None, "", each[name]) for name in names)]
 
 
-async def describe_db_engine_versions(plane: ControlClient, given: Fields) -> Fields:
+async def describe_db_engine_versions(control: ControlClient, given: Fields) -> Fields:
     versions = filtered(given, map(_version, EngineName), _VERSION_FILTERS)
     found = _asked_for(given, versions, "Engine", "EngineVersion", "DBParameterGroupFamily")
     return paged(given, "DBEngineVersions", found, "Engine")
 
 
-async def describe_db_major_engine_versions(plane: ControlClient, given: Fields) -> Fields:
+async def describe_db_major_engine_versions(control: ControlClient, given: Fields) -> Fields:
     found = _asked_for(given, [*map(_version, EngineName)], "Engine", "MajorEngineVersion")
     return paged(given, "DBMajorEngineVersions", found, "Engine")
 
 
-async def describe_orderable_db_instance_options(plane: ControlClient, given: Fields) -> Fields:
+async def describe_orderable_db_instance_options(control: ControlClient, given: Fields) -> Fields:
     engine = engine_named(given["Engine"])
     common = _version(engine) | {
         "AvailabilityZones": [{"Name": zone} for zone in ZONES],
@@ -75,7 +75,7 @@ async def describe_orderable_db_instance_options(plane: ControlClient, given: Fi
     return paged(given, "OrderableDBInstanceOptions", found, "DBInstanceClass")
 
 
-async def describe_certificates(plane: ControlClient, given: Fields) -> Fields:
+async def describe_certificates(control: ControlClient, given: Fields) -> Fields:
     name = str(CERTIFICATE["CAIdentifier"])
     if given.get("CertificateIdentifier", name) != name:
         raise ApiError("CertificateNotFound", f"the only certificate is {name}")
@@ -90,7 +90,7 @@ async def describe_certificates(plane: ControlClient, given: Fields) -> Fields:
     return {"Certificates": [certificate], "DefaultCertificateForNewLaunches": name}
 
 
-async def describe_engine_default_parameters(plane: ControlClient, given: Fields) -> Fields:
+async def describe_engine_default_parameters(control: ControlClient, given: Fields) -> Fields:
     """Return no parameters, because the engine shows its defaults in SQL."""
     engine_named(given["DBParameterGroupFamily"])
     return {"EngineDefaults": {"DBParameterGroupFamily": given["DBParameterGroupFamily"], "Parameters": []}}
@@ -99,9 +99,9 @@ async def describe_engine_default_parameters(plane: ControlClient, given: Fields
 describe_engine_default_cluster_parameters = describe_engine_default_parameters
 
 
-async def describe_pending_maintenance_actions(plane: ControlClient, given: Fields) -> Fields:
+async def describe_pending_maintenance_actions(control: ControlClient, given: Fields) -> Fields:
     return {"PendingMaintenanceActions": []}
 
 
-async def describe_account_attributes(plane: ControlClient, given: Fields) -> Fields:
+async def describe_account_attributes(control: ControlClient, given: Fields) -> Fields:
     return {"AccountQuotas": []}

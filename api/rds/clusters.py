@@ -42,11 +42,11 @@ _NOT_OFFERED: Final = {
 """Parameters that are rejected, because storing them without effect would mislead."""
 
 
-async def create_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    request = new_cluster(await read_inventory(plane), given, None)
-    await fetch_programs(plane, engine_named(given["Engine"]))
-    await plane.ask(request, pb.MakeClusterReply)
-    return await cluster_answer(plane, request.name)
+async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    request = new_cluster(await read_inventory(control), given, None)
+    await fetch_programs(control, engine_named(given["Engine"]))
+    await control.ask(request, pb.MakeClusterReply)
+    return await cluster_answer(control, request.name)
 
 
 def new_cluster(
@@ -132,23 +132,23 @@ def _use_group(
     return settings_in(group.fields)
 
 
-async def describe_db_clusters(plane: ControlClient, given: Fields) -> Fields:
-    inventory, name = await read_inventory(plane), given.get("DBClusterIdentifier")
+async def describe_db_clusters(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), given.get("DBClusterIdentifier")
     clusters = [inventory.cluster(name)] if name else inventory.clusters.values()
     found = filtered(given, (cluster_fields(inventory, each) for each in clusters), _FILTERS)
     return paged(given, "DBClusters", found, "DBClusterIdentifier")
 
 
-async def modify_db_cluster(plane: ControlClient, given: Fields) -> Fields:
+async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     """Apply every change immediately, because there is no maintenance window."""
-    inventory = await read_inventory(plane)
+    inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
         raise ApiError(
             "InvalidParameterCombination", "a cluster cannot be renamed: clone it under the new name"
         )
     record = _changed(inventory, inventory.record("cluster", cluster.name), given)
-    secret = await secret_of(plane, record)
+    secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
     request = pb.ChangeClusterRequest(
         name=cluster.name,
@@ -165,12 +165,12 @@ async def modify_db_cluster(plane: ControlClient, given: Fields) -> Fields:
     if "DBClusterParameterGroupName" in given:
         request.settings.SetInParent()
         request.settings.all.update(_use_group(inventory, given, cluster.engine, request))
-    await plane.ask(request, pb.ChangeReply)
-    return await cluster_answer(plane, cluster.name)
+    await control.ask(request, pb.ChangeReply)
+    return await cluster_answer(control, cluster.name)
 
 
-async def delete_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     fields = cluster_fields(inventory, cluster)
     check_unprotected(cluster.name, fields)  # the control plane would refuse only after the final snapshot
@@ -184,30 +184,30 @@ async def delete_db_cluster(plane: ControlClient, given: Fields) -> Fields:
             "InvalidParameterCombination", "specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
         )
     if given.get("FinalDBSnapshotIdentifier"):
-        await make_final_snapshot(plane, inventory, cluster, given["FinalDBSnapshotIdentifier"])
-    await plane.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
+        await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
+    await control.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
     return {"DBCluster": fields | {"Status": "deleting"}}
 
 
-async def add_role_to_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    record, roles = await _roles_of(plane, given)
+async def add_role_to_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    record, roles = await _roles_of(control, given)
     if any(each["RoleArn"] == given["RoleArn"] for each in roles):
         raise ApiError("DBClusterRoleAlreadyExists", f"the cluster has the role {given['RoleArn']} already")
     role = {"RoleArn": given["RoleArn"], "FeatureName": given.get("FeatureName"), "Status": "ACTIVE"}
-    await put_records(plane, record.with_fields({"AssociatedRoles": [*roles, role]}).saved())
+    await put_records(control, record.with_fields({"AssociatedRoles": [*roles, role]}).saved())
     return {}
 
 
-async def remove_role_from_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    record, roles = await _roles_of(plane, given)
+async def remove_role_from_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    record, roles = await _roles_of(control, given)
     left = [each for each in roles if each["RoleArn"] != given["RoleArn"]]
     if left == roles:
         raise ApiError("DBClusterRoleNotFound", f"the cluster has no role {given['RoleArn']}")
-    await put_records(plane, record.with_fields({"AssociatedRoles": left}).saved())
+    await put_records(control, record.with_fields({"AssociatedRoles": left}).saved())
     return {}
 
 
-async def _roles_of(plane: ControlClient, given: Fields) -> tuple[ApiRecord, list[Fields]]:
-    inventory = await read_inventory(plane)
+async def _roles_of(control: ControlClient, given: Fields) -> tuple[ApiRecord, list[Fields]]:
+    inventory = await read_inventory(control)
     record = inventory.record("cluster", inventory.cluster(given["DBClusterIdentifier"]).name)
     return record, record.fields.get("AssociatedRoles", [])

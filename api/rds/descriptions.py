@@ -65,13 +65,13 @@ _FROM_CLUSTER: Final = (
 )
 
 
-async def cluster_answer(plane: ControlClient, name: str) -> Fields:
-    inventory = await read_inventory(plane)
+async def cluster_answer(control: ControlClient, name: str) -> Fields:
+    inventory = await read_inventory(control)
     return {"DBCluster": cluster_fields(inventory, inventory.cluster(name))}
 
 
-async def instance_answer(plane: ControlClient, name: str) -> Fields:
-    inventory = await read_inventory(plane)
+async def instance_answer(control: ControlClient, name: str) -> Fields:
+    inventory = await read_inventory(control)
     return {"DBInstance": instance_fields(inventory, *inventory.instance(name))}
 
 

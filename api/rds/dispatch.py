@@ -43,18 +43,18 @@ def _operations() -> dict[str, Operation]:
 OPERATIONS: Final = _operations()
 
 
-async def answer(plane: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
+async def answer(control: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
     action, given = CODEC.read(body)
     if action not in OPERATIONS:
         raise ApiError(
             "UnsupportedOperation",
             f"Sixfold does not support {action}: docs/aws/rds-api.md lists the supported actions",
         )
-    plane = await plane.admit(_needed_for(action), f"rds:{action}")
+    control = await control.admit(_needed_for(action), f"rds:{action}")
     call = request.headers.get("amz-sdk-invocation-id", "")[:_ID_LENGTH_MAX]
     INVOCATION_ID.set(call)
     try:
-        result = await _carry_out(plane, action, given, call)
+        result = await _execute(control, action, given, call)
     except ApiError as error:
         error.status = CODEC.status_of(error)
         raise
@@ -69,11 +69,11 @@ def _needed_for(action: str) -> Action:
     return Action.LOOK if action.startswith(("Describe", "List")) else Action.OPERATE
 
 
-async def _carry_out(plane: ControlClient, action: str, given: Fields, call: str) -> Fields:
+async def _execute(control: ControlClient, action: str, given: Fields, call: str) -> Fields:
     may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
-    if may_repeat and (made := await created_earlier(plane, call, OPERATIONS)):
+    if may_repeat and (made := await created_earlier(control, call, OPERATIONS)):
         return made
     for _ in range(_CONFLICTS_MAX):
         with suppress(RecordChanged):  # another request changed a record after this one read it
-            return await OPERATIONS[action](plane, given)
-    return await OPERATIONS[action](plane, given)
+            return await OPERATIONS[action](control, given)
+    return await OPERATIONS[action](control, given)

@@ -24,8 +24,8 @@ _FILTERS: Final = {
 }
 
 
-async def create_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
-    inventory, name = await read_inventory(plane), new_name(given["DBClusterEndpointIdentifier"])
+async def create_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), new_name(given["DBClusterEndpointIdentifier"])
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     if name == READER_ENDPOINT or any(each.name.lower() == name for _, each in _custom(inventory)):
         raise ApiError("DBClusterEndpointAlreadyExistsFault", f"an endpoint named {name} already exists")
@@ -37,7 +37,7 @@ async def create_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fie
     record = ApiRecord(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
     stale = inventory.record(_KIND, name).removed()  # the command line removes an endpoint without its record
     return await _put(
-        plane,
+        control,
         cluster,
         _changed(inventory, cluster, pb.CustomEndpoint(name=name), given),
         stale,
@@ -45,25 +45,25 @@ async def create_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fie
     )
 
 
-async def modify_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def modify_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
-    return await _put(plane, cluster, _changed(inventory, cluster, endpoint, given))
+    return await _put(control, cluster, _changed(inventory, cluster, endpoint, given))
 
 
-async def delete_db_cluster_endpoint(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def delete_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
     records = [inventory.record(_KIND, endpoint.name).removed()]
-    await plane.ask(
+    await control.ask(
         pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records), pb.ChangeReply
     )
     return _fields(cluster, endpoint) | {"Status": "deleting"}
 
 
-async def describe_db_cluster_endpoints(plane: ControlClient, given: Fields) -> Fields:
+async def describe_db_cluster_endpoints(control: ControlClient, given: Fields) -> Fields:
     """List endpoints. As in AWS, a name without a match yields an empty list."""
-    inventory = await read_inventory(plane)
+    inventory = await read_inventory(control)
     found = [
         *(fields for each in inventory.clusters.values() for fields in _built_in(each)),
         *(_fields(cluster, each) for cluster, each in _custom(inventory)),
@@ -101,12 +101,12 @@ def _members(inventory: Inventory, cluster: pb.Cluster, identifiers: list[str]) 
 
 
 async def _put(
-    plane: ControlClient, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record
+    control: ControlClient, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record
 ) -> Fields:
-    await plane.ask(
+    await control.ask(
         pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records), pb.ChangeReply
     )
-    return _fields(*_find(await read_inventory(plane), endpoint.name))
+    return _fields(*_find(await read_inventory(control), endpoint.name))
 
 
 def _custom(inventory: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:

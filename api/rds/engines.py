@@ -16,7 +16,7 @@ ENGINES: Final[dict[str, str]] = {EngineName.POSTGRES: "aurora-postgresql", Engi
 
 _WAIT_S: Final = 20.0
 _fetches: Final[dict[EngineName, asyncio.Task[str]]] = {}
-_few_at_once: Final = asyncio.Semaphore(2)
+_subprocess_slots: Final = asyncio.Semaphore(2)
 
 
 def engine_named(name: str) -> EngineName:
@@ -35,15 +35,15 @@ def family_of(engine: str) -> str:
     return ENGINES[engine] + engine_version(engine)
 
 
-async def fetch_programs(plane: ControlClient, engine: EngineName) -> None:
+async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
     """Download the engine on first use. A slow download continues in the background, and the client is told
     to retry.
     """
     package = PACKAGES[engine]
-    if _bindir(plane, engine) or package.is_in(package.installed):
+    if _bindir(control, engine) or package.is_in(package.installed):
         return
     if engine not in _fetches:
-        fetch = _complaint_of("db_instance.engines.programs", "--engine", engine, str(package.installed))
+        fetch = _stderr_on_failure("db_instance.engines.programs", "--engine", engine, str(package.installed))
         _fetches[engine] = asyncio.create_task(fetch)
     task = _fetches[engine]
     await asyncio.wait([task], timeout=_WAIT_S)
@@ -54,14 +54,14 @@ async def fetch_programs(plane: ControlClient, engine: EngineName) -> None:
         raise invalid(f"{engine.label} is missing: {complaint}")
 
 
-async def check_parameters(plane: ControlClient, engine: EngineName, parameters: dict[str, str]) -> None:
+async def check_parameters(control: ControlClient, engine: EngineName, parameters: dict[str, str]) -> None:
     """Raise an error if Sixfold or the engine rejects one of the parameters."""
     words = [f"{name}={value}" for name, value in checked_settings(engine, parameters)]
-    await fetch_programs(plane, engine)
+    await fetch_programs(control, engine)
     try:
-        async with asyncio.timeout(_WAIT_S), _few_at_once:
-            complaint = await _complaint_of(
-                f"db_instance.engines.{engine}.binaries", _bindir(plane, engine), *words
+        async with asyncio.timeout(_WAIT_S), _subprocess_slots:
+            complaint = await _stderr_on_failure(
+                f"db_instance.engines.{engine}.binaries", _bindir(control, engine), *words
             )
     except TimeoutError:
         raise ApiError(
@@ -71,15 +71,15 @@ async def check_parameters(plane: ControlClient, engine: EngineName, parameters:
         raise invalid(f"{engine.label} rejected a parameter: {complaint.removeprefix('--set: ')}")
 
 
-def _bindir(plane: ControlClient, engine: EngineName) -> str:
+def _bindir(control: ControlClient, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`, if any."""
-    folder = DataDirectory(plane.folder.parent)
+    folder = DataDirectory(control.folder.parent)
     if not folder.exists():
         return ""
     return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres
 
 
-async def _complaint_of(module: str, *words: str) -> str:
+async def _stderr_on_failure(module: str, *words: str) -> str:
     """Run a Sixfold module as a subprocess. Return its stderr if it fails, and otherwise an empty string."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-P", "-m", module_name(module), *words, stderr=asyncio.subprocess.PIPE

@@ -21,14 +21,14 @@ _SOURCES: Final = {
 """For each kind of subject: its SourceType, and its ARN's resource type."""
 
 
-async def describe_events(plane: ControlClient, given: Fields) -> Fields:
+async def describe_events(control: ControlClient, given: Fields) -> Fields:
     if given.get("SourceIdentifier") and not given.get("SourceType"):
         raise ApiError(
             "InvalidParameterCombination", "SourceIdentifier needs a SourceType, such as db-cluster"
         )
     since_s, until_s = _span(given)
     found, seen = [], Counter[float]()
-    for each in (await plane.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event:
+    for each in (await control.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event:
         seen[each.time_s] += 1
         fields = _fields(each) | {"Order": f"{each.time_s:018.6f}-{seen[each.time_s]:04}"}
         if each.time_s <= until_s and _is_wanted(given, fields):

@@ -19,11 +19,11 @@ _SERVES_S_MAX: Final = 20.0
 """Together with the request itself, this stays below the 60 s after which AWS's clients retry."""
 
 _STOP_S_MAX: Final = 55.0
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 
 
-async def failover_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def failover_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     cluster, to = inventory.cluster(given["DBClusterIdentifier"]), ""
     check_runs(cluster)
     if given.get("TargetDBInstanceIdentifier"):
@@ -35,38 +35,38 @@ async def failover_db_cluster(plane: ControlClient, given: Fields) -> Fields:
         raise ApiError(_STATE, f"{cluster.name} has no reader to promote; add one with CreateDBInstance")
     try:
         request = control_pb2.FailoverRequest(cluster=cluster.name, to=to)
-        reply = await plane.ask(request, control_pb2.FailoverReply)
+        reply = await control.ask(request, control_pb2.FailoverReply)
     except (InvalidRequest, VolumeBusy) as error:
         raise ApiError(_STATE, str(error)) from error
-    await wait_for_writer(plane, cluster.name, reply.term)
-    return await cluster_answer(plane, cluster.name)
+    await wait_for_writer(control, cluster.name, reply.term)
+    return await cluster_answer(control, cluster.name)
 
 
-async def stop_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    return await _set_stopped(plane, given, stopped=True)
+async def stop_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    return await _set_stopped(control, given, stopped=True)
 
 
-async def start_db_cluster(plane: ControlClient, given: Fields) -> Fields:
-    return await _set_stopped(plane, given, stopped=False)
+async def start_db_cluster(control: ControlClient, given: Fields) -> Fields:
+    return await _set_stopped(control, given, stopped=False)
 
 
-async def _set_stopped(plane: ControlClient, given: Fields, *, stopped: bool) -> Fields:
-    cluster = (await read_inventory(plane)).cluster(given["DBClusterIdentifier"])
+async def _set_stopped(control: ControlClient, given: Fields, *, stopped: bool) -> Fields:
+    cluster = (await read_inventory(control)).cluster(given["DBClusterIdentifier"])
     if cluster.stopped == stopped:
         raise ApiError(_STATE, f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
     try:
-        await plane.ask(
+        await control.ask(
             pb.ChangeClusterRequest(name=cluster.name, stopped=stopped), pb.ChangeReply, _STOP_S_MAX
         )
     except InvalidRequest as error:
         raise ApiError(_STATE, str(error)) from error
     if cluster.instance and not stopped:
-        await _wait_until(lambda: _writer_serves(plane, cluster.name))
-    return await cluster_answer(plane, cluster.name)
+        await _wait_until(lambda: _writer_serves(control, cluster.name))
+    return await cluster_answer(control, cluster.name)
 
 
-async def _writer_serves(plane: ControlClient, name: str) -> bool:
-    return any(each.writes and each.serves for each in (await read_inventory(plane)).cluster(name).instance)
+async def _writer_serves(control: ControlClient, name: str) -> bool:
+    return any(each.writes and each.serves for each in (await read_inventory(control)).cluster(name).instance)
 
 
 def check_runs(cluster: pb.Cluster) -> None:
@@ -76,11 +76,11 @@ def check_runs(cluster: pb.Cluster) -> None:
         raise ApiError(_STATE, f"{cluster.name} has no instance; add one with CreateDBInstance")
 
 
-async def wait_for_writer(plane: ControlClient, cluster: str, term: int) -> None:
+async def wait_for_writer(control: ControlClient, cluster: str, term: int) -> None:
     """Wait until the writer of this term, or of a later one, serves clients."""
 
     async def has_served() -> bool:
-        reply = await plane.ask(control_pb2.GetWritersRequest(cluster=cluster), control_pb2.GetWritersReply)
+        reply = await control.ask(control_pb2.GetWritersRequest(cluster=cluster), control_pb2.GetWritersReply)
         return any(each.term >= term and each.served_at_s for each in reply.writer)
 
     await _wait_until(has_served)
@@ -94,4 +94,4 @@ async def _wait_until(is_done: Callable[[], Awaitable[bool]]) -> None:
     with suppress(TimeoutError, VolumeError):
         async with asyncio.timeout(_SERVES_S_MAX):
             while not await is_done():
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)

@@ -76,8 +76,8 @@ class _Global:
         )
 
 
-async def create_global_cluster(plane: ControlClient, given: Fields) -> Fields:
-    found, name = await _look(plane), new_name(given["GlobalClusterIdentifier"])
+async def create_global_cluster(control: ControlClient, given: Fields) -> Fields:
+    found, name = await _read_global_cluster(control), new_name(given["GlobalClusterIdentifier"])
     if found.record.version and found.name == name:
         raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
     source = given.get("SourceDBClusterIdentifier")
@@ -91,17 +91,19 @@ async def create_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     record = ApiRecord(
         arn(_KIND, name), fields | {"HasSource": True, "TagList": with_tags([], given.get("Tags", []))}
     )
-    return await _save(plane, found, record)
+    return await _save(control, found, record)
 
 
-async def describe_global_clusters(plane: ControlClient, given: Fields) -> Fields:
+async def describe_global_clusters(control: ControlClient, given: Fields) -> Fields:
     """List the global cluster. As in AWS, filters are ignored: Terraform sends one that AWS does not have."""
-    found = await (_named(plane, given) if given.get("GlobalClusterIdentifier") else _look(plane))
+    found = await (
+        _named(control, given) if given.get("GlobalClusterIdentifier") else _read_global_cluster(control)
+    )
     return paged(given, "GlobalClusters", [_fields(found)] if found.exists else [], "GlobalClusterIdentifier")
 
 
-async def modify_global_cluster(plane: ControlClient, given: Fields) -> Fields:
-    found = await _named(plane, given)
+async def modify_global_cluster(control: ControlClient, given: Fields) -> Fields:
+    found = await _named(control, given)
     if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
         raise ApiError(
             "InvalidParameterCombination",
@@ -110,23 +112,23 @@ async def modify_global_cluster(plane: ControlClient, given: Fields) -> Fields:
     record = found.record.with_fields({key: given[key] for key in ("DeletionProtection",) if key in given})
     if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
         record = ApiRecord(arn(_KIND, name), record.fields)
-    return await _save(plane, found, record)
+    return await _save(control, found, record)
 
 
-async def delete_global_cluster(plane: ControlClient, given: Fields) -> Fields:
-    found = await _named(plane, given)
+async def delete_global_cluster(control: ControlClient, given: Fields) -> Fields:
+    found = await _named(control, given)
     if found.record.fields.get("DeletionProtection"):
         raise ApiError(
             "InvalidParameterCombination", f"{found.name} is protected: disable deletion protection first"
         )
     if found.members:
         raise ApiError(_STATE, f"{found.name} is not empty: RemoveFromGlobalCluster removes each member")
-    await put_records(plane, found.record.removed())
+    await put_records(control, found.record.removed())
     return {"GlobalCluster": _fields(found) | {"Status": "deleting"}}
 
 
-async def remove_from_global_cluster(plane: ControlClient, given: Fields) -> Fields:
-    found = await _named(plane, given)
+async def remove_from_global_cluster(control: ControlClient, given: Fields) -> Fields:
+    found = await _named(control, given)
     member = found.member(given["DbClusterIdentifier"])
     if member.role == "primary" and found.regions.members:
         raise ApiError(_STATE, f"{member.name} is the primary: remove the secondaries first, or switch over")
@@ -135,50 +137,50 @@ async def remove_from_global_cluster(plane: ControlClient, given: Fields) -> Fie
         if (
             not found.record.version
         ):  # without a record, the global cluster would vanish with its last secondary
-            await _save(plane, found, found.record)
-        await detach_secondary(plane, found.regions, member)
-        found = await _look(plane)
-    return await _save(plane, found, found.record.with_fields({"HasSource": stays}))
+            await _save(control, found, found.record)
+        await detach_secondary(control, found.regions, member)
+        found = await _read_global_cluster(control)
+    return await _save(control, found, found.record.with_fields({"HasSource": stays}))
 
 
-async def switchover_global_cluster(plane: ControlClient, given: Fields) -> Fields:
-    return await failover_global_cluster(plane, given)
+async def switchover_global_cluster(control: ControlClient, given: Fields) -> Fields:
+    return await failover_global_cluster(control, given)
 
 
-async def failover_global_cluster(plane: ControlClient, given: Fields) -> Fields:
+async def failover_global_cluster(control: ControlClient, given: Fields) -> Fields:
     """Make the target the primary. If it already is, nothing changes, so a client may retry."""
     if given.get("AllowDataLoss") and given.get("Switchover"):
         raise ApiError("InvalidParameterCombination", "give either AllowDataLoss or Switchover")
-    found = await _named(plane, given)
+    found = await _named(control, given)
     target = found.member(given["TargetDbClusterIdentifier"])
     try:
         if target.role != "primary" and given.get("AllowDataLoss"):
-            await fail_over(plane, found.regions, target)
+            await fail_over(control, found.regions, target)
         elif target.role != "primary":
-            await switch_over(plane, target)
+            await switch_over(control, target)
     except (InvalidRequest, VolumeBusy) as error:
         raise ApiError(_STATE, str(error)) from error
-    return {"GlobalCluster": _fields(await _look(plane))}
+    return {"GlobalCluster": _fields(await _read_global_cluster(control))}
 
 
-async def _look(plane: ControlClient) -> _Global:
+async def _read_global_cluster(control: ControlClient) -> _Global:
     """Read the global cluster. If only the command line has set up its regions, it is named `main`."""
-    inventory = await read_inventory(plane)
+    inventory = await read_inventory(control)
     unnamed = ApiRecord(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
     return _Global(
-        inventory, next(iter(inventory.records_of(_KIND).values()), unnamed), await regions_of(plane)
+        inventory, next(iter(inventory.records_of(_KIND).values()), unnamed), await regions_of(control)
     )
 
 
-async def _named(plane: ControlClient, given: Fields) -> _Global:
-    found, name = await _look(plane), name_in(given["GlobalClusterIdentifier"])
+async def _named(control: ControlClient, given: Fields) -> _Global:
+    found, name = await _read_global_cluster(control), name_in(given["GlobalClusterIdentifier"])
     if not found.exists or found.name != name:
         here = f" This region calls its global cluster {found.name}." if found.exists else ""
         raise ApiError("GlobalClusterNotFoundFault", f"Global cluster {name} not found.{here}")
     return found
 
 
-async def _save(plane: ControlClient, old: _Global, record: ApiRecord) -> Fields:
+async def _save(control: ControlClient, old: _Global, record: ApiRecord) -> Fields:
     """Store the record atomically with that of `main`, so that two requests cannot create two global
     clusters.
     """
@@ -186,7 +188,7 @@ async def _save(plane: ControlClient, old: _Global, record: ApiRecord) -> Fields
     source = old.inventory.record("cluster", MAIN_VOLUME)
     source = source.with_fields({"GlobalClusterIdentifier": new.name if new.members else None})
     renamed = [old.record.removed()] if old.record.version and old.record.key != record.key else []
-    await put_records(plane, record.saved(), source.saved(), *renamed)
+    await put_records(control, record.saved(), source.saved(), *renamed)
     return {"GlobalCluster": _fields(new)}
 
 

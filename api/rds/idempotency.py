@@ -26,19 +26,19 @@ _SHAPES: Final = {
 """For each resource type: its shape, and the suffix of the parameter that names it."""
 
 
-async def created_earlier(plane: ControlClient, call: str, operations: Mapping[str, Operation]) -> Fields:
+async def created_earlier(control: ControlClient, call: str, operations: Mapping[str, Operation]) -> Fields:
     """Return the descriptions of what an earlier attempt of this call created, if anything."""
     answer: Fields = {}
-    for key, record in (await get_records(plane, "arn:aws:rds:")).items():
+    for key, record in (await get_records(control, "arn:aws:rds:")).items():
         if record.fields.get(CREATED_BY) != call:
             continue
         if (found := kind_and_name(key))[0] == "branch":
-            answer["Branch"] = (await operations["DescribeBranches"](plane, {"BranchName": key}))["Branches"][
-                0
-            ]
+            answer["Branch"] = (await operations["DescribeBranches"](control, {"BranchName": key}))[
+                "Branches"
+            ][0]
         elif found[0] in _SHAPES:
             shape, ending = _SHAPES[found[0]]
-            for each in (await operations[f"Describe{shape}s"](plane, {shape + ending: found[1]}))[
+            for each in (await operations[f"Describe{shape}s"](control, {shape + ending: found[1]}))[
                 f"{shape}s"
             ]:
                 answer |= each if shape == "DBClusterEndpoint" else {shape: each}

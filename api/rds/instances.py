@@ -38,9 +38,9 @@ _OF_THE_CLUSTER: Final = (
 )
 
 
-async def create_db_instance(plane: ControlClient, given: Fields) -> Fields:
+async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
     """Create an instance. The first instance of a cluster becomes its writer."""
-    inventory, name = await read_inventory(plane), new_name(given["DBInstanceIdentifier"])
+    inventory, name = await read_inventory(control), new_name(given["DBInstanceIdentifier"])
     if not given.get("DBClusterIdentifier"):
         raise invalid(
             "every instance belongs to a cluster: call CreateDBCluster, then give DBClusterIdentifier"
@@ -67,8 +67,8 @@ async def create_db_instance(plane: ControlClient, given: Fields) -> Fields:
         tier=given.get("PromotionTier"),
         record=[record.saved()],
     )
-    await plane.ask(request, pb.ChangeReply)
-    return await instance_answer(plane, name)
+    await control.ask(request, pb.ChangeReply)
+    return await instance_answer(control, name)
 
 
 def _zone(name: str) -> str:
@@ -95,15 +95,15 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields, engine: str
     return record.with_fields(fields)
 
 
-async def describe_db_instances(plane: ControlClient, given: Fields) -> Fields:
-    inventory, name = await read_inventory(plane), given.get("DBInstanceIdentifier")
+async def describe_db_instances(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), given.get("DBInstanceIdentifier")
     instances = [inventory.instance(name)] if name else inventory.instances.values()
     found = filtered(given, (instance_fields(inventory, *each) for each in instances), _FILTERS)
     return paged(given, "DBInstances", found, "DBInstanceIdentifier")
 
 
-async def modify_db_instance(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
         raise ApiError(
@@ -113,30 +113,30 @@ async def modify_db_instance(plane: ControlClient, given: Fields) -> Fields:
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
     )
-    await plane.ask(request, pb.ChangeReply)
-    return await instance_answer(plane, instance.name)
+    await control.ask(request, pb.ChangeReply)
+    return await instance_answer(control, instance.name)
 
 
-async def reboot_db_instance(plane: ControlClient, given: Fields) -> Fields:
-    cluster, instance = (await read_inventory(plane)).instance(given["DBInstanceIdentifier"])
+async def reboot_db_instance(control: ControlClient, given: Fields) -> Fields:
+    cluster, instance = (await read_inventory(control)).instance(given["DBInstanceIdentifier"])
     if given.get("ForceFailover"):
         raise ApiError(
             "InvalidParameterCombination", "ForceFailover is not for Aurora: use FailoverDBCluster"
         )
     if cluster.stopped:
         raise ApiError("InvalidDBInstanceState", f"{cluster.name} is stopped: use StartDBCluster")
-    await plane.ask(pb.ChangeInstanceRequest(name=instance.name, restart=True), pb.ChangeReply)
-    return await instance_answer(plane, instance.name)
+    await control.ask(pb.ChangeInstanceRequest(name=instance.name, restart=True), pb.ChangeReply)
+    return await instance_answer(control, instance.name)
 
 
-async def delete_db_instance(plane: ControlClient, given: Fields) -> Fields:
+async def delete_db_instance(control: ControlClient, given: Fields) -> Fields:
     """Delete an instance.
 
     If it is the writer, another instance takes over first. The cluster keeps the data.
     """
-    inventory = await read_inventory(plane)
+    inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("FinalDBSnapshotIdentifier"):
         raise ApiError("InvalidParameterCombination", "a final snapshot belongs to DeleteDBCluster")
-    await plane.ask(pb.DropInstanceRequest(name=instance.name), pb.ChangeReply)
+    await control.ask(pb.DropInstanceRequest(name=instance.name), pb.ChangeReply)
     return {"DBInstance": instance_fields(inventory, cluster, instance) | {"DBInstanceStatus": "deleting"}}

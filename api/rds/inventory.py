@@ -66,10 +66,10 @@ class Inventory:
             )
 
 
-async def read_inventory(plane: ControlClient) -> Inventory:
-    found = (await plane.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster
+async def read_inventory(control: ControlClient) -> Inventory:
+    found = (await control.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster
     return Inventory(
         {each.name: each for each in found if not each.is_snapshot},
         {each.name: each for each in found if each.is_snapshot},
-        await get_records(plane, "arn:aws:rds:"),
+        await get_records(control, "arn:aws:rds:"),
     )

@@ -18,10 +18,10 @@ from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable
 _LINES: Final = 10_000
 
 
-async def describe_db_log_files(plane: ControlClient, given: Fields) -> Fields:
+async def describe_db_log_files(control: ControlClient, given: Fields) -> Fields:
     found = [
         {"LogFileName": each.name, "Size": each.size_bytes, "LastWritten": round(1000 * each.written_s)}
-        for each in (await _ask(plane, given, pb.ListLogsRequest(), pb.ListLogsReply)).file
+        for each in (await _ask(control, given, pb.ListLogsRequest(), pb.ListLogsReply)).file
         if given.get("FilenameContains", "") in each.name
         and 1000 * each.written_s >= given.get("FileLastWritten", 0)
         and each.size_bytes > given.get("FileSize", -1)
@@ -29,7 +29,7 @@ async def describe_db_log_files(plane: ControlClient, given: Fields) -> Fields:
     return paged(given, "DescribeDBLogFiles", found, "LogFileName")
 
 
-async def download_db_log_file_portion(plane: ControlClient, given: Fields) -> Fields:
+async def download_db_log_file_portion(control: ControlClient, given: Fields) -> Fields:
     marker, lines = given.get("Marker", ""), given.get("NumberOfLines") or _LINES
     if not re.fullmatch(r"[0-9]{0,18}", marker):
         raise invalid("Marker must be 0, or the Marker of the previous answer")
@@ -39,7 +39,7 @@ async def download_db_log_file_portion(plane: ControlClient, given: Fields) -> F
         name=given["LogFileName"], offset=int(marker) if marker else None, lines=lines
     )
     try:
-        reply = await _ask(plane, given, request, pb.ReadLogReply)
+        reply = await _ask(control, given, request, pb.ReadLogReply)
     except InvalidRequest as error:
         raise ApiError("DBLogFileNotFoundFault", f"{error}; DescribeDBLogFiles lists them") from error
     return {
@@ -49,10 +49,10 @@ async def download_db_log_file_portion(plane: ControlClient, given: Fields) -> F
     }
 
 
-async def _ask(plane: ControlClient, given: Fields, request: Message, reply: type[Reply]) -> Reply:
-    _, instance = (await read_inventory(plane)).instance(given["DBInstanceIdentifier"])
+async def _ask(control: ControlClient, given: Fields, request: Message, reply: type[Reply]) -> Reply:
+    _, instance = (await read_inventory(control)).instance(given["DBInstanceIdentifier"])
     try:
-        return await INSTANCE.ask(plane.transport, instance.address, request, reply)
+        return await INSTANCE.ask(control.transport, instance.address, request, reply)
     except (PeerUnavailable, DeadlineExceeded) as error:
         raise ApiError(
             "DBInstanceNotReady", f"{instance.name} is not responding, so its logs are unavailable"

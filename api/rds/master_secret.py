@@ -28,9 +28,9 @@ class PasswordChange(NamedTuple):
     """The cluster's record, and the secret's if that changes."""
 
 
-async def secret_of(plane: ControlClient, cluster: ApiRecord) -> ApiRecord | None:
+async def secret_of(control: ControlClient, cluster: ApiRecord) -> ApiRecord | None:
     managed = cluster.fields.get(_FIELD)
-    return await find_secret(plane, managed["SecretArn"]) if managed else None
+    return await find_secret(control, managed["SecretArn"]) if managed else None
 
 
 def password_change(cluster: ApiRecord, secret: ApiRecord | None, user: str, given: Fields) -> PasswordChange:

@@ -51,32 +51,32 @@ class _Groups:
             )
         return group
 
-    async def create(self, plane: ControlClient, given: Fields, parameters: Fields | None = None) -> Fields:
+    async def create(self, control: ControlClient, given: Fields, parameters: Fields | None = None) -> Fields:
         name, family = given[f"{self.shape}Name"].lower(), given["DBParameterGroupFamily"]
         if not re.fullmatch(r"(?!default\.)[a-z][a-z0-9.-]{0,254}", name):
             raise invalid(
                 "a group's name begins with a letter, and has up to 255 letters, digits, dots and hyphens"
             )
         engine_named(family)
-        record = (await read_inventory(plane)).record(self.kind, name)
+        record = (await read_inventory(control)).record(self.kind, name)
         if record.version:
             raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group named {name} already exists")
         own = {"TagList": with_tags([], given.get("Tags", [])), "Parameters": parameters or {}}
         record = record.with_fields(self._fields(name, family, given["Description"]) | own)
-        await put_records(plane, record.saved())
+        await put_records(control, record.saved())
         return {self.shape: record.fields}
 
-    async def copy(self, plane: ControlClient, given: Fields) -> Fields:
-        source = self.find(await read_inventory(plane), given[f"Source{self.shape}Identifier"]).fields
+    async def copy(self, control: ControlClient, given: Fields) -> Fields:
+        source = self.find(await read_inventory(control), given[f"Source{self.shape}Identifier"]).fields
         wanted = {
             f"{self.shape}Name": given[f"Target{self.shape}Identifier"],
             "Description": given[f"Target{self.shape}Description"],
             "DBParameterGroupFamily": source["DBParameterGroupFamily"],
         }
-        return await self.create(plane, given | wanted, source.get("Parameters"))
+        return await self.create(control, given | wanted, source.get("Parameters"))
 
-    async def describe(self, plane: ControlClient, given: Fields) -> Fields:
-        inventory, name = await read_inventory(plane), given.get(f"{self.shape}Name")
+    async def describe(self, control: ControlClient, given: Fields) -> Fields:
+        inventory, name = await read_inventory(control), given.get(f"{self.shape}Name")
         names = [name] if name else [*map(default_group, ENGINES), *inventory.records_of(self.kind)]
         return paged(
             given,
@@ -85,49 +85,49 @@ class _Groups:
             f"{self.shape}Name",
         )
 
-    async def parameters(self, plane: ControlClient, given: Fields) -> Fields:
+    async def parameters(self, control: ControlClient, given: Fields) -> Fields:
         """List only the parameters that a user has set. The engine shows the others in SQL."""
-        group = self.find(await read_inventory(plane), given[f"{self.shape}Name"])
+        group = self.find(await read_inventory(control), given[f"{self.shape}Name"])
         found = group.fields.get("Parameters", {}).values() if given.get("Source", "user") == "user" else ()
         return paged(given, "Parameters", found, "ParameterName")
 
-    async def modify(self, plane: ControlClient, given: Fields) -> Fields:
+    async def modify(self, control: ControlClient, given: Fields) -> Fields:
         changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
-        inventory = await read_inventory(plane)
+        inventory = await read_inventory(control)
         group = self._own(inventory, given)
         group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
         if self is CLUSTER_GROUPS:
             engine = engine_named(group.fields["DBParameterGroupFamily"])
-            await check_parameters(plane, engine, settings_in(group.fields))
-        return await self._save(plane, await read_inventory(plane), group)
+            await check_parameters(control, engine, settings_in(group.fields))
+        return await self._save(control, await read_inventory(control), group)
 
-    async def reset(self, plane: ControlClient, given: Fields) -> Fields:
+    async def reset(self, control: ControlClient, given: Fields) -> Fields:
         names = {each.get("ParameterName", "").lower() for each in given.get("Parameters", [])}
         if bool(names) == bool(given.get("ResetAllParameters")):
             raise ApiError("InvalidParameterCombination", "give either Parameters or ResetAllParameters")
-        inventory = await read_inventory(plane)
+        inventory = await read_inventory(control)
         group = self._own(inventory, given)
         left = {
             name: each for name, each in group.fields["Parameters"].items() if names and name not in names
         }
-        return await self._save(plane, inventory, group.with_fields({"Parameters": left}))
+        return await self._save(control, inventory, group.with_fields({"Parameters": left}))
 
-    async def delete(self, plane: ControlClient, given: Fields) -> Fields:
-        inventory = await read_inventory(plane)
+    async def delete(self, control: ControlClient, given: Fields) -> Fields:
+        inventory = await read_inventory(control)
         group = self._own(inventory, given)
         if users := self._users(inventory, group):
             raise ApiError("InvalidDBParameterGroupState", f"the group is still used by {', '.join(users)}")
-        await put_records(plane, group.removed())
+        await put_records(control, group.removed())
         return {}
 
-    async def _save(self, plane: ControlClient, inventory: Inventory, group: ApiRecord) -> Fields:
+    async def _save(self, control: ControlClient, inventory: Inventory, group: ApiRecord) -> Fields:
         """Apply the group, then store its record. If the request is interrupted, the group looks unchanged
         and clients retry.
         """
         settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
         for cluster in self._users(inventory, group) if self is CLUSTER_GROUPS else ():
-            await plane.ask(pb.ChangeClusterRequest(name=cluster, settings=settings), pb.ChangeReply)
-        await put_records(plane, group.saved())
+            await control.ask(pb.ChangeClusterRequest(name=cluster, settings=settings), pb.ChangeReply)
+        await put_records(control, group.saved())
         return group.fields
 
     def _own(self, inventory: Inventory, given: Fields) -> ApiRecord:

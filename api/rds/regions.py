@@ -15,57 +15,59 @@ _BEGUN_S_MAX: Final = 15.0
 """Together, these timeouts stay below the 60 s after which AWS's clients retry."""
 
 _REACH_S: Final = 3.0
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 
 
-async def regions_of(plane: ControlClient) -> pb.GlobalStatus:
+async def regions_of(control: ControlClient) -> pb.GlobalStatus:
     """Return the global status, which is empty if there are no other regions."""
-    return (await plane.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status.regions
+    return (await control.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status.regions
 
 
-async def switch_over(plane: ControlClient, target: pb.RegionStatus) -> None:
-    region_state = await plane.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
-    await _wait_until_begun(plane, region_state)
+async def switch_over(control: ControlClient, target: pb.RegionStatus) -> None:
+    region_state = await control.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
+    await _wait_until_begun(control, region_state)
 
 
-async def fail_over(plane: ControlClient, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
+async def fail_over(control: ControlClient, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
     """Promote the target, even if the primary is reachable."""
-    there = await _plane_of(plane, regions, target)
+    there = await _control_client_of(control, regions, target)
     if there is None:
         raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
-    await _note_if_other_region(plane, there, f"Regions/Promote region={target.name}")
-    await _wait_until_begun(plane, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX))
+    await _note_if_other_region(control, there, f"Regions/Promote region={target.name}")
+    await _wait_until_begun(
+        control, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX)
+    )
 
 
 async def detach_secondary(
-    plane: ControlClient, regions: pb.GlobalStatus, secondary: pb.RegionStatus
+    control: ControlClient, regions: pb.GlobalStatus, secondary: pb.RegionStatus
 ) -> None:
     """Detach a secondary region as a standalone cluster.
 
     If it is unreachable, only the primary forgets it.
     """
-    there = await _plane_of(plane, regions, secondary)
-    await _note_if_other_region(plane, there or plane, f"Regions/Leave region={secondary.name}")
-    await (there or plane).ask(pb.LeaveRequest(region=secondary.name), pb.Standing, _CHANGE_S_MAX)
+    there = await _control_client_of(control, regions, secondary)
+    await _note_if_other_region(control, there or control, f"Regions/Leave region={secondary.name}")
+    await (there or control).ask(pb.LeaveRequest(region=secondary.name), pb.Standing, _CHANGE_S_MAX)
 
 
-async def _note_if_other_region(plane: ControlClient, there: ControlClient, what: str) -> None:
+async def _note_if_other_region(control: ControlClient, there: ControlClient, what: str) -> None:
     """Audit a call to another region locally, because that region's audit log cannot name the user."""
-    if there is not plane:
-        await plane.note(what)
+    if there is not control:
+        await control.note(what)
 
 
-async def _plane_of(
-    plane: ControlClient, regions: pb.GlobalStatus, region: pb.RegionStatus
+async def _control_client_of(
+    control: ControlClient, regions: pb.GlobalStatus, region: pb.RegionStatus
 ) -> ControlClient | None:
     """Return a client for a region's control plane, or None if it is unreachable or another deployment has
     its address.
     """
     if region.name == regions.own:
-        return plane
+        return control
     # The other region does not know this region's access tokens.
     there = replace(
-        plane, transport=plane.region_transport or plane.transport, address=region.control, caller=None
+        control, transport=control.region_transport or control.transport, address=region.control, caller=None
     )
     try:
         found = (
@@ -77,10 +79,10 @@ async def _plane_of(
     return there if found.own == region.name and shared_primary_terms else None
 
 
-async def _wait_until_begun(plane: ControlClient, region_state: pb.Standing) -> None:
+async def _wait_until_begun(control: ControlClient, region_state: pb.Standing) -> None:
     """Wait until this region learns that the new primary serves clients. Time out silently."""
     id = region_state.charter.reigns[-1].id
     with suppress(TimeoutError):
         async with asyncio.timeout(_BEGUN_S_MAX):
-            while not any(each.id == id and each.begun for each in (await regions_of(plane)).reigns):
-                await asyncio.sleep(_LOOK_S)
+            while not any(each.id == id and each.begun for each in (await regions_of(control)).reigns):
+                await asyncio.sleep(_POLL_S)

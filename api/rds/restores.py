@@ -13,29 +13,29 @@ from proto import clusters_pb2 as pb
 from volume.errors import LsnCollected
 
 
-async def restore_db_cluster_from_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     snapshot = inventory.snapshot(given["SnapshotIdentifier"])
     if not snapshot.ready:
         raise ApiError(
             "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being created; try again"
         )
     request = new_cluster(inventory, given, snapshot)
-    await plane.ask(request, pb.MakeClusterReply)
-    return await cluster_answer(plane, request.name)
+    await control.ask(request, pb.MakeClusterReply)
+    return await cluster_answer(control, request.name)
 
 
-async def restore_db_cluster_to_point_in_time(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     source, time_s = _source(inventory, given), _time_s(given)
     request = new_cluster(inventory, given, source)
     if time_s is not None:
         request.at.time_us = microseconds(time_s)
     try:
-        await plane.ask(request, pb.MakeClusterReply)
+        await control.ask(request, pb.MakeClusterReply)
     except LsnCollected as error:
         raise too_early("InvalidRestoreFault", source) from error
-    return await cluster_answer(plane, request.name)
+    return await cluster_answer(control, request.name)
 
 
 def _source(inventory: Inventory, given: Fields) -> pb.Cluster:

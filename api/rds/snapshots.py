@@ -33,31 +33,31 @@ _FILTERS: Final = {
 }
 
 
-async def create_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def create_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     name = new_name(given["DBClusterSnapshotIdentifier"])
     inventory.check_free(name, _EXISTS)
-    await _make(plane, name, cluster, _remembered(inventory, cluster, with_tags([], given.get("Tags", []))))
-    return await _answer(plane, name)
+    await _make(control, name, cluster, _remembered(inventory, cluster, with_tags([], given.get("Tags", []))))
+    return await _answer(control, name)
 
 
 async def make_final_snapshot(
-    plane: ControlClient, inventory: Inventory, cluster: pb.Cluster, identifier: str
+    control: ControlClient, inventory: Inventory, cluster: pb.Cluster, identifier: str
 ) -> None:
     """Create the final snapshot. One left by an interrupted deletion is recreated, because the cluster may
     have changed since.
     """
     name = new_name(identifier)
     if inventory.record(_KIND, name).fields.get("FinalOf") == cluster.number:
-        await _delete(plane, name)
+        await _delete(control, name)
     else:
         inventory.check_free(name, _EXISTS)
-    await _make(plane, name, cluster, _remembered(inventory, cluster, []) | {"FinalOf": cluster.number})
+    await _make(control, name, cluster, _remembered(inventory, cluster, []) | {"FinalOf": cluster.number})
 
 
-async def copy_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     source = inventory.snapshot(given["SourceDBClusterSnapshotIdentifier"])
     name = new_name(given["TargetDBClusterSnapshotIdentifier"])
     inventory.check_free(name, _EXISTS)
@@ -68,12 +68,12 @@ async def copy_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Field
     }
     if "KmsKeyId" in given:
         fields["KmsKeyId"] = given["KmsKeyId"]
-    await _make(plane, name, source, fields)
-    return await _answer(plane, name)
+    await _make(control, name, source, fields)
+    return await _answer(control, name)
 
 
-async def describe_db_cluster_snapshots(plane: ControlClient, given: Fields) -> Fields:
-    inventory, name = await read_inventory(plane), given.get("DBClusterSnapshotIdentifier")
+async def describe_db_cluster_snapshots(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), given.get("DBClusterSnapshotIdentifier")
     if given.get("SnapshotType", "manual") not in _TYPES:
         raise invalid(f"SnapshotType must be one of: {', '.join(_TYPES)}")
     found = [
@@ -86,27 +86,27 @@ async def describe_db_cluster_snapshots(plane: ControlClient, given: Fields) -> 
     return paged(given, "DBClusterSnapshots", filtered(given, found, _FILTERS), "DBClusterSnapshotIdentifier")
 
 
-async def delete_db_cluster_snapshot(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def delete_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     snapshot = inventory.snapshot(given["DBClusterSnapshotIdentifier"])
-    await _delete(plane, snapshot.name)
+    await _delete(control, snapshot.name)
     return {"DBClusterSnapshot": _fields(inventory, snapshot) | {"Status": "deleted"}}
 
 
-async def describe_db_cluster_snapshot_attributes(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def describe_db_cluster_snapshot_attributes(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     return _attributes(inventory.record(_KIND, inventory.snapshot(given["DBClusterSnapshotIdentifier"]).name))
 
 
-async def modify_db_cluster_snapshot_attribute(plane: ControlClient, given: Fields) -> Fields:
+async def modify_db_cluster_snapshot_attribute(control: ControlClient, given: Fields) -> Fields:
     """Only store the list of accounts, because there are no other accounts."""
-    inventory = await read_inventory(plane)
+    inventory = await read_inventory(control)
     record = inventory.record(_KIND, inventory.snapshot(given["DBClusterSnapshotIdentifier"]).name)
     if given["AttributeName"] != "restore":
         raise invalid("the only attribute of a snapshot is 'restore'")
     accounts = {*record.fields.get("SharedWith", []), *given.get("ValuesToAdd", [])}
     record = record.with_fields({"SharedWith": sorted(accounts - set(given.get("ValuesToRemove", [])))})
-    await put_records(plane, record.saved())
+    await put_records(control, record.saved())
     return _attributes(record)
 
 
@@ -118,22 +118,22 @@ def _remembered(inventory: Inventory, cluster: pb.Cluster, tags: list[Fields]) -
     }
 
 
-async def _make(plane: ControlClient, name: str, source: pb.Cluster, fields: Fields) -> None:
+async def _make(control: ControlClient, name: str, source: pb.Cluster, fields: Fields) -> None:
     if not source.ready:
         code = "InvalidDBClusterSnapshotStateFault" if source.is_snapshot else "InvalidDBClusterStateFault"
         raise ApiError(code, f"{source.name} is still being created; try again")
     record = ApiRecord(arn(_KIND, name), fields, cluster=name).saved()
-    await plane.ask(
+    await control.ask(
         pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]), pb.MakeClusterReply
     )
 
 
-async def _delete(plane: ControlClient, name: str) -> None:
-    await plane.ask(control_pb2.DeleteClusterRequest(name=name), control_pb2.DeleteClusterReply)
+async def _delete(control: ControlClient, name: str) -> None:
+    await control.ask(control_pb2.DeleteClusterRequest(name=name), control_pb2.DeleteClusterReply)
 
 
-async def _answer(plane: ControlClient, name: str) -> Fields:
-    inventory = await read_inventory(plane)
+async def _answer(control: ControlClient, name: str) -> Fields:
+    inventory = await read_inventory(control)
     return {"DBClusterSnapshot": _fields(inventory, inventory.snapshot(name))}
 
 

@@ -36,27 +36,27 @@ def _fields(name: str, record: ApiRecord) -> Fields:
     } | record.fields
 
 
-async def create_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
+async def create_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
     name = given["DBSubnetGroupName"].lower()
     if not re.fullmatch(r"[a-z0-9_. -]{1,255}", name):
         raise invalid(
             "DBSubnetGroupName has up to 255 letters, digits, spaces, dots, hyphens and underscores"
         )
-    record = (await read_inventory(plane)).record(_KIND, name)
+    record = (await read_inventory(control)).record(_KIND, name)
     if record.version or name == _DEFAULT:
         raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group named {name} already exists")
     return await _save(
-        plane, name, record.with_fields({"TagList": with_tags([], given.get("Tags", []))}), given
+        control, name, record.with_fields({"TagList": with_tags([], given.get("Tags", []))}), given
     )
 
 
-async def modify_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def modify_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     name = _own(inventory, given)
-    return await _save(plane, name, inventory.record(_KIND, name), given)
+    return await _save(control, name, inventory.record(_KIND, name), given)
 
 
-async def _save(plane: ControlClient, name: str, record: ApiRecord, given: Fields) -> Fields:
+async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fields) -> Fields:
     subnets = [
         {
             "SubnetIdentifier": id,
@@ -67,25 +67,25 @@ async def _save(plane: ControlClient, name: str, record: ApiRecord, given: Field
     ]
     described = {name: given[name] for name in given.keys() & {"DBSubnetGroupDescription"}}
     record = record.with_fields({"Subnets": subnets} | described)
-    await put_records(plane, record.saved())
+    await put_records(control, record.saved())
     return {"DBSubnetGroup": _fields(name, record)}
 
 
-async def describe_db_subnet_groups(plane: ControlClient, given: Fields) -> Fields:
-    inventory, name = await read_inventory(plane), given.get("DBSubnetGroupName")
+async def describe_db_subnet_groups(control: ControlClient, given: Fields) -> Fields:
+    inventory, name = await read_inventory(control), given.get("DBSubnetGroupName")
     names = [name] if name else [_DEFAULT, *inventory.records_of(_KIND)]
     return paged(
         given, "DBSubnetGroups", (subnet_group(inventory, each) for each in names), "DBSubnetGroupName"
     )
 
 
-async def delete_db_subnet_group(plane: ControlClient, given: Fields) -> Fields:
-    inventory = await read_inventory(plane)
+async def delete_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
+    inventory = await read_inventory(control)
     name = _own(inventory, given)
     for cluster, record in inventory.records_of("cluster").items():
         if record.fields.get("DBSubnetGroup") == name:
             raise ApiError("InvalidDBSubnetGroupStateFault", f"the cluster {cluster} still uses {name}")
-    await put_records(plane, inventory.record(_KIND, name).removed())
+    await put_records(control, inventory.record(_KIND, name).removed())
     return {}
 
 

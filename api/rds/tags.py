@@ -32,38 +32,38 @@ def with_tags(before: list[Fields], added: list[Fields]) -> list[Fields]:
     return [{"Key": key, "Value": value} for key, value in tags.items()]
 
 
-async def list_tags_for_resource(plane: ControlClient, given: Fields) -> Fields:
-    return {"TagList": (await _record(plane, given)).fields.get("TagList", [])}
+async def list_tags_for_resource(control: ControlClient, given: Fields) -> Fields:
+    return {"TagList": (await _record(control, given)).fields.get("TagList", [])}
 
 
-async def add_tags_to_resource(plane: ControlClient, given: Fields) -> Fields:
-    record = await _record(plane, given)
-    await _save(plane, record, with_tags(record.fields.get("TagList", []), given["Tags"]))
+async def add_tags_to_resource(control: ControlClient, given: Fields) -> Fields:
+    record = await _record(control, given)
+    await _save(control, record, with_tags(record.fields.get("TagList", []), given["Tags"]))
     return {}
 
 
-async def remove_tags_from_resource(plane: ControlClient, given: Fields) -> Fields:
-    record = await _record(plane, given)
+async def remove_tags_from_resource(control: ControlClient, given: Fields) -> Fields:
+    record = await _record(control, given)
     await _save(
-        plane,
+        control,
         record,
         [each for each in record.fields.get("TagList", []) if each["Key"] not in given["TagKeys"]],
     )
     return {}
 
 
-async def _save(plane: ControlClient, record: ApiRecord, tags: list[Fields]) -> None:
+async def _save(control: ControlClient, record: ApiRecord, tags: list[Fields]) -> None:
     if not record.version and not record.cluster:
         raise invalid("a default group cannot have tags")
-    await put_records(plane, record.with_fields({"TagList": tags}).saved())
+    await put_records(control, record.with_fields({"TagList": tags}).saved())
 
 
-async def _record(plane: ControlClient, given: Fields) -> ApiRecord:
+async def _record(control: ControlClient, given: Fields) -> ApiRecord:
     """Return the resource's record. Resources from the command line have no stored one yet, and default
     groups never do.
     """
     kind, name = kind_and_name(given["ResourceName"])
-    inventory = await read_inventory(plane)
+    inventory = await read_inventory(control)
     record = inventory.record(kind, name)
     finders = {"cluster": inventory.cluster, "cluster-snapshot": inventory.snapshot, "db": inventory.instance}
     if kind in finders:

@@ -23,12 +23,12 @@ from volume.errors import VolumeError
 
 events = get_logger("control")
 
-_PAUSE_S: Final = 1.0
-_SAME_S: Final = 60.0
+_FLUSH_INTERVAL_S: Final = 1.0
+_DEDUP_WINDOW_S: Final = 60.0
 """For this long, repetitions of a refusal are counted in one entry."""
 
 _KINDS_MAX: Final = 100
-"""Beyond this many distinct refusals of one category within _SAME_S, the rest share a single entry."""
+"""Beyond this many distinct refusals of one category within _DEDUP_WINDOW_S, the rest share a single entry."""
 
 
 class AuditedRequest(NamedTuple):
@@ -47,8 +47,8 @@ class AuditLog:
         self._metadata = metadata
         self._clock = clock
         self._number = 0
-        self._waiting: dict[int, AuditEntry] = {}
-        self._has_waiting = Signal()
+        self._pending: dict[int, AuditEntry] = {}
+        self._has_pending = Signal()
         self._recent: dict[AuditEntry, tuple[int, AuditEntry]] = {}
         """The refusals since `_recent_since_s`, keyed by their entry without its time."""
         self._recent_since_s = 0.0
@@ -64,80 +64,80 @@ class AuditLog:
         yield metric
 
     async def begin(self, attempt: AuditedRequest) -> tuple[int, AuditEntry]:
-        number, line = self._new(_line(attempt, AuditCategory.CHANGES, "begun"))
+        number, entry = self._new(_entry_for(attempt, AuditCategory.CHANGES, "begun"))
         await self.store()
-        return number, line
+        return number, entry
 
-    def end(self, number: int, line: AuditEntry, result: str, reason: str = "") -> None:
-        self._put(number, ended := replace(line, result=result, reason=reason))
+    def end(self, number: int, entry: AuditEntry, result: str, reason: str = "") -> None:
+        self._put(number, ended := replace(entry, result=result, reason=reason))
         _log(ended)
 
     def refuse(self, attempt: AuditedRequest, reason: str) -> None:
         room = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.STRANGERS
         self._refusals["person" if attempt.who.right else "stranger"] += 1
-        self._count(_line(attempt, room, "refused", reason))
+        self._count(_entry_for(attempt, room, "refused", reason))
 
     async def repeated_change(self, attempt: AuditedRequest, result: str, reason: str = "") -> None:
         """Log a request that its caller repeats until the change is complete."""
-        if self._count(_line(attempt, AuditCategory.CHANGES, result, reason)) == 1:
+        if self._count(_entry_for(attempt, AuditCategory.CHANGES, result, reason)) == 1:
             await self.store()
 
     def _count(self, kind: AuditEntry) -> int:
-        if self._clock.monotonic() - self._recent_since_s > _SAME_S or not self._recent:
+        if self._clock.monotonic() - self._recent_since_s > _DEDUP_WINDOW_S or not self._recent:
             self._recent, self._recent_since_s = {}, self._clock.monotonic()
         if kind not in self._recent and sum(each.room is kind.room for each in self._recent) >= _KINDS_MAX:
-            kind = _line(
+            kind = _entry_for(
                 AuditedRequest(Principal(""), "", "", "various"), kind.room, kind.result, "too many to list"
             )
         if kind in self._recent:
-            number, line = self._recent[kind]
-            self._recent[kind] = self._put(number, replace(line, count=line.count + 1))
+            number, entry = self._recent[kind]
+            self._recent[kind] = self._put(number, replace(entry, count=entry.count + 1))
         else:
             self._recent[kind] = self._new(kind)
         return self._recent[kind][1].count
 
-    def _new(self, line: AuditEntry) -> tuple[int, AuditEntry]:
+    def _new(self, entry: AuditEntry) -> tuple[int, AuditEntry]:
         """Add an entry. Its number is its time in microseconds, so the next leader needs no counter."""
         now_s = self._clock.now()
         self._number = max(self._number + 1, round(now_s * 1e6))
-        _log(line)
-        return self._put(self._number, replace(line, time_s=now_s))
+        _log(entry)
+        return self._put(self._number, replace(entry, time_s=now_s))
 
-    def _put(self, number: int, line: AuditEntry) -> tuple[int, AuditEntry]:
-        self._waiting[number] = line
-        if len(self._waiting) > sum(LINES_MAX.values()):
-            self._waiting = with_lines({}, self._waiting)
-        self._has_waiting.set()
-        return number, line
+    def _put(self, number: int, entry: AuditEntry) -> tuple[int, AuditEntry]:
+        self._pending[number] = entry
+        if len(self._pending) > sum(LINES_MAX.values()):
+            self._pending = with_lines({}, self._pending)
+        self._has_pending.set()
+        return number, entry
 
     async def lines(self) -> list[AuditEntry]:
         """Return all entries, oldest first."""
-        return list(with_lines((await self._metadata.state()).audit, self._waiting).values())
+        return list(with_lines((await self._metadata.state()).audit, self._pending).values())
 
     async def store(self) -> None:
-        if not (lines := dict(self._waiting)):
+        if not (lines := dict(self._pending)):
             return
 
         def current() -> dict[int, AuditEntry]:
-            return {number: line for number, line in lines.items() if self._waiting.get(number) is line}
+            return {number: entry for number, entry in lines.items() if self._pending.get(number) is entry}
 
         with ErrorLog("audit.not_stored", VolumeError, OSError):
             await self._metadata.change(lambda it: replace(it, audit=with_lines(it.audit, current())))
             for number in current():
-                del self._waiting[number]
+                del self._pending[number]
 
     async def run(self) -> None:
-        while await self._has_waiting.until(lambda: self._waiting):
+        while await self._has_pending.until(lambda: self._pending):
             await self.store()
-            await asyncio.sleep(_PAUSE_S)
+            await asyncio.sleep(_FLUSH_INTERVAL_S)
 
 
-def _line(attempt: AuditedRequest, room: AuditCategory, result: str, reason: str = "") -> AuditEntry:
+def _entry_for(attempt: AuditedRequest, room: AuditCategory, result: str, reason: str = "") -> AuditEntry:
     who, address, via, what = attempt
     name, token, address, via, what = map(printable, (who.name, who.key_id, address, via, what))
     return AuditEntry(0, room, name, token, address, via, what, printable(result), printable(reason))
 
 
-def _log(line: AuditEntry) -> None:
-    about = {name: getattr(line, name) for name in ("who", "token", "address", "via", "what", "reason")}
-    events.info("audit", result=line.result, **about)
+def _log(entry: AuditEntry) -> None:
+    about = {name: getattr(entry, name) for name in ("who", "token", "address", "via", "what", "reason")}
+    events.info("audit", result=entry.result, **about)

@@ -44,7 +44,7 @@ class AuthInterceptor(AdmissionPolicy):
         assert not handlers.stream, "a stream would pass the guard"
         own = RIGHTS.handlers_of(self, AccessHandlers(self._metadata, self._audit, self._clock))
         self._handlers = {**handlers.unary, **own.unary}
-        return Handlers({method: partial(self._answer, method) for method in self._handlers})
+        return Handlers({method: partial(self._handle, method) for method in self._handlers})
 
     def knows(self, who: Caller) -> bool:
         state, now_s = self._metadata.known, self._clock.now()
@@ -61,17 +61,17 @@ class AuthInterceptor(AdmissionPolicy):
     async def act_for(self, request: pb.ActForRequest) -> pb.ActForReply:
         if request.method not in self._handlers:
             raise InvalidRequest(f"unknown method {request.method!r}")
-        attempt = await self._attempt_of(request.behalf)
-        return pb.ActForReply(reply=await self._carry_out(attempt, request.method, request.request))
+        attempt = await self._audited_request_of(request.behalf)
+        return pb.ActForReply(reply=await self._execute(attempt, request.method, request.request))
 
     async def note(self, request: pb.NoteRequest) -> None:
-        attempt = (await self._attempt_of(request.behalf))._replace(what=request.what)
+        attempt = (await self._audited_request_of(request.behalf))._replace(what=request.what)
         if request.refusal:
             self._audit.refuse(attempt, request.refusal)
         else:
             await self._audit.begin(attempt)
 
-    async def _attempt_of(self, behalf: pb.Behalf) -> AuditedRequest:
+    async def _audited_request_of(self, behalf: pb.Behalf) -> AuditedRequest:
         if behalf.unproven:
             who = Principal("", key_id=behalf.key_id, problem="the signature is not valid")
         elif behalf.key_id:
@@ -80,17 +80,17 @@ class AuthInterceptor(AdmissionPolicy):
             who = KEY_HOLDER
         return AuditedRequest(who, behalf.address, behalf.via, "")
 
-    async def _answer(self, method: str, request: bytes) -> bytes:
+    async def _handle(self, method: str, request: bytes) -> bytes:
         calling = caller()
         who = who_is(calling, await self._metadata.state(), self._owners, self._clock.now())
         try:
-            return await self._carry_out(AuditedRequest(who, calling.host, "", ""), method, request)
+            return await self._execute(AuditedRequest(who, calling.host, "", ""), method, request)
         except NotAllowed:
             if calling.name and not calling.token and who.right is None:
                 raise MachineRemoved(who.problem) from None  # this error makes the machine stop its processes
             raise
 
-    async def _carry_out(self, attempt: AuditedRequest, method: str, request: bytes) -> bytes:
+    async def _execute(self, attempt: AuditedRequest, method: str, request: bytes) -> bytes:
         action, name = action_of(method, request), short_name(method)
         if not may(attempt.who, action):
             reason = why_not(attempt.who, action, name)

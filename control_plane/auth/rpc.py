@@ -26,14 +26,16 @@ class AccessHandlers:
         secret, right = secrets.token_hex(20), right_called(request.right)
         new = access_tokens.new_token(secret, request.name, right, request.lifetime_s, self._clock.now())
         state = await self._change(lambda known: access_tokens.with_token(known, new))
-        return pb.MakeTokenReply(made=self._shown(new), token=_with_authority(secret, state))
+        return pb.MakeTokenReply(made=self._token_message(new), token=_with_ca_hash(secret, state))
 
     async def list_tokens(self, request: pb.ListTokensRequest) -> pb.TokensReply:
-        return pb.TokensReply(token=map(self._shown, (await self._metadata.state()).tokens))
+        return pb.TokensReply(token=map(self._token_message, (await self._metadata.state()).tokens))
 
     async def revoke_token(self, request: pb.RevokeTokenRequest) -> pb.TokensReply:
         state = await self._change(lambda known: access_tokens.with_revoked(known, request.name))
-        return pb.TokensReply(token=map(self._shown, access_tokens.tokens_called(state.tokens, request.name)))
+        return pb.TokensReply(
+            token=map(self._token_message, access_tokens.tokens_called(state.tokens, request.name))
+        )
 
     async def get_key(self, request: pb.GetKeyRequest) -> pb.GetKeyReply:
         known = (await self._metadata.state()).tokens
@@ -55,11 +57,11 @@ class AccessHandlers:
     ) -> State:
         return await self._metadata.change(lambda state: replace(state, tokens=rule(state.tokens)))
 
-    def _shown(self, token: access_tokens.AccessToken) -> pb.Token:
+    def _token_message(self, token: access_tokens.AccessToken) -> pb.Token:
         fields = {name: getattr(token, name) for name in ("id", "name", "right", "made_s", "ends_s")}
         return pb.Token(**fields, state=token.state(self._clock.now()))
 
 
-def _with_authority(secret: str, state: State) -> str:
+def _with_ca_hash(secret: str, state: State) -> str:
     """Append the CA's hash, with which the token's holder can verify the control plane."""
     return f"{secret}.{ca_hash(state.trust.authority)}" if state.trust else secret

@@ -80,8 +80,8 @@ class BaseCopier:
             elif not continues or last.mark.end_of(group) != mark.end_of(group):
                 sizes[group] = await self._choose(suppliers[group], node, mark)
         self.progress = BaseProgress(sum(size for _, size in sizes.values()))
-        for group, (supplier, _) in sizes.items():
-            chosen[group] = supplier.node, await self._copy_group(supplier, mark, there)
+        for group, (source_segment, _) in sizes.items():
+            chosen[group] = source_segment.node, await self._copy_group(source_segment, mark, there)
         nodes, layers = zip(*(chosen[group] for group in groups), strict=True)
         return await self._finish(volume, BaseBackup(mark, layers, nodes), index.generation)
 
@@ -117,26 +117,26 @@ class BaseCopier:
                 raise
         raise errors[0]
 
-    def _note_failure(self, supplier: SourceSegment) -> None:
-        key = supplier.group, supplier.node
+    def _note_failure(self, source_segment: SourceSegment) -> None:
+        key = source_segment.group, source_segment.node
         self._failures[key] = self._failures.get(key, 0) + 1
 
     async def _copy_group(
-        self, supplier: SourceSegment, mark: LogPosition, there: _ReusableLayers
+        self, source_segment: SourceSegment, mark: LogPosition, there: _ReusableLayers
     ) -> tuple[BackupLayer, ...]:
-        stream = self._nodes.open_files(supplier)
+        stream = self._nodes.open_files(source_segment)
         try:
             # The layers are listed again, because a node keeps listed files only for minutes.
-            listed = await self._nodes.layers_at(supplier, mark)
+            listed = await self._nodes.layers_at(source_segment, mark)
             files = {file: there.placed(layer) for file, layer in listed.items()}
             for file, layer in files.items():
                 if there.parts.issuperset(layer.parts):
                     self.progress.bytes_done += layer.size_bytes
                 else:
-                    await self._copy_layer(layer, chunks_of(stream, supplier, file, layer.size_bytes))
+                    await self._copy_layer(layer, chunks_of(stream, source_segment, file, layer.size_bytes))
         except VolumeError as error:
             if not isinstance(error, StoreUnavailable):
-                self._note_failure(supplier)
+                self._note_failure(source_segment)
             raise
         finally:
             stream.cancel()

@@ -36,7 +36,7 @@ events = get_logger("control.backup")
 
 _CLAIM_S: Final = 20.0
 _LAST_LOG_S: Final = 5.0
-_USUAL_PACE: Final = BackupSchedule()
+_DEFAULT_SCHEDULE: Final = BackupSchedule()
 
 
 class BackupController:
@@ -50,13 +50,13 @@ class BackupController:
         keyring: Keyring,
         clock: Clock,
         rng: random.Random,
-        pace: BackupSchedule = _USUAL_PACE,
+        pace: BackupSchedule = _DEFAULT_SCHEDULE,
         configured: Callable[[], ClusterProperties] = lambda: ClusterProperties(0),
     ) -> None:
         """`configured` returns the properties that the metadata lacks, such as the engine's settings."""
         marks = LogPositions(metadata, RestorePointFinder(metadata, rpc_clients))
         history = (clock if isinstance(clock, DeploymentClock) else DeploymentClock(clock, metadata)).history
-        self.parts: Final = BackupContext(
+        self.context: Final = BackupContext(
             metadata, BackupNodes(metadata, transport), marks, clock, pace, configured, history
         )
         self.uploaders: Final[dict[str, Uploader]] = {}
@@ -67,18 +67,18 @@ class BackupController:
         self._keyring = keyring
         self._rng = rng
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def run(self) -> None:
         """Run an uploader for each enabled backup, until cancelled."""
         try:
-            await run_loop(self._reconcile, self.parts.pace.round_s)
+            await run_loop(self._reconcile, self.context.pace.round_s)
         finally:
-            await asyncio.gather(*map(self._end, list(self._tasks)))
+            await asyncio.gather(*map(self._stop_uploader, list(self._tasks)))
 
     async def _reconcile(self) -> None:
-        async with self._turn:
-            await self._follow()
+        async with self._lock:
+            await self._sync_uploaders()
 
     async def turn_on(
         self, cluster: str, access: ObjectStoreAccess, bytes_per_s: int = 0, keep_s: int = 0
@@ -87,7 +87,7 @@ class BackupController:
 
         If the location is rejected, the current backup continues.
         """
-        async with self._turn:
+        async with self._lock:
             state = await self._metadata.state()
             volume, objects = state.volume(cluster).id, self._keyring.connect(access)
             check_location(state, cluster, access.url)
@@ -102,8 +102,8 @@ class BackupController:
             new = replace(old, url=access.url, on=True, bytes_per_s=bytes_per_s or old.bytes_per_s)
             new = replace(new, keep_s=keep_s or old.keep_s)
             await self._put(new if old.url == new.url else replace(new, needs_from=volume))
-            await self._end(cluster)
-            await self._follow()
+            await self._stop_uploader(cluster)
+            await self._sync_uploaders()
         events.info("backup.on", cluster=cluster, url=access.url)
 
     async def _claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
@@ -122,10 +122,10 @@ class BackupController:
     async def turn_off(self, cluster: str) -> None:
         """Upload the last log, and stop the backup. Its objects are kept."""
         await self.write_last_log(cluster)
-        async with self._turn:
+        async with self._lock:
             if (old := backup_of(await self._metadata.state(), cluster)) and old.on:
                 await self._put(replace(old, on=False))
-                await self._follow()
+                await self._sync_uploaders()
                 events.info("backup.off", cluster=cluster, url=old.url)
 
     async def write_last_log(self, cluster: str | None = None) -> None:
@@ -146,13 +146,13 @@ class BackupController:
     async def _put(self, backup: Backup) -> None:
         await self._metadata.change(lambda state: put_backup(state, backup))
 
-    async def _follow(self) -> None:
+    async def _sync_uploaders(self) -> None:
         wanted = {each.cluster: each for each in (await self._metadata.state()).backups if each.on}
         for cluster, task in list(self._tasks.items()):
             if task.done():
                 task.result()  # only a bug ends the task, so raise its error
             if cluster not in wanted:
-                await self._end(cluster)
+                await self._stop_uploader(cluster)
         with suppress(StoreUnavailable):  # the next round tries again
             self._keyring.keep_only({each.url for each in wanted.values()})
         self.unopened.clear()
@@ -163,17 +163,17 @@ class BackupController:
                 self.unopened[cluster] = str(error)
                 continue
             archive = self.encryption.archive(objects) if self.encryption else BackupStore(objects)
-            self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.parts)
-            self._tasks[cluster] = asyncio.create_task(self._run(self.uploaders[cluster], objects))
+            self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.context)
+            self._tasks[cluster] = asyncio.create_task(self._run_uploader(self.uploaders[cluster], objects))
 
-    async def _run(self, uploader: Uploader, objects: ObjectStore) -> None:
+    async def _run_uploader(self, uploader: Uploader, objects: ObjectStore) -> None:
         async with asyncio.TaskGroup() as tasks:
             if self.encryption:
                 tasks.create_task(self.encryption.keep_current(objects, uploader))
-            tasks.create_task(Pruner(uploader, self.parts).run())
+            tasks.create_task(Pruner(uploader, self.context).run())
             await uploader.run()
 
-    async def _end(self, cluster: str) -> None:
+    async def _stop_uploader(self, cluster: str) -> None:
         if task := self._tasks.pop(cluster, None):
             del self.uploaders[cluster]
             task.cancel()

@@ -13,7 +13,7 @@ from runtime.loops import run_loop
 from runtime.objects.store import ObjectStore
 from volume.errors import ArchiveDamaged, InvalidRequest
 
-_LOOK_S: Final = 2.0
+_POLL_S: Final = 2.0
 
 
 class BackupEncryption:
@@ -54,7 +54,7 @@ class BackupEncryption:
                 await self._renew(objects, own)
                 renewed = own
 
-        await run_loop(partial(uploader.attempt, "key", renew_if_rotated), _LOOK_S)
+        await run_loop(partial(uploader.attempt, "key", renew_if_rotated), _POLL_S)
 
     async def _renew(self, objects: ObjectStore, own: WrappedKey) -> None:
         """Store our wrapped key, unless another machine has rotated its master key and stored a newer one."""

@@ -71,10 +71,10 @@ class ChainEnd:
 class LogChain:
     """The writer of one backup's log, with its copy of the index."""
 
-    def __init__(self, backup: Backup, archive: BackupStore, parts: BackupContext) -> None:
+    def __init__(self, backup: Backup, archive: BackupStore, context: BackupContext) -> None:
         self._backup = backup
         self._archive = archive
-        self._parts = parts
+        self._context = context
         self.index = BackupIndex(backup.identity, backup.cluster, 0)
         self.end: ChainEnd | None = None
         self.written_bytes = 0
@@ -91,7 +91,7 @@ class LogChain:
             raise NotRestorable(f"{error} any more; put it back, or choose an empty location") from None
         self.is_gone = False
         self.index = max(self.index, changed, key=lambda each: each.number)
-        self._index_s = self._parts.clock.monotonic()
+        self._index_s = self._context.clock.monotonic()
         return changed
 
     async def change_span(self, number: int, rule: Callable[[Span], Span]) -> None:
@@ -106,28 +106,28 @@ class LogChain:
         """
         if self.end is None or self.is_gone:
             await self.change(lambda index: index)
-        state = await self._parts.metadata.state()
+        state = await self._context.metadata.state()
         volumes = volumes_to_archive(state, self._backup.cluster)
         span = self.index.spans[-1] if self.index.spans else None
         if not volumes or (span is not None and span.volume > volumes[-1]):
-            raise self._not_ours()
+            raise self._foreign_log_error()
         if span is None or span.volume not in volumes:
-            await self._begin_anew(span, volumes[-1])
+            await self._restart_span(span, volumes[-1])
             return False
         left = state.records[span.volume].left
         if self.end is None or self.end.span != span.number:
             self.end = await self._find_end(span, checked=left is None)
-        if (facts := facts_of(state, span.volume, self._parts.configured())) != span.facts:
+        if (facts := facts_of(state, span.volume, self._context.configured())) != span.facts:
             await self.change_span(span.number, lambda old: replace(old, facts=facts))
         try:
             if left is None:
-                await self._write(span, self.end, *await self._goal(span, self.end, exactly))
+                await self._write(span, self.end, *await self._target(span, self.end, exactly))
                 return True
-            await self._finish(span, self.end, left[1], volumes[volumes.index(span.volume) + 1])
+            await self._finish_span(span, self.end, left[1], volumes[volumes.index(span.volume) + 1])
         except ObjectExists:
             self.end = None
         except (LsnCollected, CorruptRecord, VolumeBusy) as error:
-            if await self._is_overtaken(self.end) or await self._archive.piece(span, self.end.mark.lsn):
+            if await self._is_superseded(self.end) or await self._archive.piece(span, self.end.mark.lsn):
                 self.end, self._misses = None, 0  # the nodes have dropped this log because it is backed up
                 return False
             # No writer will ever make the end of a volume durable after the cluster has left it.
@@ -135,32 +135,32 @@ class LogChain:
             if self._misses < _MISSES_MAX:
                 raise
             events.warning("backup.gap", cluster=self._backup.cluster, reason=str(error))
-            await self._begin_anew(span, volumes[-1])
+            await self._restart_span(span, volumes[-1])
         return False
 
-    async def _goal(self, span: Span, end: ChainEnd, exactly: bool) -> tuple[Lsn, Timeline]:
+    async def _target(self, span: Span, end: ChainEnd, exactly: bool) -> tuple[Lsn, Timeline]:
         if not exactly:
-            return await known_end(self._parts.nodes, span.volume, end.mark)
-        newest = await self._parts.marks.newest(span.volume)
+            return await known_end(self._context.nodes, span.volume, end.mark)
+        newest = await self._context.marks.newest(span.volume)
         return newest.lsn, newest.timeline
 
     async def _write(self, span: Span, end: ChainEnd, vdl: Lsn, timeline: Timeline) -> None:
-        parts = self._parts
+        context = self._context
         while end.mark.lsn < vdl:
-            if parts.clock.monotonic() - self._index_s > _INDEX_S:
+            if context.clock.monotonic() - self._index_s > _INDEX_S:
                 await self.change(lambda index: index)
             name = span.chunk_name(end.mark.lsn)
             data = await fetch_chunk(
-                parts.nodes, span.volume, end.mark, vdl, timeline, parts.pace.piece_bytes
+                context.nodes, span.volume, end.mark, vdl, timeline, context.pace.piece_bytes
             )
             await self._archive.objects.put(name, data)
-            if await self._is_overtaken(end):
+            if await self._is_superseded(end):
                 raise ObjectExists(f"write {name}: its name was free only because retention had deleted it")
             end.add(decode_chunk(name, data))
             self.written_bytes += len(data)
             self._misses = 0
 
-    async def _is_overtaken(self, end: ChainEnd) -> bool:
+    async def _is_superseded(self, end: ChainEnd) -> bool:
         """Has another uploader started a later span, or stored a later base backup?"""
         if not await self._archive.is_newest(self.index):
             await self.change(lambda index: index)
@@ -175,35 +175,35 @@ class LogChain:
         if (
             checked
             and end.commit.time_us != span.since_us  # that time may be a placeholder for a fork's origin
-            and await self._parts.marks.contradicts(span.volume, end.commit)
-            and not await is_collected(self._parts.nodes, span.volume, end.commit)
+            and await self._context.marks.contradicts(span.volume, end.commit)
+            and not await is_collected(self._context.nodes, span.volume, end.commit)
         ):
-            raise self._not_ours()
+            raise self._foreign_log_error()
         return end
 
-    def _not_ours(self) -> InvalidRequest:
+    def _foreign_log_error(self) -> InvalidRequest:
         return InvalidRequest(
             f"{self._archive.url} has commits that {self._backup.cluster} does not have. If this data"
             " directory is a copy of another one, back it up to an empty location"
         )
 
-    async def _finish(self, span: Span, end: ChainEnd, until_s: float, following: VolumeId) -> None:
+    async def _finish_span(self, span: Span, end: ChainEnd, until_s: float, following: VolumeId) -> None:
         """After a backtrack, complete the old volume's log, and start a new span at the fork's origin."""
-        clock, since_us = self._parts.clock, round(1e6 * until_s)
+        clock, since_us = self._context.clock, round(1e6 * until_s)
         await clock.sleep(min(max(until_s - clock.now(), 0), 1))  # the time was rounded up
-        await self._write(span, end, *await self._goal(span, end, exactly=True))
-        start = await self._parts.marks.origin(following, since_us)
-        await self._begin(span, following, since_us, start, whole=True)
+        await self._write(span, end, *await self._target(span, end, exactly=True))
+        start = await self._context.marks.origin(following, since_us)
+        await self._start_span(span, following, since_us, start, whole=True)
 
-    async def _begin_anew(self, last: Span | None, volume: VolumeId) -> None:
-        start = await self._parts.marks.newest(volume)
-        used_us = used_since_us(await self._parts.metadata.state(), self._backup.cluster, volume)
-        await self._begin(last, volume, max(wall_us(start.time_us) - 1, used_us), start, whole=False)
+    async def _restart_span(self, last: Span | None, volume: VolumeId) -> None:
+        start = await self._context.marks.newest(volume)
+        used_us = used_since_us(await self._context.metadata.state(), self._backup.cluster, volume)
+        await self._start_span(last, volume, max(wall_us(start.time_us) - 1, used_us), start, whole=False)
 
-    async def _begin(
+    async def _start_span(
         self, last: Span | None, volume: VolumeId, since_us: int, start: LogPosition, *, whole: bool
     ) -> None:
-        facts = facts_of(await self._parts.metadata.state(), volume, self._parts.configured())
+        facts = facts_of(await self._context.metadata.state(), volume, self._context.configured())
         span = Span(last.number + 1 if last else 1, volume, since_us, start, facts)
 
         def add(index: BackupIndex) -> BackupIndex:

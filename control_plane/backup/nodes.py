@@ -26,7 +26,7 @@ from volume.ids import GroupId, Lsn, VolumeId
 from volume.quorum import READ_QUORUM
 from volume.timeline import EMPTY_TIMELINE, Timeline
 
-_SLOW_S: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 """A node may have to write or fetch a layer first."""
 
 _ANY: Final = 2**32 - 1
@@ -99,22 +99,31 @@ class BackupNodes:
             if each.group in groups
         ]
 
-    async def frames_after(self, supplier: SourceSegment, lsn: Lsn) -> bytes:
+    async def frames_after(self, source_segment: SourceSegment, lsn: Lsn) -> bytes:
         """Fetch about a megabyte of log. Raises LsnCollected."""
-        ask = pb.GossipAsk(volume=supplier.volume, group=supplier.group, scl=lsn, membership_epoch=_ANY)
-        client = StorageClient(self._transport, supplier.address)
+        ask = pb.GossipAsk(
+            volume=source_segment.volume, group=source_segment.group, scl=lsn, membership_epoch=_ANY
+        )
+        client = StorageClient(self._transport, source_segment.address)
         reply = await client.ask(pb.GossipRequest(ask=[ask]), pb.GossipReply)
         if any(each.log_start > lsn for each in reply.answer):
-            raise LsnCollected(f"the nodes no longer have the log of pg{supplier.group} after {lsn}")
+            raise LsnCollected(f"the nodes no longer have the log of pg{source_segment.group} after {lsn}")
         return b"".join(each.frames for each in reply.answer)
 
-    async def layers_at(self, supplier: SourceSegment, mark: LogPosition) -> dict[str, BackupLayer]:
+    async def layers_at(self, source_segment: SourceSegment, mark: LogPosition) -> dict[str, BackupLayer]:
         """By file: the layers that a read at the mark searches, newest first. Raises LsnCollected, NotYetComplete."""
-        end, doing = mark.end_of(supplier.group), f"copy pg{supplier.group} from {supplier.node}"
-        request = pb.ListLayersRequest(
-            volume=supplier.volume, group=supplier.group, up_to=end, layer_format=_ANY, for_backup=True
+        end, doing = (
+            mark.end_of(source_segment.group),
+            f"copy pg{source_segment.group} from {source_segment.node}",
         )
-        listed = await StorageClient(self._transport, supplier.address, _SLOW_S).ask(
+        request = pb.ListLayersRequest(
+            volume=source_segment.volume,
+            group=source_segment.group,
+            up_to=end,
+            layer_format=_ANY,
+            for_backup=True,
+        )
+        listed = await StorageClient(self._transport, source_segment.address, _TIMEOUT_S).ask(
             request, pb.ListLayersReply
         )
         if listed.retained_from > mark.lsn and mark.lsn not in listed.kept_point:
@@ -125,29 +134,41 @@ class BackupNodes:
             raise UnknownFormat(f"{doing}: it runs an older release; upgrade it")
         return {each.name: _layer_of(each) for each in listed.layer}
 
-    def open_files(self, supplier: SourceSegment) -> Stream:
+    def open_files(self, source_segment: SourceSegment) -> Stream:
         """Open a stream for `chunks_of`. The node keeps its layers until the stream is cancelled."""
-        return StorageClient(self._transport, supplier.address).open_stream(pb.CopyLayerRequest)
+        return StorageClient(self._transport, source_segment.address).open_stream(pb.CopyLayerRequest)
 
 
-async def chunks_of(stream: Stream, supplier: SourceSegment, file: str, size: int) -> AsyncIterator[bytes]:
+async def chunks_of(
+    stream: Stream, source_segment: SourceSegment, file: str, size: int
+) -> AsyncIterator[bytes]:
     await stream.send(
-        pb.CopyLayerRequest(volume=supplier.volume, group=supplier.group, name=file).SerializeToString()
+        pb.CopyLayerRequest(
+            volume=source_segment.volume, group=source_segment.group, name=file
+        ).SerializeToString()
     )
     while size > 0:
         try:
-            async with asyncio.timeout(_SLOW_S):
+            async with asyncio.timeout(_TIMEOUT_S):
                 chunk = await stream.receive()
         except TimeoutError:
-            raise DeadlineExceeded(f"copy {file}: {supplier.node} sends nothing") from None
+            raise DeadlineExceeded(f"copy {file}: {source_segment.node} sends nothing") from None
         if not chunk:
-            raise PeerUnavailable(f"copy {file}: {supplier.node} has sent only a part")
+            raise PeerUnavailable(f"copy {file}: {source_segment.node} has sent only a part")
         size -= len(chunk)
         yield chunk
 
 
-def _layer_of(told: pb.Layer) -> BackupLayer:
-    lsns, commit = (Lsn(told.lsn_from), Lsn(told.lsn_to)), (Lsn(told.commit_lsn), told.commit_us)
+def _layer_of(message: pb.Layer) -> BackupLayer:
+    lsns, commit = (Lsn(message.lsn_from), Lsn(message.lsn_to)), (Lsn(message.commit_lsn), message.commit_us)
     return BackupLayer(
-        told.kind, *lsns, told.page_count, told.size, told.crc, *commit, told.emptied, told.head, told.tail
+        message.kind,
+        *lsns,
+        message.page_count,
+        message.size,
+        message.crc,
+        *commit,
+        message.emptied,
+        message.head,
+        message.tail,
     )

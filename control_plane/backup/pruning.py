@@ -23,46 +23,46 @@ _RETRY_SHARE: Final = 0.1
 class Pruner:
     """The controller of one backup's snapshots and retention."""
 
-    def __init__(self, uploader: Uploader, parts: BackupContext) -> None:
+    def __init__(self, uploader: Uploader, context: BackupContext) -> None:
         self._uploader = uploader
-        self._parts = parts
+        self._context = context
         self._prune_at_s = 0.0
         self._attempts = 0
 
     async def run(self) -> None:
         """Copy snapshots and prune, until cancelled."""
-        await run_loop(self._reconcile, self._parts.pace.round_s)
+        await run_loop(self._reconcile, self._context.pace.round_s)
 
     async def _reconcile(self) -> None:
         # While the end of its log is unknown, the backup may be corrupt, or belong to a copy of this cluster.
         if self._uploader.log.end and any(span.bases for span in self._uploader.index.spans):
             await self._uploader.attempt("snapshot", self._copy_next_snapshot)
-            if self._parts.clock.monotonic() >= self._prune_at_s:
-                await self._uploader.attempt("retention", self._tidy)
+            if self._context.clock.monotonic() >= self._prune_at_s:
+                await self._uploader.attempt("retention", self._prune)
 
     async def _copy_next_snapshot(self) -> None:
         """Copy one pending snapshot, chosen round-robin so that an unreadable one delays no other."""
-        state, uploader = await self._parts.metadata.state(), self._uploader
+        state, uploader = await self._context.metadata.state(), self._uploader
         if waiting := snapshots_to_archive(state, uploader.backup.cluster, uploader.index):
             self._attempts += 1
             await self._copy(waiting[self._attempts % len(waiting)])
 
     async def _copy(self, snapshot: PlacedVolume) -> None:
-        def enter(index: BackupIndex, base: BaseBackupEntry) -> BackupIndex:
+        def add_to_index(index: BackupIndex, base: BaseBackupEntry) -> BackupIndex:
             return with_snapshot(
                 index, snapshot.id, BackupSnapshot(snapshot.name, base, index.spans[-1].facts)
             )
 
-        mark = await self._parts.marks.origin(snapshot.id, int(1e6 * self._parts.clock.now()))
-        await self._uploader.store_base(snapshot.id, mark, enter)
+        mark = await self._context.marks.origin(snapshot.id, int(1e6 * self._context.clock.now()))
+        await self._uploader.store_base(snapshot.id, mark, add_to_index)
         events.info("backup.snapshot", cluster=self._uploader.backup.cluster, snapshot=snapshot.name)
 
-    async def _tidy(self) -> None:
-        uploader, clock, pause_s = self._uploader, self._parts.clock, self._parts.pace.prune_s
+    async def _prune(self) -> None:
+        uploader, clock, pause_s = self._uploader, self._context.clock, self._context.pace.prune_s
         archive, backup = uploader.archive, uploader.backup
         self._prune_at_s = clock.monotonic() + _RETRY_SHARE * pause_s
         async with uploader.copying:  # a new generation would invalidate a running upload
-            history = self._parts.clock_history()
+            history = self._context.clock_history()
             skipped_s = history.skipped_s(backup.keep_s)
             trim = partial(
                 trimmed, now_s=history.now_s, keep_s=backup.keep_s, step_s=pause_s, skipped_s=skipped_s
@@ -72,9 +72,9 @@ class Pruner:
                 await confirm_stored(archive, kept, await archive.objects.sizes())
             await uploader.change(trim)
         freed = await delete_unused(archive, backup.identity)  # first, because merging fails in a full store
-        if joined := await merge_old_chunks(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
+        if merged := await merge_old_chunks(archive, backup.identity, int(1e6 * (clock.now() - pause_s))):
             freed += await delete_unused(archive, backup.identity)
         await uploader.measure()
         self._prune_at_s = clock.monotonic() + pause_s
-        if freed or joined:
-            events.info("backup.tidied", cluster=backup.cluster, bytes_deleted=freed, pieces_joined=joined)
+        if freed or merged:
+            events.info("backup.tidied", cluster=backup.cluster, bytes_deleted=freed, pieces_joined=merged)

@@ -42,7 +42,7 @@ from volume.quorum import COPIES, WRITE_QUORUM
 events = get_logger("control.restores")
 
 _ROUND_S: Final = 1.0
-_LOOK_S: Final = 0.05
+_POLL_S: Final = 0.05
 _NODES_S: Final = 5.0
 """How long a restore waits for nodes that may be starting.
 
@@ -52,7 +52,7 @@ Segments that are still missing then are repaired.
 _ATTEMPTS: Final = 3
 """An object may be missing only because the backup's cluster has just merged old log chunks."""
 
-_FINAL: Final = (ArchiveDamaged, NotRestorable, UnknownFormat, InvalidRequest)
+_FATAL_ERRORS: Final = (ArchiveDamaged, NotRestorable, UnknownFormat, InvalidRequest)
 
 
 class RestoreController:
@@ -71,17 +71,17 @@ class RestoreController:
         """`make_cluster` gives the prepared volume this name and a writer."""
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._observer = observer
+        self._node_poller = observer
         self._keyring = keyring
         self._clock = clock
         self._rng = rng
-        self._make_cluster = make_cluster
+        self._create_cluster = make_cluster
         self._started_s = clock.monotonic()
         self._restore_plans: dict[VolumeId, RestorePlan] = {}
         self._preparing: dict[str, asyncio.Task[None]] = {}
         self._renew_at_s: dict[str, float] = {}
-        self._turn = asyncio.Lock()
-        self._news = Signal()
+        self._lock = asyncio.Lock()
+        self._wakeup = Signal()
 
     async def begin(self, access: ObjectStoreAccess, spec: RestoreSpec) -> None:
         """Record the restore, unless it is already in progress. `run` does the rest."""
@@ -91,9 +91,9 @@ class RestoreController:
         )
         try:
             restore_plan = await self._plan(archive, spec, holder)
-            async with self._turn:
+            async with self._lock:
                 self._keyring.remember(access)
-                self._news.set()
+                self._wakeup.set()
                 if not restore_rules.is_begun(await self._metadata.state(), spec):
                     await self._record(spec, holder, restore_plan)
         finally:
@@ -101,12 +101,12 @@ class RestoreController:
 
     async def _plan(self, archive: BackupStore, spec: RestoreSpec, holder: str) -> RestorePlan:
         await self._until_nodes_answer()
-        index = await self._hold(archive, holder)
+        index = await self._lock_backup(archive, holder)
         if spec.snapshot:
             return await plan_snapshot_restore(archive, index, spec.snapshot)
         return await plan_restore(archive, index, spec.time_us, round(1e6 * self._clock.now()))
 
-    async def _hold(self, archive: BackupStore, holder: str) -> BackupIndex:
+    async def _lock_backup(self, archive: BackupStore, holder: str) -> BackupIndex:
         index = await hold(archive, holder, self._clock.now())
         self._renew_at_s[holder] = self._clock.now() + RENEW_S
         return index
@@ -126,22 +126,22 @@ class RestoreController:
             while True:
                 busy = True
                 with errors:
-                    busy = await self._act()
-                await self._news.wait(_ROUND_S if busy else None)
+                    busy = await self._reconcile()
+                await self._wakeup.wait(_ROUND_S if busy else None)
         finally:
             for task in self._preparing.values():
                 task.cancel()
             await asyncio.gather(*self._preparing.values(), return_exceptions=True)
 
-    async def _act(self) -> bool:
+    async def _reconcile(self) -> bool:
         """Run one round. Returns False if no restore is in progress."""
         for name in [name for name, task in self._preparing.items() if task.done()]:
             self._preparing.pop(name).result()
-        async with self._turn:
+        async with self._lock:
             state = await self._metadata.state()
             unfinished = restore_rules.unfinished(state)
             self._keyring.keep_only({each.wish.url for each in unfinished.values()})
-        reports = {node: seen.report for node, seen in self._observer.node_reports().items()}
+        reports = {node: seen.report for node, seen in self._node_poller.node_reports().items()}
         for id, restored in unfinished.items():
             name = restored.wish.name
             if state.records[id].volume.is_being_prepared and name not in self._preparing:
@@ -156,7 +156,7 @@ class RestoreController:
                 )
                 if self._clock.now() >= self._renew_at_s.get(restored.holder, 0.0):
                     with suppress(VolumeError):  # storage nodes report errors of the object store
-                        await self._hold(BackupStore(self._keyring.open(access.url)), restored.holder)
+                        await self._lock_backup(BackupStore(self._keyring.open(access.url)), restored.holder)
         return bool(unfinished)
 
     async def _complete(self, id: VolumeId, restored: RestoreState) -> None:
@@ -168,13 +168,13 @@ class RestoreController:
 
     async def _until_nodes_answer(self) -> None:
         while self._clock.monotonic() < self._started_s + _NODES_S:
-            await self._observer.look(_LOOK_S)
-            if len(self._observer.answering()) >= max(COPIES, len((await self._metadata.state()).nodes)):
+            await self._node_poller.look(_POLL_S)
+            if len(self._node_poller.answering()) >= max(COPIES, len((await self._metadata.state()).nodes)):
                 return
-            await self._clock.sleep(_LOOK_S)
+            await self._clock.sleep(_POLL_S)
 
     async def _record(self, spec: RestoreSpec, holder: str, restore_plan: RestorePlan) -> None:
-        fit, now_us = self._observer.fit() - self._observer.refusing(), int(1e6 * self._clock.now())
+        fit, now_us = self._node_poller.fit() - self._node_poller.refusing(), int(1e6 * self._clock.now())
         state = await self._metadata.change(
             lambda it: restore_rules.begin_restore(it, spec, holder, restore_plan, fit, now_us)
         )
@@ -188,10 +188,10 @@ class RestoreController:
             volume = state.volume(restoring(name))
             try:
                 if volume.id not in self._restore_plans:
-                    await self._begin_again(volume)
-                elif await self._make_segments(volume, self._restore_plans[volume.id]):
-                    await self._make_cluster(name)
-            except _FINAL as error:
+                    await self._restart(volume)
+                elif await self._create_segments(volume, self._restore_plans[volume.id]):
+                    await self._create_cluster(name)
+            except _FATAL_ERRORS as error:
                 self._restore_plans.pop(volume.id, None)
                 if (attempts := attempts + 1) >= _ATTEMPTS:
                     events.error("restore.failed", cluster=name, reason=str(error))
@@ -199,41 +199,43 @@ class RestoreController:
                         partial(restore_rules.fail_restore, name=name, why=str(error))
                     )
             except VolumeError as error:
-                await self._wait_for(volume, str(error))
+                await self._record_problem(volume, str(error))
 
-    async def _begin_again(self, volume: PlacedVolume) -> None:
+    async def _restart(self, volume: PlacedVolume) -> None:
         assert volume.restored is not None
         spec, holder = volume.restored.wish, volume.restored.holder
         restore_plan = await self._plan(BackupStore(self._keyring.open(spec.url)), spec, holder)
-        async with self._turn:
-            if await self._is_wanted(volume):
+        async with self._lock:
+            if await self._still_exists(volume):
                 await self._record(spec, holder, restore_plan)
 
-    async def _is_wanted(self, volume: PlacedVolume) -> bool:
+    async def _still_exists(self, volume: PlacedVolume) -> bool:
         return any(each.id == volume.id for each in (await self._metadata.state()).volumes())
 
-    async def _make_segments(self, volume: PlacedVolume, restore_plan: RestorePlan) -> bool:
+    async def _create_segments(self, volume: PlacedVolume, restore_plan: RestorePlan) -> bool:
         """Create the segments from the backup. Returns False if the volume was deleted in the meantime."""
         made: set[tuple[GroupId, NodeId]] = set()
         deadline_s = self._clock.monotonic() + _NODES_S
-        while await self._is_wanted(volume):
+        while await self._still_exists(volume):
             left = [
                 (g, member) for g in volume.groups for member in g.members if (g.id, member.node) not in made
             ]
-            answers = await asyncio.gather(*(self._ask(volume, restore_plan, *each) for each in left))
+            answers = await asyncio.gather(
+                *(self._restore_segment(volume, restore_plan, *each) for each in left)
+            )
             made |= {(g.id, member.node) for (g, member), it in zip(left, answers, strict=True) if it is True}
             errors = [each for each in answers if isinstance(each, VolumeError)]
             copies = Counter(group for group, _ in made)
             if any(copies[group.id] < WRITE_QUORUM for group in volume.groups):
-                if final := next((each for each in errors if isinstance(each, _FINAL)), None):
+                if final := next((each for each in errors if isinstance(each, _FATAL_ERRORS)), None):
                     raise final
             elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):
                 await self._metadata.change(partial(restore_rules.note_made, id=volume.id, made=made))
-                return await self._is_wanted(volume)
-            await self._wait_for(volume, str(errors[0]) if errors else "")
+                return await self._still_exists(volume)
+            await self._record_problem(volume, str(errors[0]) if errors else "")
         return False
 
-    async def _ask(
+    async def _restore_segment(
         self, volume: PlacedVolume, restore_plan: RestorePlan, group: Group, member: SlotHolder
     ) -> bool | VolumeError:
         assert volume.restored is not None
@@ -244,7 +246,7 @@ class RestoreController:
         except VolumeError as error:
             return type(error)(f"{member.node}: {error}")
 
-    async def _wait_for(self, volume: PlacedVolume, problem: str) -> None:
+    async def _record_problem(self, volume: PlacedVolume, problem: str) -> None:
         await self._metadata.change(partial(restore_rules.note_restore, id=volume.id, problem=problem))
         if problem:
             await self._clock.sleep(_ROUND_S * self._rng.uniform(0.5, 1.0))

@@ -31,7 +31,7 @@ class BackupHandlers:
 
     async def set_backup(self, request: pb.SetBackupRequest) -> None:
         cluster = request.cluster or MAIN_VOLUME
-        if not (await self.backups.parts.metadata.state()).is_cluster(cluster):
+        if not (await self.backups.context.metadata.state()).is_cluster(cluster):
             raise InvalidRequest(no_such_cluster(cluster))
         if 0 < request.bytes_per_s < MIB:
             raise InvalidRequest("the rate must be at least 1MiB per second")
@@ -42,7 +42,7 @@ class BackupHandlers:
             await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s, request.keep_s))
 
     async def status_of(self, cluster: str) -> pb.BackupStatus | None:
-        backup = backup_of(state := await self.backups.parts.metadata.state(), cluster)
+        backup = backup_of(state := await self.backups.context.metadata.state(), cluster)
         if backup is None or not backup.on:
             return None
         status = self._describe(cluster)
@@ -55,7 +55,7 @@ class BackupHandlers:
 
     def _describe(self, cluster: str) -> pb.BackupStatus:
         if uploader := self.backups.uploaders.get(cluster):
-            status = _status_of(uploader, now_s := self.backups.parts.clock.now())
+            status = _status_of(uploader, now_s := self.backups.context.clock.now())
             if absence := self._pending_term_of(cluster):
                 status.held_by = (
                     f"it copies the volume of {absence.writer}, which is not an active writer now"
@@ -89,7 +89,7 @@ def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
     status = pb.BackupStatus(
         restorable=bool(usable) if uploader.index.number else None,
         size_bytes=uploader.size_bytes,
-        held_by=next(iter(uploader.troubles.values()), ""),
+        held_by=next(iter(uploader.errors.values()), ""),
         copy_bytes_done=min(progress.bytes_done, progress.bytes_total),
         copy_bytes_total=progress.bytes_total,
     )

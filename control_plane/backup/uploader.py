@@ -29,23 +29,23 @@ _STEPS_MAX: Final = 8
 class Uploader:
     """The uploader of one cluster's log and base backups."""
 
-    def __init__(self, backup: Backup, archive: BackupStore, parts: BackupContext) -> None:
+    def __init__(self, backup: Backup, archive: BackupStore, context: BackupContext) -> None:
         self.backup: Final = backup
         self.archive: Final = archive
-        self.log: Final = LogChain(backup, archive, parts)
+        self.log: Final = LogChain(backup, archive, context)
         self.change: Final = self.log.change
-        self.bases: Final = BaseCopier(archive, parts.nodes, parts.clock, backup.bytes_per_s)
+        self.bases: Final = BaseCopier(archive, context.nodes, context.clock, backup.bytes_per_s)
         self.copying: Final = asyncio.Lock()
         """Held while layers are written that the index does not refer to yet."""
-        self.troubles: Final[dict[str, str]] = {}
+        self.errors: Final[dict[str, str]] = {}
         """By task: why its last round has failed."""
         self.current_at_s = 0.0
         """The backup has all that was durable at this time; 0 before the first round."""
-        self._parts = parts
+        self._context = context
         self._writing = asyncio.Lock()
         self._round_ended = Signal()
         self._round_bytes = 0
-        self._based_s = parts.clock.monotonic()
+        self._last_base_s = context.clock.monotonic()
         self._base_at: tuple[VolumeId, Lsn] | None = None
         self._found_bytes: int | None = None
 
@@ -74,8 +74,8 @@ class Uploader:
     async def run(self) -> None:
         """Upload log and base backups until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._make_bases())
-            await run_loop(self._upload_log, self._parts.pace.round_s)
+            tasks.create_task(self._base_backup_loop())
+            await run_loop(self._upload_log, self._context.pace.round_s)
 
     async def _upload_log(self) -> None:
         await self.attempt("log", self.catch_up)
@@ -86,50 +86,50 @@ class Uploader:
         async with self._writing:
             before = self.log.written_bytes
             for _ in range(_STEPS_MAX):
-                began_s = self._parts.clock.now()
+                began_s = self._context.clock.now()
                 if await self.log.advance(exactly=exactly):
                     self.current_at_s, self._round_bytes = began_s, self.log.written_bytes - before
                     return
             raise VolumeBusy(f"another control plane is also writing to {self.archive.url}")
 
-    async def _make_bases(self) -> None:
+    async def _base_backup_loop(self) -> None:
         while await self._round_ended.wait():
-            await self.attempt("base", self._make_what_is_due)
+            await self.attempt("base", self._take_due_base_backups)
 
-    async def _make_what_is_due(self) -> None:
-        metadata, cluster = self._parts.metadata, self.backup.cluster
+    async def _take_due_base_backups(self) -> None:
+        metadata, cluster = self._context.metadata, self.backup.cluster
         volumes = volumes_to_archive(await metadata.state(), cluster)
         end, spans = self.log.end, self.index.spans
         if end is None or end.span != spans[-1].number:
             return
         *earlier, span = spans
-        since_s = self._parts.clock.monotonic() - self._based_s
+        since_s = self._context.clock.monotonic() - self._last_base_s
         if not span.bases:
             try:
-                await self._make_base(span, span.start)
+                await self._take_base_backup(span, span.start)
             except LsnCollected:
-                await self._make_base(span, end.commit)
-        elif self._parts.pace.wants_base(end.log_bytes, end.pieces, self._round_bytes, since_s):
+                await self._take_base_backup(span, end.commit)
+        elif self._context.pace.wants_base(end.log_bytes, end.pieces, self._round_bytes, since_s):
             log_bytes, chunks = end.log_bytes, end.pieces
             if end.commit.lsn > span.bases[-1].lsn:
-                await self._make_base(span, end.commit)
+                await self._take_base_backup(span, end.commit)
             end.log_bytes, end.pieces = end.log_bytes - log_bytes, end.pieces - chunks
         for each in earlier:
             if each.whole and not each.bases and each.volume in volumes:
                 with suppress(LsnCollected):
-                    await self._make_base(each, each.start)
+                    await self._take_base_backup(each, each.start)
         if len(volumes) > 1:
             await metadata.change(lambda state: note_archived(state, cluster, span.volume))
         if self._found_bytes is None:
             await self.measure()
 
-    async def _make_base(self, span: Span, mark: LogPosition) -> None:
+    async def _take_base_backup(self, span: Span, mark: LogPosition) -> None:
         self._base_at, before = (span.volume, mark.lsn), self.bases.written_bytes
         try:
             await self.store_base(span.volume, mark, partial(_with_base, span.number))
         finally:
             self._base_at = None
-        self._based_s = self._parts.clock.monotonic()
+        self._last_base_s = self._context.clock.monotonic()
         events.info(
             "backup.base", cluster=self.backup.cluster, lsn=mark.lsn, bytes=self.bases.written_bytes - before
         )
@@ -138,14 +138,14 @@ class Uploader:
         self,
         volume: VolumeId,
         mark: LogPosition,
-        enter: Callable[[BackupIndex, BaseBackupEntry], BackupIndex],
+        add_to_index: Callable[[BackupIndex, BaseBackupEntry], BackupIndex],
     ) -> None:
-        """Upload a base backup, and add it to the index with `enter`."""
+        """Upload a base backup, and add it to the index with `add_to_index`."""
 
         def rule(index: BackupIndex) -> BackupIndex:
             if index.generation != began.generation:  # its layers may be deleted
                 raise VolumeBusy("another process pruned the backup, so the base backup restarts")
-            return enter(index, entry)
+            return add_to_index(index, entry)
 
         async with self.copying:
             began = await self.change(lambda index: index)
@@ -157,11 +157,11 @@ class Uploader:
         try:
             await work()
         except VolumeError as error:
-            if task not in self.troubles:
+            if task not in self.errors:
                 events.warning("backup.held", cluster=self.backup.cluster, task=task, reason=str(error))
-            self.troubles[task] = str(error)
+            self.errors[task] = str(error)
         else:
-            if self.troubles.pop(task, None):
+            if self.errors.pop(task, None):
                 events.info("backup.goes_on", cluster=self.backup.cluster, task=task)
 
 

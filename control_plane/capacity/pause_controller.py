@@ -29,9 +29,9 @@ from volume.errors import VolumeError
 
 events = get_logger("control.pauses")
 
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 _HOLD_S: Final = 5.0
-_ENDING_S: Final = (0.02, 0.1, 0.3)
+_RECHECK_DELAYS_S: Final = (0.02, 0.1, 0.3)
 """The delays before the final checks of the engines.
 
 Sessions that a gateway has closed need a moment to exit.
@@ -61,30 +61,30 @@ class AutoPauseController:
         self.wakes: Final[Counter[str]] = Counter()
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._observer = observer
+        self._node_poller = observer
         self._clusters = clusters
         self._gateways = clusters.directory.gateways
         self._controller = controller
         self._machines = machines
         self._clock = clock
-        self._used_s: dict[str, float] = {}
+        self._last_active_s: dict[str, float] = {}
         self._operations: Counter[str] = Counter()
-        self._woken = Signal()
+        self._wakeup = Signal()
 
     async def run(self) -> None:
         """Pause idle clusters until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             await run_loop(
                 partial(self._reconcile, tasks),
-                lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S),
-                wake=self._woken,
+                lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _POLL_S),
+                wake=self._wakeup,
             )
 
     async def _reconcile(self, tasks: asyncio.TaskGroup) -> None:
         state = await self._metadata.state()
         awake = [name for name, it in state.named().items() if it.profile.capacity.pauses and it.profile.runs]
-        for name in self._used_s.keys() - awake:
-            del self._used_s[name]
+        for name in self._last_active_s.keys() - awake:
+            del self._last_active_s[name]
             self.awake_because.pop(name, None)
         for name in self.wakes.keys() - state.named().keys():
             del self.wakes[name]
@@ -94,15 +94,17 @@ class AutoPauseController:
 
     def record_activity(self, name: str, how: str) -> None:
         """Reset the cluster's idle timer."""
-        self._used_s[name], self.awake_because[name] = self._clock.monotonic(), how
+        self._last_active_s[name], self.awake_because[name] = self._clock.monotonic(), how
 
     def _is_due(self, state: State, name: str) -> bool:
-        seen = self._observer.instance_reports()
+        seen = self._node_poller.instance_reports()
         reports = {id: each.report for id, each in seen.items() if answers(each.ago_s)}
         if why := self._pause_blocker(state, name, reports):
             self.record_activity(name, why)
         now_s = self._clock.monotonic()
-        return now_s - self._used_s.setdefault(name, now_s) >= state.profile(name).capacity.pause_after_s
+        return (
+            now_s - self._last_active_s.setdefault(name, now_s) >= state.profile(name).capacity.pause_after_s
+        )
 
     def _pause_blocker(self, state: State, name: str, reports: dict[str, InstanceReport]) -> str:
         if self._operations[name]:
@@ -131,17 +133,17 @@ class AutoPauseController:
 
     async def _pause(self, name: str) -> str:
         """Pause the cluster. Returns why the pause was aborted, or ""."""
-        used_s = self._used_s[name]
+        last_active_s = self._last_active_s[name]
         events.info("pause.begun", cluster=name)
         is_held = await self._gateways.hold(name, _HOLD_S, pausing=True)
-        for delay_s in _ENDING_S:
+        for delay_s in _RECHECK_DELAYS_S:
             await self._clock.sleep(delay_s)
             if why := capacity_rules.gateway_pause_blocker(self._gateways.sum_of(name), is_held=is_held):
                 return why
             state = await self._metadata.state()
             if not (why := self._pause_blocker(state, name, await self._fresh_reports(state, name))):
                 break
-        if why or self._used_s.get(name) != used_s:
+        if why or self._last_active_s.get(name) != last_active_s:
             return why or self.awake_because.get(name, "clients are using it")
         await self._metadata.change(lambda now: capacity_rules.pause(now, name, self._clock.now()))
         await self._clusters.end(name)
@@ -172,7 +174,7 @@ class AutoPauseController:
                 lambda now: capacity_rules.resume(now, name, who, self._clock.now())
             )
             self.wakes[name] += 1
-            self._woken.set()
+            self._wakeup.set()
             self.record_activity(name, "clients are using it")
             try:
                 await self._start_writer(state, name)

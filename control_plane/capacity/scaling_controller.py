@@ -22,9 +22,9 @@ from volume.limits import TIER_LAST
 
 events = get_logger("control.scaling")
 
-_LOOK_S: Final = 2.0
+_POLL_S: Final = 2.0
 _FRESH_S: Final = 3.0
-_AGAIN_S: Final = 30.0
+_RETRY_S: Final = 30.0
 """The back-off after a failed step."""
 _MEAN_S: Final = 60
 """Load is averaged over this time, or over the scale-out cooldown if that is shorter."""
@@ -67,29 +67,29 @@ class Autoscaler:
         clock: Clock,
     ) -> None:
         self._metadata = metadata
-        self._observer = observer
+        self._node_poller = observer
         self._clusters = clusters
         self._controller = controller
         self._machines = machines
         self._clock = clock
         self._watched: dict[str, tuple[ScalingPolicy, dict[str, _Gauge]]] = {}
-        self._rests_until_s: dict[str, float] = {}
+        self._backoff_until_s: dict[str, float] = {}
 
     async def run(self) -> None:
         """Scale the clusters until cancelled."""
-        await run_loop(self._reconcile, _LOOK_S)
+        await run_loop(self._reconcile, _POLL_S)
 
     async def _reconcile(self) -> None:
         names, now_s = _to_watch(await self._metadata.state()), self._clock.monotonic()
         self._watched = {name: each for name, each in self._watched.items() if name in names}
-        self._rests_until_s = {name: it for name, it in self._rests_until_s.items() if it > now_s}
-        for name in sorted(names - self._rests_until_s.keys()):
+        self._backoff_until_s = {name: it for name, it in self._backoff_until_s.items() if it > now_s}
+        for name in sorted(names - self._backoff_until_s.keys()):
             try:
                 if step := self._next_step(await self._metadata.state(), name):
-                    await self._take(name, step)
+                    await self._apply(name, step)
             except (VolumeError, OSError, LocalClusterError) as error:
                 events.warning("scaling.put_off", cluster=name, reason=f"{type(error).__name__}: {error}")
-                self._rests_until_s[name] = now_s + _AGAIN_S
+                self._backoff_until_s[name] = now_s + _RETRY_S
 
     def _next_step(self, state: State, name: str) -> Step | None:
         """Return the cluster's next step, if any.
@@ -104,13 +104,13 @@ class Autoscaler:
         tracker, gauges = self._watched[name]
         reports = {
             id: seen.report
-            for id, seen in self._observer.instance_reports().items()
+            for id, seen in self._node_poller.instance_reports().items()
             if seen.ago_s < _FRESH_S and seen.report.serves
         }
         for id in gauges.keys() - reports.keys():
             del gauges[id]
         members = {
-            each.id: _member(each, reports.get(each.id), gauges.setdefault(each.id, _Gauge()), profile)
+            each.id: _instance_load(each, reports.get(each.id), gauges.setdefault(each.id, _Gauge()), profile)
             for each in state.instances_of(name)
             if not each.leaving
         }
@@ -119,7 +119,7 @@ class Autoscaler:
             return None
         return tracker.decide(writer, list(members.values()), profile.scaled_s, self._clock.now())
 
-    async def _take(self, name: str, step: Step) -> None:
+    async def _apply(self, name: str, step: Step) -> None:
         record = partial(after, name=name, step=step, now_s=self._clock.now())
         if isinstance(step, Add):
             async with self._clusters.turn(name):
@@ -140,7 +140,7 @@ def _to_watch(state: State) -> set[str]:
     return {name for name in names if state.profile(name).runs and not state.has_group(name)}
 
 
-def _member(
+def _instance_load(
     instance: Instance, report: InstanceReport | None, gauge: _Gauge, profile: ClusterSpec
 ) -> InstanceLoad:
     load = gauge.read(report, profile) if report and profile.scaling else None

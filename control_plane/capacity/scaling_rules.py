@@ -21,7 +21,7 @@ from volume.errors import InvalidRequest
 READERS_MAX: Final = 15
 COOLDOWN_S_MAX: Final = 24 * 3600
 
-_LEAVE_S_MIN: Final = 5
+_DRAIN_S_MIN: Final = 5
 """By then all endpoints know that the reader is draining, and the reader has counted its last new session."""
 _HIGH_S: Final = 180
 _LOW_S: Final = 900
@@ -95,11 +95,11 @@ class ScalingPolicy:
             return Undrain(leaving[0].id, "scaling is off") if leaving else None
         self._observe(scaling, writer, staying, now_s)
         rested_s = abs(now_s - scaled_s)  # the clock may have been set back
-        if more := self._more(scaling, writer, staying, rested_s, now_s):
+        if more := self._scale_out(scaling, writer, staying, rested_s, now_s):
             return Undrain(leaving[0].id, more.why) if leaving else more
         if leaving:
-            return next(filter(None, (_end_of(each, now_s) for each in leaving)), None)
-        return self._fewer(scaling, writer, staying, rested_s, now_s)
+            return next(filter(None, (_removal_of(each, now_s) for each in leaving)), None)
+        return self._scale_in(scaling, writer, staying, rested_s, now_s)
 
     def _observe(
         self, scaling: Scaling, writer: InstanceLoad, readers: Sequence[InstanceLoad], now_s: float
@@ -116,7 +116,7 @@ class ScalingPolicy:
         self._high_since_s = min(self._high_since_s, now_s) if is_high else math.inf
         self._low_since_s = min(self._low_since_s, now_s) if is_low else math.inf
 
-    def _more(
+    def _scale_out(
         self,
         scaling: Scaling,
         writer: InstanceLoad,
@@ -133,9 +133,9 @@ class ScalingPolicy:
         loads = _loads(writer, readers)
         wanted = math.ceil(sum(loads) / scaling.target) - len(loads) if readers else 1
         count = min(wanted, scaling.max_readers - len(readers))
-        return Add(count, _in_words(scaling, loads)) if count > 0 else None
+        return Add(count, _describe_load(scaling, loads)) if count > 0 else None
 
-    def _fewer(
+    def _scale_in(
         self,
         scaling: Scaling,
         writer: InstanceLoad,
@@ -151,7 +151,7 @@ class ScalingPolicy:
             return Drain(idlest.id, f"the maximum is {scaling.max_readers}")
         is_due = now_s - self._low_since_s >= min(_LOW_S, 3 * scaling.in_cooldown_s)
         if is_due and rested_s >= scaling.in_cooldown_s:
-            return Drain(idlest.id, _in_words(scaling, _loads(writer, readers)))
+            return Drain(idlest.id, _describe_load(scaling, _loads(writer, readers)))
         return None
 
 
@@ -160,14 +160,14 @@ def _loads(writer: InstanceLoad, readers: Sequence[InstanceLoad]) -> list[float]
     return [each.load for each in readers or [writer] if each.load is not None]
 
 
-def _end_of(reader: InstanceLoad, now_s: float) -> Remove | None:
+def _removal_of(reader: InstanceLoad, now_s: float) -> Remove | None:
     waited_s = abs(now_s - reader.dismissed_s)
-    if reader.sessions == 0 and waited_s >= _LEAVE_S_MIN:
+    if reader.sessions == 0 and waited_s >= _DRAIN_S_MIN:
         return Remove(reader.id, "its sessions have left")
     return Remove(reader.id, f"its {LEAVE_S_MAX // 60} minutes are over") if waited_s >= LEAVE_S_MAX else None
 
 
-def _in_words(scaling: Scaling, loads: Sequence[float]) -> str:
+def _describe_load(scaling: Scaling, loads: Sequence[float]) -> str:
     mean = sum(loads) / len(loads)
     if scaling.load is Load.CPU:
         return f"CPU is at {mean:.0f}%, and the target is {scaling.target:g}%"

@@ -23,7 +23,7 @@ from volume.errors import VolumeBusy, VolumeError
 
 events = get_logger("control.machines")
 
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 _START_S: Final = 30.0
 """How long the next move in a cluster waits for the previously moved instance to serve."""
 
@@ -39,7 +39,7 @@ class RebalanceController:
         self._clusters = clusters
         self._clock = clock
         self._started_s = clock.monotonic()
-        self._last: dict[str, tuple[str, float]] = {}
+        self._last_move: dict[str, tuple[str, float]] = {}
         """By cluster: the instance that has moved last, and when."""
         self._move_errors: dict[str, ErrorLog] = {}
         self._rebalanced: tuple[State, set[str]] | None = None
@@ -49,8 +49,8 @@ class RebalanceController:
         """Rebalance until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             errors = ErrorLog("move.put_off", VolumeError)
-            tasks.create_task(run_loop(self._rebalance, _LOOK_S, errors=errors))
-            tasks.create_task(run_loop(self._move_instances, _LOOK_S))
+            tasks.create_task(run_loop(self._rebalance, _POLL_S, errors=errors))
+            tasks.create_task(run_loop(self._move_instances, _POLL_S))
 
     async def _rebalance(self) -> None:
         before, gone = await self._metadata.state(), self._machine_registry.gone()
@@ -61,7 +61,7 @@ class RebalanceController:
         if after.endpoints != before.endpoints:
             self._clusters.directory.note_change()
         ids, clusters = {each.id for each in after.instances}, {each.cluster for each in after.instances}
-        self._last = {name: last for name, last in self._last.items() if name in clusters}
+        self._last_move = {name: last for name, last in self._last_move.items() if name in clusters}
         self._move_errors = {id: errors for id, errors in self._move_errors.items() if id in ids}
         self._machine_registry.wake()
         self._rebalanced = after, gone
@@ -82,19 +82,19 @@ class RebalanceController:
             state, instance, self._machine_registry.heard()
         )  # raises if no machine could start the instance
         if not state.machine(instance.machine).removed:
-            if not await self._is_dispensable(state, instance):
+            if not await self._may_stop(state, instance):
                 return
-            await self._end(instance)
+            await self._stop(instance)
         async with self._machine_registry.placing:
             state = await self._metadata.change(
                 lambda now: move_instance(now, instance.id, self._machine_registry.heard())
             )
-        self._last[instance.cluster] = instance.id, self._clock.monotonic()
+        self._last_move[instance.cluster] = instance.id, self._clock.monotonic()
         self._machine_registry.wake()
         self._clusters.wake()
         events.info("instance.moved", id=instance.id, to=state.instance(instance.id).machine)
 
-    async def _is_dispensable(self, state: State, instance: Instance) -> bool:
+    async def _may_stop(self, state: State, instance: Instance) -> bool:
         """May the instance stop now? A writer first switches over, if another instance serves clients."""
         cluster = instance.cluster
         if ProcessOverride(instance.id, DesiredState.STOPPED) in state.holds:
@@ -103,9 +103,9 @@ class RebalanceController:
             return True
         promoted = state.appointments(cluster)[0]
         serving = {it.id for it in self._clusters.directory.targets() if it.cluster == cluster and it.serves}
-        last, moved_s = self._last.get(cluster, ("", self._started_s))
-        is_calm = promoted.writer in serving and promoted.served_at_s is not None
-        if self._clock.monotonic() - moved_s < _START_S and not (is_calm and last in {"", *serving}):
+        last, moved_s = self._last_move.get(cluster, ("", self._started_s))
+        is_stable = promoted.writer in serving and promoted.served_at_s is not None
+        if self._clock.monotonic() - moved_s < _START_S and not (is_stable and last in {"", *serving}):
             return False
         if promoted.writer != instance.id:
             # A reader must stay during a failover: without its response, the new writer would wait for a
@@ -119,16 +119,16 @@ class RebalanceController:
         await self._clusters.failover_of(instance.cluster).hand_over(successor.id, "its machine changes")
         return False
 
-    async def _end(self, instance: Instance) -> None:
+    async def _stop(self, instance: Instance) -> None:
         """Stop the instance on a reachable machine.
 
         Two processes with the same name must never run at once.
         """
-        self._check_heard(instance.machine)
+        self._check_reachable(instance.machine)
         await self._metadata.change(lambda state: hold(state, [instance.id], DesiredState.STOPPED))
         await self._machine_registry.stop([instance.id])
-        self._check_heard(instance.machine)
+        self._check_reachable(instance.machine)
 
-    def _check_heard(self, machine: str) -> None:
+    def _check_reachable(self, machine: str) -> None:
         if machine not in self._machine_registry.heard():
             raise VolumeBusy(f"the machine {machine} is unreachable")

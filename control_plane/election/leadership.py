@@ -30,10 +30,10 @@ events = get_logger("control.leadership")
 
 LEADER_LEASE_S: Final = 2
 _MOVE_S: Final = 5.0
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 
 
-def _end_process() -> None:
+def _exit_process() -> None:
     """Exit at once, because a deposed leader must not act or respond.
 
     The machine restarts it as a standby.
@@ -50,7 +50,7 @@ class Leadership:
         machine: Path | None,
         address: str,
         clock: Clock,
-        on_deposed: Callable[[], None] = _end_process,
+        on_deposed: Callable[[], None] = _exit_process,
         tls: Tls | None = None,
     ) -> None:
         """`folder` is the control plane's directory, and `machine` its machine's data directory, if any."""
@@ -58,7 +58,7 @@ class Leadership:
         self.etcd: EtcdStore | None = None
         self.files: Final = ReplicatedFiles(folder)
         self._sqlite = folder / "metadata.db"
-        self._etcd_folder = EtcdFiles(machine) if machine else None
+        self._etcd_files = EtcdFiles(machine) if machine else None
         self._clock = clock
         self._on_deposed = on_deposed
         self._standby = Standby(address, lambda: self.etcd.leader if self.etcd else "", tls)
@@ -68,13 +68,13 @@ class Leadership:
 
         Returns None if stopped first.
         """
-        if self._etcd_folder is None or not self._etcd_folder.is_authoritative():
+        if self._etcd_files is None or not self._etcd_files.is_authoritative():
             return SqliteStore(self._sqlite)
         self._sqlite.unlink(missing_ok=True)
         await self._standby.start()
         events.info("control.stands_by")
         leading, stopping = (
-            asyncio.create_task(self._lead(self._etcd_folder)),
+            asyncio.create_task(self._lead(self._etcd_files)),
             asyncio.create_task(stop.wait()),
         )
         await asyncio.wait([leading, stopping], return_when=asyncio.FIRST_COMPLETED)
@@ -88,9 +88,9 @@ class Leadership:
 
     async def _lead(self, folder: EtcdFiles) -> Store:
         while (etcd_member := folder.etcd_member()) is None:
-            await self._clock.sleep(_LOOK_S)
+            await self._clock.sleep(_POLL_S)
         self.etcd = self._connect(etcd_member)
-        self._end_with(await self.etcd.lead(self.address, LEADER_LEASE_S))
+        self._watch_lease(await self.etcd.lead(self.address, LEADER_LEASE_S))
         events.info("control.leads")
         return self.etcd
 
@@ -101,7 +101,7 @@ class Leadership:
 
         return EtcdStore(EtcdClient(etcd_member), self._clock)
 
-    def _end_with(self, leading: asyncio.Future[None]) -> None:
+    def _watch_lease(self, leading: asyncio.Future[None]) -> None:
         def deposed(_: object) -> None:
             if not leading.cancelled():
                 events.warning("control.deposed")
@@ -111,7 +111,7 @@ class Leadership:
 
     async def move_to_etcd(self, metadata: Metadata) -> None:
         """Migrate the metadata, once this machine's etcd has started. Retry after VolumeError or OSError."""
-        folder = self._etcd_folder
+        folder = self._etcd_files
         if folder is None or not folder.has_data() or (etcd_member := folder.etcd_member()) is None:
             return
         etcd = self._connect(etcd_member)
@@ -124,7 +124,7 @@ class Leadership:
                 self._on_deposed()
                 raise
             self.etcd = etcd
-            self._end_with(leading)
+            self._watch_lease(leading)
 
         try:
             async with asyncio.timeout(_MOVE_S):

@@ -21,7 +21,7 @@ from volume.errors import VolumeError
 _WAIT_S: Final = 5.0
 """How long a connection waits for a leader."""
 
-_AGAIN_S: Final = 0.05
+_RETRY_S: Final = 0.05
 
 
 class Standby:
@@ -41,47 +41,49 @@ class Standby:
 
         The leader's own limits bound those that it has accepted.
         """
-        self._passing: set[asyncio.Task[None]] = set()
+        self._relays: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
         """Start to listen. Raises OSError if the address is in use."""
         loop, (host, port) = asyncio.get_running_loop(), host_and_port(self._own)
-        self._server = await loop.create_server(lambda: _Relayed(self._take), host, port, backlog=512)
+        self._server = await loop.create_server(
+            lambda: _Relayed(self._on_connection), host, port, backlog=512
+        )
 
-    def _take(self, caller: "_Relayed") -> None:
-        self._passing.add(task := asyncio.create_task(self._pass_on(caller)))
-        task.add_done_callback(self._passing.discard)
+    def _on_connection(self, caller: "_Relayed") -> None:
+        self._relays.add(task := asyncio.create_task(self._relay(caller)))
+        task.add_done_callback(self._relays.discard)
         task.add_done_callback(lambda _: caller.end())
         self._pending_connections.enter(caller.end, caller.who)
 
-    async def _pass_on(self, caller: "_Relayed") -> None:
+    async def _relay(self, caller: "_Relayed") -> None:
         try:
             async with asyncio.timeout(_WAIT_S):
-                address = await self._join_to_leader(caller)
+                address = await self._connect_to_leader(caller)
         except TimeoutError:
             return
         finally:
             self._pending_connections.leave(caller.end)
-        while not caller.is_over and self._leader() in (address, ""):
+        while not caller.is_closing and self._leader() in (address, ""):
             with suppress(TimeoutError):
                 await asyncio.wait_for(caller.closed.wait(), 1.0)
 
-    async def _join_to_leader(self, caller: "_Relayed") -> str:
+    async def _connect_to_leader(self, caller: "_Relayed") -> str:
         """Connect the caller to the leader. Returns its address, or "" if the caller has disconnected."""
-        while not caller.is_over:
+        while not caller.is_closing:
             if (address := self._leader()) and (address != self._own or self._server is None):
                 with suppress(OSError, VolumeError):
-                    if await self._join_while_it_leads(caller, address):
+                    if await self._connect_while_leader(caller, address):
                         return address
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_S)
         return ""
 
-    async def _join_while_it_leads(self, caller: "_Relayed", address: str) -> bool:
+    async def _connect_while_leader(self, caller: "_Relayed", address: str) -> bool:
         """Try to connect only while the address leads: a partitioned or frozen leader never responds."""
         joining = asyncio.create_task(self._join(caller, address))
         try:
-            while not joining.done() and self._leader() == address and not caller.is_over:
-                await asyncio.wait([joining], timeout=_AGAIN_S)
+            while not joining.done() and self._leader() == address and not caller.is_closing:
+                await asyncio.wait([joining], timeout=_RETRY_S)
             return joining.done() and joining.result()
         finally:
             joining.cancel()
@@ -106,9 +108,9 @@ class Standby:
 
     async def stop(self) -> None:
         self.stop_listening()
-        for task in self._passing:
+        for task in self._relays:
             task.cancel()
-        await asyncio.gather(*self._passing, return_exceptions=True)
+        await asyncio.gather(*self._relays, return_exceptions=True)
 
 
 class _Relayed(PipeEnd):
@@ -124,7 +126,7 @@ class _Relayed(PipeEnd):
         self._on_connected(self)
 
     @property
-    def is_over(self) -> bool:
+    def is_closing(self) -> bool:
         return self.transport.is_closing()
 
     def end(self) -> None:

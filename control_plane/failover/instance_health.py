@@ -13,7 +13,7 @@ from control_plane.probes.instance_watch import InstanceWatch, PollResult
 from control_plane.state.model import Instance, InstanceReport
 from runtime.clock import Clock
 
-_PAUSED_S: Final = 1.5
+_FROZEN_S: Final = 1.5
 """An instance that is frozen (SIGSTOP) for longer counts as lost, although it may continue later."""
 
 _ANSWERED_S: Final = 1.25
@@ -30,7 +30,7 @@ class InstanceHealth:
         self._instance_watch = instance_watch
         self._machines = machines
         self._clock = clock
-        self._facts: dict[str, ProcessStatus] = {}
+        self._process_states: dict[str, ProcessStatus] = {}
 
     def look(self) -> None:
         """Refresh the state of the processes, which the other methods use.
@@ -42,10 +42,10 @@ class InstanceHealth:
             seen.report is not None and not seen.failure and seen.answered_s > lately_s
             for seen in self._instance_watch.seen.values()
         )
-        known = (self._facts.get(id) for id in self._instance_watch.seen)
+        known = (self._process_states.get(id) for id in self._instance_watch.seen)
         all_ran = all(facts is not None and facts.pid is not None and not facts.paused for facts in known)
-        if not (all_answer and all_ran and self._facts):
-            self._facts = {facts.id: facts for facts in self._machines.facts()}
+        if not (all_answer and all_ran and self._process_states):
+            self._process_states = {facts.id: facts for facts in self._machines.facts()}
 
     def are_all_idle(self) -> bool:
         """Has every instance just repeated its previous answer, as one without clients does?"""
@@ -119,7 +119,7 @@ class InstanceHealth:
 
         A process that started later has no engine yet.
         """
-        facts = self._facts.get(id)
+        facts = self._process_states.get(id)
         if facts is None or facts.pid is None:
             return False
         return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
@@ -127,7 +127,7 @@ class InstanceHealth:
     def is_machine_unreachable(self, instance: Instance) -> bool:
         """Is the instance's response overdue, while its whole machine is unreachable?"""
         seen = self._instance_watch.seen.get(instance.id)
-        if seen is None or not instance.machine or instance.id in self._facts:
+        if seen is None or not instance.machine or instance.id in self._process_states:
             return False
         return seen.report is None or self._clock.monotonic() - seen.answered_s > _ANSWERED_S
 
@@ -141,9 +141,9 @@ class InstanceHealth:
         return report is not None and report.serves
 
     def _candidate(self, instance: Instance) -> Candidate:
-        seen, facts = self._instance_watch.seen.get(instance.id), self._facts.get(instance.id)
+        seen, facts = self._instance_watch.seen.get(instance.id), self._process_states.get(instance.id)
         silent_s = self._clock.monotonic() - seen.answered_s if seen is not None else 0.0
-        liveness, why = _judge(seen, facts, silent_s)
+        liveness, why = _liveness_of(seen, facts, silent_s)
         report = seen.report if seen is not None else None
         return Candidate(
             instance.id,
@@ -159,7 +159,9 @@ class InstanceHealth:
         )
 
 
-def _judge(seen: PollResult | None, facts: ProcessStatus | None, silent_s: float) -> tuple[Liveness, str]:
+def _liveness_of(
+    seen: PollResult | None, facts: ProcessStatus | None, silent_s: float
+) -> tuple[Liveness, str]:
     """Return an instance's liveness, and the reason if it is lost or unresponsive."""
     if facts is not None and facts.pid is None and (facts.last_exit or facts.wanted is DesiredState.KILLED):
         return Liveness.LOST, facts.last_exit or "it was killed"
@@ -167,6 +169,6 @@ def _judge(seen: PollResult | None, facts: ProcessStatus | None, silent_s: float
         return Liveness.UNKNOWN, ""
     if facts is not None and seen.report is None and facts.age_s < _STARTING_S:
         return Liveness.UNKNOWN, ""
-    if facts is not None and facts.paused and silent_s > _PAUSED_S:
+    if facts is not None and facts.paused and silent_s > _FROZEN_S:
         return Liveness.LOST, "it is paused"
     return (Liveness.SILENT, seen.failure) if seen.failure else (Liveness.HEALTHY, "")

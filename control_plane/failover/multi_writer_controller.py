@@ -66,12 +66,12 @@ class MultiWriterController:
         self._metadata = metadata
         self._machines = machines
         self._clock = clock
-        self._directory = directory
+        self._routing_table = directory
         self._forks = forks
         self._joins: dict[int, str] = {}
         """The engine run that may join, keyed by the only generation for which that holds."""
-        self._to_tell, self._to_steer = Signal(), Signal()
-        self._turn = asyncio.Lock()
+        self._assignments_due, self._reconcile_due = Signal(), Signal()
+        self._lock = asyncio.Lock()
         self._instance_watch = InstanceWatch(rpc_clients, observer, clock, self.wake)
         self._instance_health = InstanceHealth(self._instance_watch, machines, clock)
 
@@ -79,22 +79,24 @@ class MultiWriterController:
         """Run both loops until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._repeat(self._tell, self._to_tell))
-                tasks.create_task(self._repeat(self._steer, self._to_steer))
+                tasks.create_task(self._run_loop(self._send_assignments, self._assignments_due))
+                tasks.create_task(self._run_loop(self._reconcile_group, self._reconcile_due))
         finally:
             await self._instance_watch.close()
 
     def wake(self) -> None:
-        self._to_tell.set()
-        self._to_steer.set()
+        self._assignments_due.set()
+        self._reconcile_due.set()
 
     async def backtrack(self, bound: Bound) -> tuple[RestorePoint, WriterTerm, int]:
         """Backtrack all members, like `Clusters.backtrack`. The term is that of the last member to rejoin."""
-        async with self._turn:
+        async with self._lock:
             state = await self._metadata.state()
-            if away := [each.member.id for each in self._heard(state) if each.state is MemberState.UNKNOWN]:
+            if unavailable := [
+                each.member.id for each in self._member_reports(state) if each.state is MemberState.UNKNOWN
+            ]:
                 raise VolumeBusy(
-                    f"cannot backtrack: all writers must be available, but {away[0]} is not; {_start(away)}"
+                    f"cannot backtrack: all writers must be available, but {unavailable[0]} is not; {_start_hint(unavailable)}"
                 )
             forks = [(each, volume_names.creating(each.volume)) for each in state.members_with_volume()]
             try:
@@ -108,7 +110,7 @@ class MultiWriterController:
                 await self._delete_unused([fork for _, fork in reversed(forks)])
         return restore_point, multi_writer.appointments(state)[0], until_s
 
-    async def _repeat(self, act: Callable[[], Awaitable[None]], wake: Signal) -> None:
+    async def _run_loop(self, act: Callable[[], Awaitable[None]], wake: Signal) -> None:
         async def step() -> None:
             if not self._machines.ending and (await self._metadata.state()).members_with_volume():
                 self._instance_health.look()
@@ -117,20 +119,20 @@ class MultiWriterController:
         errors = ErrorLog("writers.round_failed", VolumeError, OSError, LocalClusterError)
         await run_loop(step, lambda: until_tick(self._instance_watch.wait_s), wake=wake, errors=errors)
 
-    async def _tell(self) -> None:
+    async def _send_assignments(self) -> None:
         for member in (await self._metadata.state()).members_with_volume():
             await self._note_service(member)
         state = await self._metadata.state()
         instances = {each.id: each for each in state.instances}
         members_with_volume = {instances[each.id]: each for each in state.members_with_volume()}
         self._instance_watch.assign_each(
-            {it: self._orders(state, it, member) for it, member in members_with_volume.items()}
+            {it: self._assignment_of(state, it, member) for it, member in members_with_volume.items()}
         )
         members = [instances[each.id] for each in multi_writer.group_in(state).members]
         targets = [replace(each, writes=True) for each in self._instance_health.targets(members, "")]
-        self._directory.update(self._cluster, targets)
+        self._routing_table.update(self._cluster, targets)
 
-    def _orders(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
+    def _assignment_of(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
         group, sql = multi_writer.group_in(state), {each.id: each.sql for each in state.instances}
         peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
         joins = self._joins.get(group.generation, "")
@@ -172,19 +174,19 @@ class MultiWriterController:
         if newest.served_at_s is None:
             self.absent[member.volume] = newest
 
-    async def _steer(self) -> None:
-        async with self._turn:
+    async def _reconcile_group(self) -> None:
+        async with self._lock:
             state = await self._metadata.state()
-            group, heard = multi_writer.group_in(state), self._heard(state)
-            step = next_step(group, heard, self._clock.now())
-            self.trouble = self._trouble(state, step.members if isinstance(step, Wait) else ())
+            group, reports = multi_writer.group_in(state), self._member_reports(state)
+            step = next_step(group, reports, self._clock.now())
+            self.trouble = self._problem(state, step.members if isinstance(step, Wait) else ())
             match step:
                 case NextGeneration():
                     await self._change(multi_writer.next_generation)
                     events.info("writers.gather", generation=group.generation + 1)
                 case GroupBootstrap(run):
                     await self._change(partial(multi_writer.note_founding, founding=step))
-                    founder = next(each.member.id for each in heard if each.run == run)
+                    founder = next(each.member.id for each in reports if each.run == run)
                     events.info("writers.founding", generation=group.generation, founder=founder)
                 case Copy(id):
                     await self._copy(state, next(each for each in group.members if each.id == id))
@@ -223,7 +225,7 @@ class MultiWriterController:
         self.wake()
         return state
 
-    def _heard(self, state: State) -> list[MemberReport]:
+    def _member_reports(self, state: State) -> list[MemberReport]:
         group, found = multi_writer.group_in(state), []
         for member in group.members:
             report, has_volume = self._instance_health.answer_of(member.id), state.has_volume(member.volume)
@@ -253,7 +255,7 @@ class MultiWriterController:
     def _candidate(self, state: State, member: GroupMember) -> Candidate:
         return self._instance_health.candidates([each for each in state.instances if each.id == member.id])[0]
 
-    def _trouble(self, state: State, awaited: tuple[str, ...]) -> str:
+    def _problem(self, state: State, awaited: tuple[str, ...]) -> str:
         members = multi_writer.group_in(state).members
         lost = [
             each.id
@@ -263,12 +265,12 @@ class MultiWriterController:
         if needed := [id for id in lost if id in awaited]:
             return (
                 f"the writers are waiting for {' and '.join(needed)}, which may have the latest"
-                f" commits; {_start(needed)}"
+                f" commits; {_start_hint(needed)}"
             )
         if len(members) - len(lost) < (majority := majority_of(len(members))):
-            return f"{majority} of {len(members)} writers are needed; {_start(lost)}"
+            return f"{majority} of {len(members)} writers are needed; {_start_hint(lost)}"
         return ""
 
 
-def _start(ids: list[str]) -> str:
+def _start_hint(ids: list[str]) -> str:
     return f"start {ids[0]} with `sixfold start {ids[0]}`"

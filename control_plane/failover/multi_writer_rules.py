@@ -86,18 +86,18 @@ def next_step(group: WriterGroup, members: Sequence[MemberReport], now_s: float)
         return _complete(members, now_s)
     counted = [each for each in members if each.member.counts]
     if group.founding is None:
-        return _found(counted)
-    if any(each.run == group.founding.run and each.state in _BEFORE_FOUNDED for each in counted):
+        return _bootstrap(counted)
+    if any(each.run == group.founding.run and each.state in _BEFORE_BOOTSTRAP for each in counted):
         return Wait()
     # An unreachable member may still be in a working group, together with other unreachable members.
     silent = tuple(each.member.id for each in counted if each.state is MemberState.UNKNOWN)
     return Wait(silent) if silent else NextGeneration()
 
 
-_BEFORE_FOUNDED: Final = (MemberState.WAITING, MemberState.FOUNDING)
+_BEFORE_BOOTSTRAP: Final = (MemberState.WAITING, MemberState.FOUNDING)
 
 
-def _found(counted: Sequence[MemberReport]) -> GroupBootstrap | Wait:
+def _bootstrap(counted: Sequence[MemberReport]) -> GroupBootstrap | Wait:
     """Choose the member with the most transactions: it needs only recent log, which the others still keep."""
     if missing := tuple(each.member.id for each in counted if each.state is not MemberState.WAITING):
         return Wait(missing)

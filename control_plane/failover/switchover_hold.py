@@ -22,8 +22,8 @@ class SwitchoverHold:
         self._gateways = gateways
         self._clock = clock
         self._cluster = cluster
-        self._turn = asyncio.Lock()
-        self._ends_s: float | None = None
+        self._lock = asyncio.Lock()
+        self._deadline_s: float | None = None
         """The hold's deadline. Set only while the hold waits for the next writer."""
 
     @asynccontextmanager
@@ -32,20 +32,20 @@ class SwitchoverHold:
         if not wanted:
             yield
             return
-        async with self._turn:
-            self._ends_s = None
+        async with self._lock:
+            self._deadline_s = None
             try:
                 if not await self._gateways.hold(self._cluster, _TRANSACTIONS_S):
                     events.warning("hold.incomplete", cluster=self._cluster)
                 yield
             finally:
-                self._ends_s = self._clock.monotonic() + HOLD_S_MAX
+                self._deadline_s = self._clock.monotonic() + HOLD_S_MAX
 
     def note_writer(self, *, serves: bool) -> None:
-        if self._ends_s is not None and (serves or self._clock.monotonic() > self._ends_s):
+        if self._deadline_s is not None and (serves or self._clock.monotonic() > self._deadline_s):
             self.end()
 
     def end(self) -> None:
-        if self._ends_s is not None or self._turn.locked():
-            self._ends_s = None
+        if self._deadline_s is not None or self._lock.locked():
+            self._deadline_s = None
             self._gateways.release(self._cluster)

@@ -36,7 +36,7 @@ _BUSY_REQUESTS: Final = 10_000
 """With this many unsaved I/O requests, the meter saves sooner."""
 
 _FIRST_REPORTS_S: Final = 3.0
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 _SAMPLE_S_MAX: Final = 60.0
 """Counters that span a longer time, as after a restart, do not produce a sample."""
 
@@ -57,14 +57,16 @@ class UsageMeter:
         Until then it may be lower than the last leader's.
         """
         self._metadata = metadata
-        self._observer = observer
+        self._node_poller = observer
         self._clock = clock
         self._unsaved_requests = 0
 
     async def run(self) -> None:
         """Meter until cancelled, and then save the usage."""
         ids = {each.id for each in (await self._metadata.state()).instances}
-        await poll_until(lambda: ids <= self._observer.instance_reports().keys(), _LOOK_S, _FIRST_REPORTS_S)
+        await poll_until(
+            lambda: ids <= self._node_poller.instance_reports().keys(), _POLL_S, _FIRST_REPORTS_S
+        )
         self.metering = Metering((await self._metadata.state()).meter)
         try:
             await run_loop(self._step, STEP_S)
@@ -82,7 +84,9 @@ class UsageMeter:
     async def look(self) -> None:
         """Bring the usage up to date."""
         state, metering = await self._metadata.state(), self.metering
-        seen = {id: each for id, each in self._observer.instance_reports().items() if each.ago_s < RESTART_S}
+        seen = {
+            id: each for id, each in self._node_poller.instance_reports().items() if each.ago_s < RESTART_S
+        }
         reports = {each: seen[each.id].report for each in state.instances if each.id in seen}
         named, sizes = state.named(), _sizes(state)
         clusters = {name: record for name, record in named.items() if state.is_cluster(name)}
@@ -94,7 +98,7 @@ class UsageMeter:
         stopped = {name for name, record in clusters.items() if record.profile.stopped}
         passed_s = self._clock.now() - metering.at_s
         metering.pass_time(self._clock.now())
-        metering.hold(self._stocks(state, list(clusters.values()), reports))
+        metering.hold(self._storage_usage(state, list(clusters.values()), reports))
         metering.hold_snapshots(snapshots)
         metering.keep_instances({each.id: each.cluster not in stopped for each in state.instances})
         for instance, report in reports.items():
@@ -116,7 +120,7 @@ class UsageMeter:
         )
         self.history.add(SeriesName(instance.cluster, instance.id, instance.engine), sample)
 
-    def _stocks(
+    def _storage_usage(
         self, state: State, clusters: list[VolumeRecord], reports: dict[Instance, InstanceReport]
     ) -> dict[str, dict[str, float]]:
         shares = self._own_shares() if any(each.owner for each in clusters) else {}
@@ -140,7 +144,7 @@ class UsageMeter:
         """For each volume: the part of its bytes on the nodes' disks that no other volume uses."""
         whole: Counter[VolumeId] = Counter()
         shared: Counter[VolumeId] = Counter()
-        for seen in self._observer.node_reports().values():
+        for seen in self._node_poller.node_reports().values():
             for segment in seen.report.segments:
                 whole[segment.volume] += segment.layer_bytes + segment.hot_bytes
                 shared[segment.volume] += segment.shared_bytes

@@ -68,7 +68,7 @@ class Metering:
         self._stopped: set[str] = set()
 
     def state(self) -> MeterState:
-        self._shorten()
+        self._trim()
         parts = self.usage, self.counted, self.stocks, self.snapshots
         return MeterState(self.at_s, *(tuple(each.values()) for each in parts))  # type: ignore[arg-type]
 
@@ -176,7 +176,7 @@ class Metering:
         key = more.month, more.cluster
         self.usage[key] = _sum(self.usage[key], more) if key in self.usage else more
 
-    def _shorten(self) -> None:
+    def _trim(self) -> None:
         months = sorted({month for month, _ in self.usage})[-MONTHS_MAX:]
         self.usage = {key: each for key, each in self.usage.items() if key[0] in months}
         for month in months:

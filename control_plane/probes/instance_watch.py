@@ -23,8 +23,8 @@ IDLE_WAIT_S: Final = 1.0
 SILENCE_S_MAX: Final = 2.0
 """An instance is unresponsive when its response is later than this. The margin is for busy machines."""
 
-_AGAIN_S: Final = 0.1
-_STARTING_AGAIN_S: Final = 0.01
+_RETRY_S: Final = 0.1
+_STARTING_RETRY_S: Final = 0.01
 """The retry interval in the first second, because clients may be waiting for an instance that is starting."""
 
 
@@ -49,7 +49,7 @@ class InstanceWatch:
     ) -> None:
         self.seen: dict[str, PollResult] = {}
         self._rpc_clients = rpc_clients
-        self._observer = observer
+        self._node_poller = observer
         self._clock = clock
         self._on_change = on_change
         self._tasks: dict[str, tuple[Instance, ClusterAssignment, asyncio.Task[None]]] = {}
@@ -71,7 +71,7 @@ class InstanceWatch:
                 self._tasks[id] = (
                     instance,
                     assignment[instance],
-                    asyncio.create_task(self._attend(instance, assignment[instance])),
+                    asyncio.create_task(self._poll_loop(instance, assignment[instance])),
                 )
 
     @property
@@ -89,12 +89,12 @@ class InstanceWatch:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _attend(self, instance: Instance, assignment: ClusterAssignment) -> None:
+    async def _poll_loop(self, instance: Instance, assignment: ClusterAssignment) -> None:
         request = attend_request(instance, assignment)
         known = 0  # so that the first poll returns at once
         wait_s = WAIT_S
         if instance.is_new and instance.id not in self.seen:
-            self._observer.forget_instance(instance.id)
+            self._node_poller.forget_instance(instance.id)
         while True:
             seen = self.seen.setdefault(instance.id, PollResult(None, self._clock.monotonic()))
             try:
@@ -103,23 +103,23 @@ class InstanceWatch:
                 )
             except VolumeError as error:
                 why = "no answer" if isinstance(error, DeadlineExceeded) else "it cannot be reached"
-                self._note(instance.id, PollResult(seen.report, seen.answered_s, why))
+                self._record(instance.id, PollResult(seen.report, seen.answered_s, why))
                 starts = seen.report is None and self._clock.monotonic() - seen.answered_s < 1
-                await self._clock.sleep(_STARTING_AGAIN_S if starts else _AGAIN_S)
+                await self._clock.sleep(_STARTING_RETRY_S if starts else _RETRY_S)
             else:
                 known = report.version
-                is_idle = report.serves and not report.connections and _says_the_same(report, seen.report)
+                is_idle = report.serves and not report.connections and _is_same_report(report, seen.report)
                 wait_s = IDLE_WAIT_S if is_idle else WAIT_S
-                self._observer.note_instance(instance.id, report)
-                self._note(instance.id, PollResult(report, self._clock.monotonic(), is_idle=is_idle))
+                self._node_poller.note_instance(instance.id, report)
+                self._record(instance.id, PollResult(report, self._clock.monotonic(), is_idle=is_idle))
 
-    def _note(self, id: str, now: PollResult) -> None:
+    def _record(self, id: str, now: PollResult) -> None:
         before, self.seen[id] = self.seen[id], now
-        if _essence(before) != _essence(now):
+        if _change_key(before) != _change_key(now):
             self._on_change()
 
 
-def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> bool:
+def _is_same_report(report: InstanceReport, before: InstanceReport | None) -> bool:
     """Compare two reports without the usage counters, which advance even in an idle instance."""
     if before is None:
         return False
@@ -130,7 +130,7 @@ def _says_the_same(report: InstanceReport, before: InstanceReport | None) -> boo
     return updated == report
 
 
-def _essence(seen: PollResult) -> tuple[str, int, bool, bool]:
+def _change_key(seen: PollResult) -> tuple[str, int, bool, bool]:
     if (report := seen.report) is None:
         return seen.failure, 0, False, False
     return seen.failure, report.version, report.serves, seen.is_idle

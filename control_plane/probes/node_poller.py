@@ -43,7 +43,7 @@ class NodePoller:
         """When each storage node last responded, or was first polled."""
         self._instances: dict[str, tuple[InstanceReport, float]] = {}
         self._refusals = NodesOutOfSpace()
-        self._asking: dict[NodeId, asyncio.Task[None]] = {}
+        self._requests: dict[NodeId, asyncio.Task[None]] = {}
         """By storage node: the latest request. No other is sent until it completes."""
 
     async def look(self, wait_s: float) -> None:
@@ -54,8 +54,8 @@ class NodePoller:
         nodes, now = (await self._metadata.state()).nodes, self._clock.monotonic()
         self._answered_s = {node.id: self._answered_s.get(node.id, now) for node in nodes}
         self._nodes = {id: report for id, report in self._nodes.items() if id in self._answered_s}
-        self._asking = {
-            id: task for id, task in self._asking.items() if id in self._answered_s or not task.done()
+        self._requests = {
+            id: task for id, task in self._requests.items() if id in self._answered_s or not task.done()
         }
         instances = {each.id for each in (await self._metadata.state()).instances}
         self._instances = {
@@ -64,12 +64,12 @@ class NodePoller:
             if id in instances or now - when < _REMOVED_INSTANCE_S
         }
         for node in nodes:
-            if node.id not in self._asking or self._asking[node.id].done():
-                self._asking[node.id] = asyncio.create_task(self._ask(node))
-        if self._asking:
-            await asyncio.wait(self._asking.values(), timeout=wait_s)
+            if node.id not in self._requests or self._requests[node.id].done():
+                self._requests[node.id] = asyncio.create_task(self._poll_node(node))
+        if self._requests:
+            await asyncio.wait(self._requests.values(), timeout=wait_s)
 
-    async def _ask(self, node: Node) -> None:
+    async def _poll_node(self, node: Node) -> None:
         asked_s = self._clock.monotonic()
         try:
             report = await self._rpc_clients.node_status(node.address, ANSWER_S_MAX)
@@ -131,6 +131,6 @@ class NodePoller:
         return self._refusals.current(self._clock.monotonic())
 
     async def close(self) -> None:
-        for task in self._asking.values():
+        for task in self._requests.values():
             task.cancel()
-        await asyncio.gather(*self._asking.values(), return_exceptions=True)
+        await asyncio.gather(*self._requests.values(), return_exceptions=True)

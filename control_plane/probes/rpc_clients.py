@@ -44,7 +44,7 @@ class RpcClients:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._told: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
+        self._status_cache: dict[str, tuple[Sequence[pb.SegmentStatus], tuple[SegmentReport, ...]]] = {}
         """By node address: its last segment statuses and their translation.
 
         An idle node sends the same ones again.
@@ -170,10 +170,10 @@ class RpcClients:
 
     async def node_status(self, address: str, timeout_s: float) -> NodeReport:
         reply = await self._node(address, timeout_s).ask(pb.NodeStatusRequest(), pb.NodeStatusReply)
-        told, segments = self._told.get(address, ([], ()))
-        if reply.segment != told:
+        message, segments = self._status_cache.get(address, ([], ()))
+        if reply.segment != message:
             segments = tuple(_segment_report(each) for each in reply.segment)
-            self._told[address] = reply.segment, segments
+            self._status_cache[address] = reply.segment, segments
         return NodeReport(
             segments, reply.free_bytes, reply.sync_us, reply.failed, reply.clock_s, reply.lacks_fast_path
         )
@@ -286,37 +286,37 @@ def _origin(volume: PlacedVolume, group: Group) -> pb.Origin | None:
     )
 
 
-def _segment_report(told: pb.SegmentStatus) -> SegmentReport:
-    fill = told.fill
+def _segment_report(message: pb.SegmentStatus) -> SegmentReport:
+    fill = message.fill
     return SegmentReport(
-        volume=VolumeId(told.volume),
-        id=SegmentId(GroupId(told.group), told.slot),
-        scl=Lsn(told.scl),
-        known_vdl=Lsn(told.known_vdl),
-        promised_epoch=Epoch(told.promised_epoch),
-        timeline_epoch=Epoch(told.timeline_epoch),
-        membership_epoch=Epoch(told.membership_epoch),
-        state=_state_of(told.state),
-        hot_bytes=told.hot_bytes,
-        delta_layers=told.delta_layers,
-        image_layers=told.image_layers,
-        layer_bytes=told.layer_bytes,
+        volume=VolumeId(message.volume),
+        id=SegmentId(GroupId(message.group), message.slot),
+        scl=Lsn(message.scl),
+        known_vdl=Lsn(message.known_vdl),
+        promised_epoch=Epoch(message.promised_epoch),
+        timeline_epoch=Epoch(message.timeline_epoch),
+        membership_epoch=Epoch(message.membership_epoch),
+        state=_state_of(message.state),
+        hot_bytes=message.hot_bytes,
+        delta_layers=message.delta_layers,
+        image_layers=message.image_layers,
+        layer_bytes=message.layer_bytes,
         fill=Fill(fill.source, fill.bytes_done, fill.bytes_total, fill.bytes_per_s) if fill.source else None,
-        retained_from=Lsn(told.retained_from),
-        shared_bytes=told.shared_bytes,
-        history_bytes=told.history_bytes,
-        window_from=Lsn(told.window_from),
-        hears_writer=told.hears_writer,
-        writer_is_overdue=told.writer_is_overdue,
-        failure=told.failure,
-        remote_bytes=told.remote_bytes,
-        remote_problem=told.remote_problem,
-        remote_damaged=told.remote_damaged,
+        retained_from=Lsn(message.retained_from),
+        shared_bytes=message.shared_bytes,
+        history_bytes=message.history_bytes,
+        window_from=Lsn(message.window_from),
+        hears_writer=message.hears_writer,
+        writer_is_overdue=message.writer_is_overdue,
+        failure=message.failure,
+        remote_bytes=message.remote_bytes,
+        remote_problem=message.remote_problem,
+        remote_damaged=message.remote_damaged,
     )
 
 
-def _state_of(told: pb.SegmentStatus.State.ValueType) -> SegmentState:
+def _state_of(message: pb.SegmentStatus.State.ValueType) -> SegmentState:
     try:
-        return SegmentState[pb.SegmentStatus.State.Name(told)]
+        return SegmentState[pb.SegmentStatus.State.Name(message)]
     except (ValueError, KeyError):
-        raise InvalidRequest(f"unknown segment state {told}: it may come from a later release") from None
+        raise InvalidRequest(f"unknown segment state {message}: it may come from a later release") from None

@@ -36,11 +36,11 @@ LOST: Final = "lost-"
 """The name prefix of the snapshot that keeps the data discarded in a failback. The term follows it."""
 
 SOON_S: Final = 0.05
-_LOOK_S: Final = 1.0
-_HURRY_S: Final = 5.0
+_POLL_S: Final = 1.0
+_FAST_POLL_PERIOD_S: Final = 5.0
 """For this long after a change, the writer is polled more often until it serves."""
 
-_MEET_S: Final = 3.0
+_EXCHANGE_TIMEOUT_S: Final = 3.0
 _UNKNOWN: Final = Progress(problem="not heard yet")
 
 
@@ -75,10 +75,10 @@ class RegionController:
         self._clusters = clusters
         self._transport = transport
         self._clock = clock
-        self._news = Signal()
-        self._surveying = asyncio.Lock()
+        self._wakeup = Signal()
+        self._progress_lock = asyncio.Lock()
         self._changed_s = 0.0
-        self._tries = 0
+        self._failback_attempts = 0
 
     def progress_of(self, name: str) -> Progress:
         return self._seen.get(name, _UNKNOWN)
@@ -103,10 +103,10 @@ class RegionController:
         while True:
             async with asyncio.TaskGroup() as group:
                 others = self.standing.others
-                meetings = [group.create_task(run_loop(partial(self.meet, it), _LOOK_S)) for it in others]
-                while not await self._news.wait(await self._act() if self.standing.charter else None):
+                exchanges = [group.create_task(run_loop(partial(self.meet, it), _POLL_S)) for it in others]
+                while not await self._wakeup.wait(await self._reconcile() if self.standing.charter else None):
                     pass
-                for each in meetings:
+                for each in exchanges:
                     each.cancel()
 
     async def change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
@@ -121,30 +121,30 @@ class RegionController:
         if new != old and (topology := new.charter):
             self.standing, self._changed_s = new, self._clock.monotonic()
             if old.charter is None or old.charter.mark != topology.mark:
-                self._seen, self._tries, self.stuck = {}, 0, ""
+                self._seen, self._failback_attempts, self.stuck = {}, 0, ""
                 events.info(
                     "region.primary", primary=topology.primary_term.primary, term=topology.primary_term.term
                 )
             self._clusters.directory.route_to_primary(topology if new.follows else None)
             self._clusters.wake()
-            self._news.set()
+            self._wakeup.set()
         return new
 
     async def meet(self, region: Region, awaits: str = "") -> Progress:
         assert self.standing.charter is not None
         try:
-            told, progress, self.lacks_backup[region.name] = await meet(
-                self.region_transport, region, self.standing.charter, awaits, _MEET_S
+            received, progress, self.lacks_backup[region.name] = await meet(
+                self.region_transport, region, self.standing.charter, awaits, _EXCHANGE_TIMEOUT_S
             )
-            await self.change(lambda own: rules.merge_topology(own, told))
+            await self.change(lambda own: rules.merge_topology(own, received))
         except VolumeError as error:
             progress = Progress(problem=_problem_with(region, error))
             self.silent.add(region.name)
         else:
             self.silent.discard(region.name)
-            if told.mark != self.standing.charter.mark:
+            if received.mark != self.standing.charter.mark:
                 return _UNKNOWN
-        return self._note(region.name, progress)
+        return self._record_progress(region.name, progress)
 
     async def note_own_backup(self) -> bool:
         """Update this region's entry in `lacks_backup`, and return it."""
@@ -155,7 +155,7 @@ class RegionController:
 
     async def survey(self, awaits: str = "") -> Progress:
         """Ask this region's writer for its progress. The result is valid for the current region state."""
-        async with self._surveying:
+        async with self._progress_lock:
             try:
                 database, writer = (await self._metadata.state()).database(MAIN_VOLUME), await self.writer()
                 positions = {name: each.position for name, each in self._seen.items()}
@@ -166,9 +166,9 @@ class RegionController:
                 progress = Progress(problem="its writer does not answer")
             except VolumeError as error:
                 progress = Progress(problem=str(error))
-            return self._note(self.standing.own, progress)
+            return self._record_progress(self.standing.own, progress)
 
-    def _note(self, name: str, progress: Progress) -> Progress:
+    def _record_progress(self, name: str, progress: Progress) -> Progress:
         before = self.progress_of(name)
         if bool(before.problem) != bool(progress.problem):
             events.info("region.state", region=name, state=progress.problem or "ok")
@@ -191,34 +191,34 @@ class RegionController:
             raise VolumeBusy(f"{writer.id} is not accepting connections yet; try again")
         return login_from(seen.report.login).user
 
-    async def _act(self) -> float | None:
+    async def _reconcile(self) -> float | None:
         """Run one round. Returns the time until the next, or None if only a change needs one."""
         own, region_state = await self.survey(), self.standing
         assert region_state.charter is not None
         with ErrorLog("region.round_failed", VolumeError, level="info"):
             if own.diverged and not self.stuck:
-                await self._go_back(region_state.charter.primary_term.term)
+                await self._fail_back(region_state.charter.primary_term.term)
             elif own.serves and not region_state.follows:
                 mark, user = region_state.charter.mark, await self.user()
                 await self.change(lambda now: rules.served(now, mark, own.parting, user))
-                return until_tick(_LOOK_S) if region_state.others else None
+                return until_tick(_POLL_S) if region_state.others else None
         is_settled = region_state.follows and not own.problem
-        hurries = not is_settled and self._clock.monotonic() < self._changed_s + _HURRY_S
-        return SOON_S if hurries else until_tick(_LOOK_S)
+        polls_fast = not is_settled and self._clock.monotonic() < self._changed_s + _FAST_POLL_PERIOD_S
+        return SOON_S if polls_fast else until_tick(_POLL_S)
 
-    async def _go_back(self, term: int) -> None:
+    async def _fail_back(self, term: int) -> None:
         """Fail back: keep the volume as a snapshot, and backtrack to a time before the divergence point."""
-        if (time_s := rules.failback_time_s(self.standing, self._tries)) <= 0:
+        if (time_s := rules.failback_time_s(self.standing, self._failback_attempts)) <= 0:
             self.stuck = "its data has diverged from the primary's"
             return
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
             await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
         # If the database was idle, the oldest retained point in time may be early enough.
-        oldest = () if self._tries else (await self._metadata.state()).moments(MAIN_VOLUME)[:2]
+        oldest = () if self._failback_attempts else (await self._metadata.state()).moments(MAIN_VOLUME)[:2]
         for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
             with suppress(LsnCollected):
                 await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * to_s))
-                self._tries += 1
+                self._failback_attempts += 1
                 events.warning("region.went_back", to_s=to_s, snapshot=f"{LOST}{term}")
                 return
         self.stuck = "its history does not reach back to the promotion"

@@ -105,12 +105,12 @@ class RegionHandlers:
         region_state = self._region_state(request.database)
         if region_state.follows:
             request.to = request.to or region_state.own
-            return await self._pass_on(request, 5 * _STEP_S)
+            return await self._forward(request, 5 * _STEP_S)
         return region_state_message(
-            await uninterrupted(self._hand_over(rules.follower(region_state, request.to)))
+            await uninterrupted(self._switch_over(rules.follower(region_state, request.to)))
         )
 
-    async def _hand_over(self, to: Region) -> RegionState:
+    async def _switch_over(self, to: Region) -> RegionState:
         regions = self._regions
         stays = f"{regions.standing.own} remains the primary"
         behind = f"{stays}, because {to.name} is not catching up"
@@ -170,7 +170,7 @@ class RegionHandlers:
 
     async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
         if self._region_state(request.database).follows:
-            return await self._pass_on(request)
+            return await self._forward(request)
         return region_state_message(
             await self._regions.change(lambda now: rules.limited(now, request.max_lag_s))
         )
@@ -184,9 +184,9 @@ class RegionHandlers:
         if not region_state.follows:
             return region_state_message(await regions.change(lambda now: rules.without(now, request.region)))
         if request.region not in ("", region_state.own):
-            return await self._pass_on(request)
+            return await self._forward(request)
         try:
-            await self._pass_on(pb.LeaveRequest(region=region_state.own))
+            await self._forward(pb.LeaveRequest(region=region_state.own))
         except VolumeError as error:
             events.warning("region.left_unheard", reason=str(error))
         last, topology = regions.standing, rules.topology_of(region_state)
@@ -216,7 +216,7 @@ class RegionHandlers:
             raise InvalidRequest("the primary has changed: see `sixfold regions`")
         return region_state
 
-    async def _pass_on(
+    async def _forward(
         self, request: pb.SwitchoverRequest | pb.LimitLagRequest | pb.LeaveRequest, timeout_s: float = 5.0
     ) -> pb.Standing | None:
         topology = rules.topology_of(self._regions.standing)

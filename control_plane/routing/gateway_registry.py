@@ -35,30 +35,30 @@ class GatewayRegistry:
         """`on_change` is called when the gateways need new routes."""
         self._clock = clock
         self._on_change = on_change
-        self._asking: Counter[str] = Counter()
+        self._polling: Counter[str] = Counter()
         self._answered_s: dict[str, float] = {}
         self._reports: dict[str, dict[str, GatewayCounts]] = {}
         self._holds: dict[str, ClientHold] = {}
         self._last_hold = round(1000 * clock.now())  # above the numbers of earlier leaders
-        self._news = Signal()
+        self._wakeup = Signal()
 
     @contextmanager
     def asking(self, gateway: str) -> Iterator[None]:
         """Mark a gateway as live while it waits for its routes. Other callers pass an empty name."""
-        self._asking[gateway] += 1
+        self._polling[gateway] += 1
         try:
             yield
         finally:
-            self._asking[gateway] -= 1
+            self._polling[gateway] -= 1
             self._answered_s[gateway] = now_s = self._clock.monotonic()
             for id, answered_s in list(self._answered_s.items()):
-                if answered_s < now_s - _EXPIRY_S and not self._asking[id]:
-                    del self._answered_s[id], self._asking[id]
+                if answered_s < now_s - _EXPIRY_S and not self._polling[id]:
+                    del self._answered_s[id], self._polling[id]
                     self._reports.pop(id, None)
 
     def heard(self) -> list[str]:
         since_s = self._clock.monotonic() - _SILENT_S
-        return [id for id, count in self._asking.items() if id and (count or self._answered_s[id] > since_s)]
+        return [id for id, count in self._polling.items() if id and (count or self._answered_s[id] > since_s)]
 
     def lacks_report(self, gateway: str) -> bool:
         return bool(gateway) and gateway not in self._reports
@@ -66,7 +66,7 @@ class GatewayRegistry:
     def note(self, gateway: str, by_cluster: dict[str, GatewayCounts]) -> None:
         self._reports[gateway] = by_cluster
         self._answered_s.setdefault(gateway, self._clock.monotonic())  # it expires even if it never polls
-        self._news.set()
+        self._wakeup.set()
 
     def reports_on(self, cluster: str) -> list[GatewayCounts]:
         """Return the cluster's counts at each live gateway."""
@@ -96,7 +96,7 @@ class GatewayRegistry:
         def is_decided() -> bool:
             return is_held() or (pausing and self.sum_of(cluster).in_use)
 
-        return await self._news.until(is_decided, within_s) and is_held()
+        return await self._wakeup.until(is_decided, within_s) and is_held()
 
     def release(self, cluster: str) -> None:
         if self._holds.pop(cluster, None):

@@ -64,10 +64,10 @@ class Volumes:
         self._metadata = metadata
         self._batches = ChangeBatcher(metadata)
         self._rpc_clients = rpc_clients
-        self._observer = observer
+        self._node_poller = observer
         self.clock: Final = clock
         self._first_engine = first_engine
-        self._unmade_since_s: dict[VolumeId, float] = {}
+        self._incomplete_since_s: dict[VolumeId, float] = {}
         """For each fork that lacks segments, and so cannot be opened: when that was first seen."""
         self.leases: Final = ExtendedLeases(metadata, clock)
         self._started_s = clock.monotonic()
@@ -129,7 +129,7 @@ class Volumes:
         )
         volume = state.volume(MAIN_VOLUME)
         soon = self.clock.monotonic() - self._started_s < FIRST_NODES_S
-        if soon and len(self._observer.answering()) < COPIES:
+        if soon and len(self._node_poller.answering()) < COPIES:
             return
         if not volume.groups:
             await self._place(volume, GroupId(0))
@@ -138,10 +138,10 @@ class Volumes:
     async def create_missing(self) -> None:
         """Ask reachable nodes to create every segment that they have not confirmed."""
         volumes = (await self._metadata.state()).volumes()
-        answering = self._observer.answering()
+        answering = self._node_poller.answering()
         at_once = max(CREATE_AT_ONCE_MAX, _CREATE_PER_NODE * len(answering))
         await self._create(plan_segments(volumes, answering)[:at_once], enough=0)
-        await self._give_up_forks(volumes)
+        await self._delete_incomplete_forks(volumes)
 
     async def are_settled(self) -> bool:
         """Are all segments created, is none being replaced, and are all nodes reachable?"""
@@ -149,17 +149,17 @@ class Volumes:
         volumes, nodes = state.volumes(), state.nodes
         groups = [group for volume in volumes for group in volume.groups]
         settled = all(member.created and not member.filling for group in groups for member in group.members)
-        return bool(groups) and settled and len(self._observer.answering()) == len(nodes)
+        return bool(groups) and settled and len(self._node_poller.answering()) == len(nodes)
 
-    async def _give_up_forks(self, volumes: Sequence[PlacedVolume]) -> None:
+    async def _delete_incomplete_forks(self, volumes: Sequence[PlacedVolume]) -> None:
         """Delete forks that are not complete in time, so that their source need not keep its history for them."""
         now = self.clock.monotonic()
-        unmade = {volume.id: volume for volume in volumes if is_incomplete_fork(volume)}
-        self._unmade_since_s = {id: self._unmade_since_s.get(id, now) for id in unmade}
-        for id, since_s in self._unmade_since_s.items():
+        incomplete = {volume.id: volume for volume in volumes if is_incomplete_fork(volume)}
+        self._incomplete_since_s = {id: self._incomplete_since_s.get(id, now) for id in incomplete}
+        for id, since_s in self._incomplete_since_s.items():
             if now - since_s > UNMADE_S:
-                events.warning("fork.given_up", volume=unmade[id].name, after_s=round(now - since_s))
-                await self._metadata.change(rules.delete_volume, unmade[id].name)
+                events.warning("fork.given_up", volume=incomplete[id].name, after_s=round(now - since_s))
+                await self._metadata.change(rules.delete_volume, incomplete[id].name)
 
     def is_asking(self, volume: VolumeId, group: GroupId, node: NodeId) -> bool:
         """Is a request to create this group's segment pending at the node?
@@ -171,7 +171,7 @@ class Volumes:
     async def _place(self, volume: PlacedVolume, group: GroupId) -> None:
         state = await self._metadata.state()
         load = segments_by_node(state.volumes())
-        members = place(state.nodes, load, self._observer.fit() - self._observer.refusing())
+        members = place(state.nodes, load, self._node_poller.fit() - self._node_poller.refusing())
         await self._metadata.change(rules.add_group, volume.name, group, members)
         events.info(
             "group.placed", volume=volume.name, group=group, nodes=" ".join(member.node for member in members)
@@ -246,7 +246,7 @@ class Volumes:
             await self._batches.change(note)
         except VolumeError as error:
             if isinstance(error, SegmentFailed):
-                self._observer.note_refusal(member.node)
+                self._node_poller.note_refusal(member.node)
             events.warning(
                 "segment.not_created",
                 node=member.node,
@@ -255,6 +255,6 @@ class Volumes:
                 reason=f"{type(error).__name__}: {error}",
             )
             return False
-        self._observer.forget_refusal(member.node)
+        self._node_poller.forget_refusal(member.node)
         events.info("segment.created", node=member.node, group=group.id, slot=member.slot)
         return True

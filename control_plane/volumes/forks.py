@@ -39,10 +39,10 @@ from volume.quorum import WRITE_QUORUM
 
 events = get_logger("control.forks")
 
-_MAKING_S: Final = 20.0
+_CREATE_TIMEOUT_S: Final = 20.0
 """A fork is deleted if its segments are not created in this time."""
 
-_TRY_AGAIN_S: Final = 0.1
+_RETRY_S: Final = 0.1
 _CATCH_UP_S: Final = 10.0
 
 
@@ -77,7 +77,7 @@ class Forks:
         state = await self._metadata.change(rules.create_fork, name, volume, origin, groups, time_s)
         forked = state.volume(name)
         events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
-        await self._make(forked)
+        await self._create(forked)
         return restore_point
 
     async def make_empty(self, name: str, engine: EngineName) -> None:
@@ -156,11 +156,11 @@ class Forks:
                     " can read it"
                 )
 
-    async def _make(self, forked: PlacedVolume) -> None:
+    async def _create(self, forked: PlacedVolume) -> None:
         """Create the fork's segments, and return once it can be opened. On a timeout, delete the fork."""
         reason = QuorumLost(f"cannot create {forked.name}: creating its segments timed out")
         try:
-            async with asyncio.timeout(_MAKING_S):
+            async with asyncio.timeout(_CREATE_TIMEOUT_S):
                 while True:
                     try:
                         await asyncio.gather(
@@ -169,7 +169,7 @@ class Forks:
                         return
                     except QuorumLost as error:
                         reason = error
-                    await asyncio.sleep(_TRY_AGAIN_S)
+                    await asyncio.sleep(_RETRY_S)
         except TimeoutError:
             await self._metadata.change(rules.delete_volume, forked.name)
             raise reason from None

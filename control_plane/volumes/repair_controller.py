@@ -47,7 +47,7 @@ _STEPS_AT_ONCE: Final = 64
 _STEPS_PER_NODE: Final = 8
 """More nodes can fill more segments at once."""
 
-_ASLEEP_S: Final = 20.0
+_FROZEN_S: Final = 20.0
 """A longer gap between rounds means that the control plane itself was frozen.
 
 Missing responses of nodes then mean nothing. This is longer than all timeouts of one round together.
@@ -63,16 +63,16 @@ class RepairController:
         rpc_clients: RpcClients,
         observer: NodePoller,
         clock: Clock,
-        patience: RepairTimeouts,
+        timeouts: RepairTimeouts,
         is_asking: Callable[[VolumeId, GroupId, NodeId], bool],
     ) -> None:
         """`is_asking` tells whether a request to create a segment of that group is pending at the node."""
         self._metadata = metadata
         self._batches = ChangeBatcher(metadata)
         self._rpc_clients = rpc_clients
-        self._observer = observer
+        self._node_poller = observer
         self._clock = clock
-        self._patience = patience
+        self._timeouts = timeouts
         self._is_asking = is_asking
         self._watching_since_s = self._acted_s = clock.monotonic()
         self._bad_since_s: dict[Key, float] = {}
@@ -82,13 +82,13 @@ class RepairController:
         """Run one round. Whatever fails is planned again in the next round."""
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
-        facts = self._facts(volumes, nodes)
+        facts = self._inputs(volumes, nodes)
         if await self._note_created(volumes, facts):
             volumes = (await self._metadata.state()).volumes()
-        steps = plan_membership(volumes, facts, self._patience)
+        steps = plan_membership(volumes, facts, self._timeouts)
         by_id = {node.id: node for node in nodes}
         at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
-        await asyncio.gather(*(self._carry_out(step, by_id) for step in steps[:at_once]))
+        await asyncio.gather(*(self._execute(step, by_id) for step in steps[:at_once]))
         await self._collect_garbage(at_once)
 
     async def _collect_garbage(self, at_once: int) -> None:
@@ -96,8 +96,8 @@ class RepairController:
         state = await self._metadata.state()
         live = {each.id for each in state.volumes()}
         self._fences = {key: fence for key, fence in self._fences.items() if key[0] in live}
-        reports = {node: seen.report for node, seen in self._observer.node_reports().items()}
-        orphans = orphan_segments(state, reports, self._observer.answering())
+        reports = {node: seen.report for node, seen in self._node_poller.node_reports().items()}
+        orphans = orphan_segments(state, reports, self._node_poller.answering())
         addresses = {node.id: node.address for node in state.nodes}
         await asyncio.gather(*(self._drop_orphan(each, addresses[each.node]) for each in orphans[:at_once]))
         if prune_records(state) is not state:
@@ -111,12 +111,12 @@ class RepairController:
         except VolumeError as error:
             events.info("segment.not_dropped", node=orphan.node, volume=orphan.volume, reason=str(error))
 
-    def _facts(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairInputs:
+    def _inputs(self, volumes: Sequence[PlacedVolume], nodes: Sequence[Node]) -> RepairInputs:
         now = self._clock.monotonic()
-        if now - self._acted_s > _ASLEEP_S:
+        if now - self._acted_s > _FROZEN_S:
             self._watching_since_s = now
         self._acted_s = now
-        seen = self._observer.node_reports()
+        seen = self._node_poller.node_reports()
         silent_s = {
             node.id: self._silent_s(seen[node.id].ago_s if node.id in seen else None, now) for node in nodes
         }
@@ -127,7 +127,7 @@ class RepairController:
         }
         self._note_bad(volumes, reports, now)
         unfit = [node.id for node in nodes if node.id not in seen or seen[node.id].report.failed]
-        refusing = self._observer.refusing()
+        refusing = self._node_poller.refusing()
         return RepairInputs(now, nodes, silent_s, reports, self._bad_since_s, self._fences, unfit, refusing)
 
     def _silent_s(self, ago_s: float | None, now: float) -> float:
@@ -144,8 +144,10 @@ class RepairController:
         self, volumes: Sequence[PlacedVolume], reports: dict[Key, SegmentReport], now: float
     ) -> None:
         """Record since when segments have been failed or missing on reachable nodes."""
-        refusing = self._observer.refusing()
-        ago_s = {id: seen.ago_s for id, seen in self._observer.node_reports().items() if answers(seen.ago_s)}
+        refusing = self._node_poller.refusing()
+        ago_s = {
+            id: seen.ago_s for id, seen in self._node_poller.node_reports().items() if answers(seen.ago_s)
+        }
         bad: dict[Key, float] = {}
         for volume in volumes:
             for group in volume.groups:
@@ -174,13 +176,13 @@ class RepairController:
             await self._metadata.change(rules.mark_created, volume.name, group.id, voter.slot, voter.node)
         return bool(found)
 
-    async def _carry_out(self, step: Step, nodes: dict[NodeId, Node]) -> None:
+    async def _execute(self, step: Step, nodes: dict[NodeId, Node]) -> None:
         try:
             match step:
                 case Begin():
                     await self._begin(step)
                 case Tell():
-                    await self._tell(step.volume, step.group, nodes, step.awaited)
+                    await self._send_membership(step.volume, step.group, nodes, step.awaited)
                 case Finish():
                     await self._finish(step, nodes)
                 case Revert():
@@ -216,26 +218,26 @@ class RepairController:
             why=step.why,
         )
 
-    async def _tell(
+    async def _send_membership(
         self, volume: PlacedVolume, group: Group, nodes: dict[NodeId, Node], awaited: Collection[NodeId]
     ) -> None:
         """Send the epoch to all reachable members.
 
         Replacements must reach what these members have by then.
         """
-        told: dict[NodeId, MembershipAck] = {}
+        acks: dict[NodeId, MembershipAck] = {}
 
         async def tell(member: SlotHolder) -> None:
             # The node is unreachable or lacks the segment; the others may suffice.
             with suppress(VolumeError):
-                told[member.node] = await self._rpc_clients.set_membership(
+                acks[member.node] = await self._rpc_clients.set_membership(
                     volume, group, member, nodes, Epoch(0)
                 )
 
-        answering = self._observer.answering()
+        answering = self._node_poller.answering()
         await asyncio.gather(*(tell(member) for member in group.members if member.node in answering))
         key = (volume.id, group.id)
-        fence = fence_of(group, told, self._fences.get(key), self._clock.monotonic(), awaited)
+        fence = fence_of(group, acks, self._fences.get(key), self._clock.monotonic(), awaited)
         if fence is not None:
             self._fences[key] = fence
 
@@ -243,14 +245,14 @@ class RepairController:
         volume, group, new = step.volume, step.group, step.replacement
         # Before the new member gets a vote, it takes over the epoch promises and the lease that the group has
         # granted.
-        told = await self._rpc_clients.set_membership(
+        acks = await self._rpc_clients.set_membership(
             volume, group, new, nodes, step.promised, step.lease_left_s
         )
-        if step.lease_left_s and not told.keeps_lease:
+        if step.lease_left_s and not acks.keeps_lease:
             return  # a later round finishes, when the lease has expired
         after = (await self._end_change(step, keep_new=True)).volume(volume.name)
         events.info(f"{new.reason}.done", volume=volume.name, group=group.id, slot=new.slot, node=new.node)
-        await self._tell(after, after.groups[group.id], nodes, step.awaited)
+        await self._send_membership(after, after.groups[group.id], nodes, step.awaited)
 
     async def _revert(self, step: Revert) -> None:
         volume, group, new = step.volume, step.group, step.replacement

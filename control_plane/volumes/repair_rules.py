@@ -143,11 +143,11 @@ _ANSWERING_S: Final = 3.0
 
 
 def plan_membership(
-    volumes: Iterable[PlacedVolume], facts: RepairInputs, patience: RepairTimeouts
+    volumes: Iterable[PlacedVolume], inputs: RepairInputs, timeouts: RepairTimeouts
 ) -> list[Step]:
     """The next steps for all groups, with at most one new membership epoch for each."""
     volumes = list(volumes)
-    planner = _Planner(volumes, facts, patience)
+    planner = _Planner(volumes, inputs, timeouts)
     volumes = [each for each in volumes if not each.is_being_prepared]
     return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
 
@@ -189,42 +189,42 @@ class _Planner:
     """One planning pass. It tracks the nodes' load and the number of moves as it plans each group."""
 
     def __init__(
-        self, volumes: Sequence[PlacedVolume], facts: RepairInputs, patience: RepairTimeouts
+        self, volumes: Sequence[PlacedVolume], inputs: RepairInputs, timeouts: RepairTimeouts
     ) -> None:
-        self._facts = facts
-        self._patience = patience
-        self._nodes = {node.id: node for node in facts.nodes}
+        self._inputs = inputs
+        self._timeouts = timeouts
+        self._nodes = {node.id: node for node in inputs.nodes}
         self._load = segments_by_node(volumes)
         self._usable = self._find_usable()
-        self._present = {id for id in self._nodes if self._silent_s(id) < patience.unreachable_s}
+        self._present = {id for id in self._nodes if self._silent_s(id) < timeouts.unreachable_s}
         by_load = sorted(self._usable, key=self._load.__getitem__, reverse=True)
         self._least_load = {self._nodes[id].az: self._load[id] for id in by_load}
         """By zone: the fewest segments on a usable node."""
         self._holders: dict[tuple[VolumeId, GroupId], list[NodeId]] = {}
         """By group: the nodes that report a segment of it."""
-        for of_volume, of_group, node_id in facts.reports:
+        for of_volume, of_group, node_id in inputs.reports:
             self._holders.setdefault((of_volume, of_group), []).append(node_id)
         self._moves = sum(
             member.reason is Reason.MOVE for v in volumes for group in v.groups for member in group.members
         )
 
     def steps(self, volume: PlacedVolume, group: Group) -> list[Step]:
-        if group.loss_accepted and self._count_well(volume, group) >= READ_QUORUM:
+        if group.loss_accepted and self._count_healthy(volume, group) >= READ_QUORUM:
             return [EndLoss(volume, group)]
-        if self._is_at_rest(volume, group):
+        if self._needs_no_step(volume, group):
             return []
         change = self._change(volume, group)
         steps: list[Step] = [change] if change is not None else []
-        if change is None and self._must_tell(volume, group):
+        if change is None and self._must_send_membership(volume, group):
             steps.append(Tell(volume, group, self._awaited(volume, group)))
         return steps + self._drops(volume, group)
 
-    def _is_at_rest(self, volume: PlacedVolume, group: Group) -> bool:
+    def _needs_no_step(self, volume: PlacedVolume, group: Group) -> bool:
         """Does the group need no step? That is true of nearly all groups, so it is checked in one pass."""
         for member in group.members:
             key = volume.id, group.id, member.node
-            report = self._facts.reports.get(key)
-            if member.filling or member.node not in self._present or key in self._facts.bad_since_s:
+            report = self._inputs.reports.get(key)
+            if member.filling or member.node not in self._present or key in self._inputs.bad_since_s:
                 return False
             if report is None or report.membership_epoch < group.membership_epoch:
                 return False
@@ -234,14 +234,14 @@ class _Planner:
 
     def _change(self, volume: PlacedVolume, group: Group) -> Begin | Finish | Revert | None:
         for replacement in group.replacements:
-            step = self._go_on(volume, group, replacement)
+            step = self._continue_change(volume, group, replacement)
             if step is not None:
                 return step
         changing = {member.slot for member in group.replacements}
         suspects = {
             member.slot: why
             for member in group.voters
-            if member.slot not in changing and (why := self._suspicion(volume, group, member))
+            if member.slot not in changing and (why := self._replacement_reason(volume, group, member))
         }
         for slot, why in suspects.items():
             if (step := self._repair(volume, group, slot, why)) is not None:
@@ -252,19 +252,25 @@ class _Planner:
 
     # Changes in progress
 
-    def _go_on(
+    def _continue_change(
         self, volume: PlacedVolume, group: Group, replacement: SlotHolder
     ) -> Begin | Finish | Revert | None:
         voter = group.voter_of(replacement.slot)
-        if voter is not None and replacement.reason is Reason.REPAIR and self._is_well(volume, group, voter):
+        if (
+            voter is not None
+            and replacement.reason is Reason.REPAIR
+            and self._is_healthy(volume, group, voter)
+        ):
             return Revert(volume, group, replacement, f"{voter.node} is back")
-        fence = self._facts.fences.get((volume.id, group.id))
+        fence = self._inputs.fences.get((volume.id, group.id))
         if fence is not None and self._is_filled(volume, group, replacement, fence):
             # The newest writer may not know the replacement yet. Promising its epoch keeps older writers out.
             promised = max(fence.promised, volume.epoch)
-            lease_left_s = max(0.0, fence.since_s + LEASE_S - self._facts.now_s)
+            lease_left_s = max(0.0, fence.since_s + LEASE_S - self._inputs.now_s)
             return Finish(volume, group, replacement, promised, self._awaited(volume, group), lease_left_s)
-        why = self._suspicion(volume, group, replacement) or self._refusal(volume, group, replacement)
+        why = self._replacement_reason(volume, group, replacement) or self._refusal(
+            volume, group, replacement
+        )
         if not why:
             return None
         if voter is not None:
@@ -285,19 +291,19 @@ class _Planner:
 
     # Repairs
 
-    def _suspicion(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> str:
+    def _replacement_reason(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> str:
         """Why the segment should be replaced; empty if it should not, or not yet."""
         silent_s = self._silent_s(member.node)
-        if silent_s >= self._patience.unreachable_s:
+        if silent_s >= self._timeouts.unreachable_s:
             return f"{member.node} has not answered for {silent_s:.0f} s"
-        since_s = self._facts.bad_since_s.get((volume.id, group.id, member.node))
-        answered_s = self._facts.now_s - silent_s
-        if since_s is None or answered_s - since_s < self._patience.failed_s:
+        since_s = self._inputs.bad_since_s.get((volume.id, group.id, member.node))
+        answered_s = self._inputs.now_s - silent_s
+        if since_s is None or answered_s - since_s < self._timeouts.failed_s:
             return ""
         report = self._report(volume, group, member.node)
         if report is not None:
             return report.state_text
-        if will_be_made(group, member, self._facts.refusing):
+        if will_be_made(group, member, self._inputs.refusing):
             return ""
         return f"{member.node} does not have it"
 
@@ -307,19 +313,19 @@ class _Planner:
         A replacement that has been created, or that repairs a segment, is kept unless another node could take
         its place.
         """
-        if replacement.node not in self._facts.refusing:
+        if replacement.node not in self._inputs.refusing:
             return ""
         report = self._report(volume, group, replacement.node)
         without_room = report is not None and report.state is SegmentState.LACKS_ROOM
         if replacement.created and not without_room:
             return ""
         slot = replacement.slot
-        other = replacement_for(group, slot, self._facts.nodes, self._load, self._usable)
+        other = replacement_for(group, slot, self._inputs.nodes, self._load, self._usable)
         if other is None and (replacement.reason is Reason.REPAIR or replacement.created):
             return ""
         return f"{replacement.node} cannot {'hold' if without_room else 'make'} it"
 
-    def _is_well(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> bool:
+    def _is_healthy(self, volume: PlacedVolume, group: Group, member: SlotHolder) -> bool:
         report = self._report(volume, group, member.node)
         return self._answers(member.node) and report is not None and report.state.serves
 
@@ -330,26 +336,26 @@ class _Planner:
         return frozenset(
             voter.node
             for voter in group.voters
-            if not self._suspicion(volume, group, voter)
+            if not self._replacement_reason(volume, group, voter)
             and not (group.may_be_made(voter) and self._report(volume, group, voter.node) is None)
         )
 
-    def _count_well(self, volume: PlacedVolume, group: Group) -> int:
-        return sum(self._is_well(volume, group, member) for member in group.voters)
+    def _count_healthy(self, volume: PlacedVolume, group: Group) -> int:
+        return sum(self._is_healthy(volume, group, member) for member in group.voters)
 
     def _repair(self, volume: PlacedVolume, group: Group, slot: int, why: str) -> Begin | None:
         """Replace the slot's segment.
 
         Returns None if too few healthy segments can fill it, or no node can take it.
         """
-        if self._count_well(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
+        if self._count_healthy(volume, group) < (1 if group.loss_accepted else READ_QUORUM):
             return None
         voter = group.voter_of(slot) or next(m for m in group.members if m.slot == slot)
         report = self._report(volume, group, voter.node)
         if voter.node in self._usable and report is None:
             # The node is healthy but has lost its segment, so it may hold the new one.
             return Begin(volume, group, slot, voter.node, Reason.REPAIR, why)
-        target = replacement_for(group, slot, self._facts.nodes, self._load, self._usable)
+        target = replacement_for(group, slot, self._inputs.nodes, self._load, self._usable)
         if target is None:
             return None
         self._load[target] += 1
@@ -361,12 +367,12 @@ class _Planner:
         """Move a healthy segment to a better node, but only while the whole group is healthy."""
         if len(group.voters) < COPIES or not (unsettled := self._movable(group)):
             return None
-        if not all(self._is_well(volume, group, member) for member in group.voters):
+        if not all(self._is_healthy(volume, group, member) for member in group.voters):
             return None
         # The most urgent member comes first, because its move may make the others unnecessary.
         unsettled.sort(key=lambda each: (not self._nodes[each.node].draining, -self._load[each.node]))
         for member in unsettled:
-            why, target = self._better_place(group, member)
+            why, target = self._better_node(group, member)
             if target is not None:
                 self._moves += 1
                 self._load[target] += 1
@@ -401,8 +407,8 @@ class _Planner:
             or self._load[node.id] - self._least_load.get(node.az, 0) >= 2
         ]
 
-    def _better_place(self, group: Group, member: SlotHolder) -> tuple[str, NodeId | None]:
-        target = replacement_for(group, member.slot, self._facts.nodes, self._load, self._usable)
+    def _better_node(self, group: Group, member: SlotHolder) -> tuple[str, NodeId | None]:
+        target = replacement_for(group, member.slot, self._inputs.nodes, self._load, self._usable)
         if target is None:
             return "", None
         node = self._nodes[member.node]
@@ -424,7 +430,7 @@ class _Planner:
 
     # Propagating epochs and dropping segments
 
-    def _must_tell(self, volume: PlacedVolume, group: Group) -> bool:
+    def _must_send_membership(self, volume: PlacedVolume, group: Group) -> bool:
         """Is a replacement waiting for its fence, or does a reachable member not know the epoch?"""
         return bool(group.replacements) or any(
             self._answers(member.node)
@@ -448,24 +454,24 @@ class _Planner:
         ]
 
     def _report(self, volume: PlacedVolume, group: Group, node: NodeId) -> SegmentReport | None:
-        return self._facts.reports.get((volume.id, group.id, node))
+        return self._inputs.reports.get((volume.id, group.id, node))
 
     def _silent_s(self, node: NodeId) -> float:
-        return self._facts.silent_s.get(node, 0.0)
+        return self._inputs.silent_s.get(node, 0.0)
 
     def _answers(self, node: NodeId) -> bool:
         return self._silent_s(node) <= _ANSWERING_S
 
     def _find_usable(self) -> Collection[NodeId]:
         """Nodes that segments may be placed on."""
-        reports = self._facts.reports.items()
+        reports = self._inputs.reports.items()
         failed = {node for (_, _, node), report in reports if report.state is SegmentState.DISK_FAILED}
         return {
             node.id
-            for node in self._facts.nodes
+            for node in self._inputs.nodes
             if not node.draining
             and self._answers(node.id)
             and node.id not in failed
-            and node.id not in self._facts.unfit
-            and node.id not in self._facts.refusing
+            and node.id not in self._inputs.unfit
+            and node.id not in self._inputs.refusing
         }

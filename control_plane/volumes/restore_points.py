@@ -40,7 +40,7 @@ _POINT_S: Final = 5.0
 _SEARCH_S: Final = 20.0
 """The limit for a whole search. Each backward clock jump adds lookups, for which nodes read whole layers."""
 
-_LOOK_AGAIN_S: Final = 0.02
+_POLL_S: Final = 0.02
 
 
 class RestorePointFinder:
@@ -70,16 +70,16 @@ class RestorePointFinder:
                     try:
                         end = end_of_log(await self._ask_for_tails(volume), [g.id for g in volume.groups])
                         if (
-                            restore_point := await self._land(volume, end, bound, until_us, on_progress)
+                            restore_point := await self._find_up_to(volume, end, bound, until_us, on_progress)
                         ) is not None:
                             return restore_point, end
                     except QuorumLost as error:
                         reason = error
-                    await asyncio.sleep(_LOOK_AGAIN_S)
+                    await asyncio.sleep(_POLL_S)
         except TimeoutError:
             raise type(reason)(f"cannot read {volume.name}: {reason}") from None
 
-    async def _land(
+    async def _find_up_to(
         self,
         volume: PlacedVolume,
         end: LogEnd,
@@ -97,7 +97,7 @@ class RestorePointFinder:
 
         async def neighbors_of(stamp: int) -> Neighbors:
             asked = Bound(newest.lsn, stamp, wants_next=True)
-            found = neighbors(newest, await self._look_back(volume, asked, end))
+            found = neighbors(newest, await self._find_commits(volume, asked, end))
             on_progress()
             return found
 
@@ -105,7 +105,7 @@ class RestorePointFinder:
         if bound.time_us != ANY_TIME:
             stamp = await stamp_at(neighbors_of, newest_stamp, bound.time_us, until_us)
         within = Bound(min(bound.lsn, newest.lsn), stamp)
-        commit = last_commit(newest, await self._look_back(volume, within, end))
+        commit = last_commit(newest, await self._find_commits(volume, within, end))
         past = LogEnd(commit.lsn, end.timeline, {}, end.written)
         point, found = await self._until_durable(volume, past)
         if point is None:
@@ -119,14 +119,14 @@ class RestorePointFinder:
     ) -> tuple[ReadPoint | None, dict[GroupId, list[CommitLookup]]]:
         """Poll until four of six segments of each group have the log up to `end`."""
         while True:
-            found = await self._look_back(volume, Bound(end.lsn, ANY_TIME), end)
+            found = await self._find_commits(volume, Bound(end.lsn, ANY_TIME), end)
             if (point := durable_point(end, found)) is not None:
                 return point, found
             if any(each.promised > end.timeline.epoch for answers in found.values() for each in answers):
                 return None, found
-            await asyncio.sleep(_LOOK_AGAIN_S)
+            await asyncio.sleep(_POLL_S)
 
-    async def _look_back(
+    async def _find_commits(
         self, volume: PlacedVolume, bound: Bound, end: LogEnd
     ) -> dict[GroupId, list[CommitLookup]]:
         answers = await self._ask_all(

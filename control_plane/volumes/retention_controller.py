@@ -34,7 +34,7 @@ class RetentionController:
     ) -> None:
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._observer = observer
+        self._node_poller = observer
         self._clock = clock
         self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
         """For a volume that a backup needs: the LSN from which history is kept, whatever the window."""
@@ -58,16 +58,16 @@ class RetentionController:
         unmade = [each for each in volumes if is_incomplete_fork(each)]
         for volume in volumes:
             own = held.get(volume.id, [])
-            history = self._observer.deployment_clock.history()
+            history = self._node_poller.deployment_clock.history()
             trusted_s = history.now_s - history.skipped_s(volume.window_s)
             present = VdlSample(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
-            moments = await self._noted(volume, present, trusted_s - volume.window_s)
+            moments = await self._sampled(volume, present, trusted_s - volume.window_s)
             begins = window_from(volume, moments, trusted_s, unmade)
             self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
             if volume.id in backed_up:
                 begins = min(begins, self.archived_up_to(volume.id))
             wrong = {node for node, each in own if each.window_from != begins and node in addresses}
-            await self._tell(volume, begins, [addresses[node] for node in sorted(wrong)])
+            await self._send_window(volume, begins, [addresses[node] for node in sorted(wrong)])
 
     def _compare(
         self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, moments: Sequence[VdlSample]
@@ -83,13 +83,13 @@ class RetentionController:
     def _segments(self) -> dict[VolumeId, list[tuple[NodeId, SegmentReport]]]:
         """Return the reachable nodes' segment reports, by volume."""
         held: dict[VolumeId, list[tuple[NodeId, SegmentReport]]] = {}
-        answering = self._observer.answering()
-        for node, seen in self._observer.node_reports().items():
+        answering = self._node_poller.answering()
+        for node, seen in self._node_poller.node_reports().items():
             for each in seen.report.segments if node in answering else ():
                 held.setdefault(each.volume, []).append((node, each))
         return held
 
-    async def _noted(
+    async def _sampled(
         self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
     ) -> tuple[VdlSample, ...]:
         """Return the volume's VDL samples, after storing the current one if it is due."""
@@ -99,7 +99,7 @@ class RetentionController:
         state = await self._metadata.change(rules.note_moment, volume.name, present, needed_since_s)
         return state.moments(volume.name)
 
-    async def _tell(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
+    async def _send_window(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
         told = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)
         for outcome in await asyncio.gather(*told, return_exceptions=True):
             if isinstance(outcome, BaseException) and not isinstance(outcome, VolumeError):

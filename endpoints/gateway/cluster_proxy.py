@@ -23,7 +23,7 @@ WRITER_TIMEOUT_S: Final = 60.0
 HOLD_S: Final = 30.0
 """A client hold expires after this time, because the control plane that requested it may have died."""
 TICK_S: Final = 0.1
-_WAKE_AGAIN_S: Final = 1.0
+_RESUME_RETRY_S: Final = 1.0
 _USE_S: Final = 1.0
 
 
@@ -88,8 +88,8 @@ class ClusterProxy:
         self._sessions: dict[PinState, set[GatewaySession]] = {each: set() for each in PinState}
         self._wake = wake
         self._on_change = on_change
-        self._news = asyncio.Event()
-        self._woke_s = -_WAKE_AGAIN_S
+        self._route_changed = asyncio.Event()
+        self._resume_requested_s = -_RESUME_RETRY_S
         self._used_s = 0.0
         self._ticks = False
         self._hold_end: asyncio.TimerHandle | None = None
@@ -136,7 +136,7 @@ class ClusterProxy:
                 session.on_writer(writer)
         if route.hold != before.hold:
             self._set_hold(route.hold != 0)
-        self._tell()
+        self._notify()
 
     def _set_hold(self, holds: bool) -> None:
         self.holds = holds
@@ -146,11 +146,11 @@ class ClusterProxy:
             self._hold_end = asyncio.get_running_loop().call_later(HOLD_S, self._set_hold, False)
             for session in self._with_server():
                 session.on_hold()
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
-        self._news.set()
-        self._news.clear()
+    def _notify(self) -> None:
+        self._route_changed.set()
+        self._route_changed.clear()
         self._on_change()
 
     def _with_server(self) -> list[GatewaySession]:
@@ -207,20 +207,20 @@ class ClusterProxy:
             if writer is not None and writer.serves and not paused and not self.holds:
                 return writer
             now_s = asyncio.get_running_loop().time()
-            if paused and now_s >= self._woke_s + _WAKE_AGAIN_S:
-                self._woke_s = now_s
-                self.start(self._try_to_wake(who))
-            await self.news(_WAKE_AGAIN_S)
+            if paused and now_s >= self._resume_requested_s + _RESUME_RETRY_S:
+                self._resume_requested_s = now_s
+                self.start(self._try_to_resume(who))
+            await self.wait_for_change(_RESUME_RETRY_S)
             if not self.route.paused:
-                self._woke_s = -_WAKE_AGAIN_S
+                self._resume_requested_s = -_RESUME_RETRY_S
 
-    async def news(self, within_s: float) -> None:
+    async def wait_for_change(self, within_s: float) -> None:
         """Wait for the next change of the route or the client hold, for at most `within_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                await self._news.wait()
+                await self._route_changed.wait()
 
-    async def _try_to_wake(self, who: str) -> None:
+    async def _try_to_resume(self, who: str) -> None:
         try:
             await self._wake(who)
         except VolumeError as error:

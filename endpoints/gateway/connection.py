@@ -199,23 +199,23 @@ class Connection(asyncio.Protocol):
 class _AboveTls(asyncio.BufferedProtocol):
     """The protocol above the TLS layer, which passes decrypted data and events to the connection."""
 
-    def __init__(self, wire: Connection) -> None:
-        self._wire = wire
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return _DECRYPTED
 
     def buffer_updated(self, size: int) -> None:
-        self._wire.data_received(_DECRYPTED[:size].tobytes())
+        self._connection.data_received(_DECRYPTED[:size].tobytes())
 
     def pause_writing(self) -> None:
-        self._wire.pause_writing()
+        self._connection.pause_writing()
 
     def resume_writing(self) -> None:
-        self._wire.resume_writing()
+        self._connection.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._wire.connection_lost(error)
+        self._connection.connection_lost(error)
 
 
 async def connect_to_engine(address: str, client_host: str) -> Connection:
@@ -227,7 +227,7 @@ async def connect_to_engine(address: str, client_host: str) -> Connection:
     if is_loopback(host) and not is_loopback(client_host):
         raise PermissionError("the writer listens on loopback, and serves only clients of its own machine")
     async with asyncio.timeout(_CONNECT_S):
-        _, wire = await asyncio.get_running_loop().create_connection(Connection, host, port)
+        _, connection = await asyncio.get_running_loop().create_connection(Connection, host, port)
     if not is_loopback(host):
-        enable_fast_keepalive(wire.transport)
-    return wire
+        enable_fast_keepalive(connection.transport)
+    return connection

@@ -27,7 +27,7 @@ STARTUP_HANDLERS: Final[
     EngineName.MYSQL: MysqlStartupHandler,
 }
 
-_CALM_S: Final = 0.2
+_REPORT_INTERVAL_S: Final = 0.2
 """The minimum interval between reports, unless the control plane is waiting for one."""
 
 
@@ -57,13 +57,13 @@ class Gateway:
         self._startup_handlers = {
             key: startup_handler for key, startup_handler in self._startup_handlers.items() if key[0] in names
         }
-        told = {each.name: each for each in routes.clusters}
+        cluster_routes = {each.name: each for each in routes.clusters}
         writers = {each.cluster: each for each in routes.targets if each.writes}
         for name in names:
             if name not in self.gates:
                 waking = partial(wake, self._transport, self._control, name)
                 self.gates[name] = ClusterProxy(name, waking, self._changed.set)
-            self.gates[name].take(told.get(name, ClusterRoute(name)), writers.get(name))
+            self.gates[name].take(cluster_routes.get(name, ClusterRoute(name)), writers.get(name))
         if routes.wants_report:
             self._reported = None
             self._changed.set()
@@ -86,8 +86,12 @@ class Gateway:
             self._reported = counts
         except VolumeError:
             self._changed.set()
-            await asyncio.sleep(5 * _CALM_S)
-        await poll_until(lambda: any(proxy.holds for proxy in self.gates.values()), _CALM_S / 10, _CALM_S)
+            await asyncio.sleep(5 * _REPORT_INTERVAL_S)
+        await poll_until(
+            lambda: any(proxy.holds for proxy in self.gates.values()),
+            _REPORT_INTERVAL_S / 10,
+            _REPORT_INTERVAL_S,
+        )
 
     def counts(self) -> list[GatewayCounts]:
         return [

@@ -16,7 +16,7 @@ class GatewayListener:
 
     def __init__(self, address: str, proxy: ClusterProxy, startup_handler: StartupHandler) -> None:
         self._address = address
-        self._gate = proxy
+        self._proxy = proxy
         self._startup_handler = startup_handler
         self._server: asyncio.Server | None = None
 
@@ -33,7 +33,7 @@ class GatewayListener:
             self._server.close()
 
     def _on_client(self, client: Connection) -> None:
-        self._gate.start(self._serve(client))
+        self._proxy.start(self._serve(client))
 
     async def _serve(self, client: Connection) -> None:
         try:

@@ -17,7 +17,7 @@ class LoginRulesCache:
     """The login rules of one cluster. The writer is asked at most once a second."""
 
     def __init__(self, proxy: ClusterProxy, transport: Transport) -> None:
-        self.gate: Final = proxy
+        self.proxy: Final = proxy
         self.rules: LoginRules | None = None
         self._transport = transport
         self._asking = asyncio.Lock()
@@ -26,7 +26,7 @@ class LoginRulesCache:
     async def refresh(self) -> LoginRules | None:
         """Return the current rules, or the cached ones while no writer responds."""
         async with self._asking:
-            writer, clock = self.gate.known_writer, asyncio.get_running_loop().time
+            writer, clock = self.proxy.known_writer, asyncio.get_running_loop().time
             if writer and writer.serves and clock() >= self._asked_s + (_FRESH_S if self.rules else TICK_S):
                 with suppress(VolumeError):
                     self.rules = await ask_login(self._transport, writer.address, "", _FRESH_S)

@@ -9,8 +9,8 @@ class PassthroughSession:
     """A pass-through session. It is pinned, so it is lost with its writer."""
 
     def __init__(self, proxy: ClusterProxy, client: Connection, server: Connection, writer: Target) -> None:
-        self._gate = proxy
-        self._wires = client, server
+        self._proxy = proxy
+        self._connections = client, server
         self._writer = writer
         proxy.place(self, PinState.PINNED)
         server.follow(client.write, self._end)
@@ -25,10 +25,10 @@ class PassthroughSession:
 
     def on_writer(self, writer: Target) -> None:
         if not is_same_writer(self._writer, writer):
-            self._gate.counts["ended"] += 1
-            self._wires[1].abort()
+            self._proxy.counts["ended"] += 1
+            self._connections[1].abort()
 
     def _end(self) -> None:
-        self._gate.forget(self)
-        for wire in self._wires:
-            wire.close()
+        self._proxy.forget(self)
+        for connection in self._connections:
+            connection.close()

@@ -25,7 +25,9 @@ def a_piece_is_missing() -> None:
             await write(self, span, end, vdl, timeline)
         except StoreUnavailable:
             if end.mark.lsn < vdl:
-                data = await log_chain.fetch_chunk(self._parts.nodes, span.volume, end.mark, vdl, timeline, 1)
+                data = await log_chain.fetch_chunk(
+                    self._context.nodes, span.volume, end.mark, vdl, timeline, 1
+                )
                 end.add(decode_chunk(span.chunk_name(end.mark.lsn), data))
 
     log_chain.LogChain._write = hopeful

@@ -51,10 +51,10 @@ from volume.ids import VolumeId
 SECONDS: Final = 8.0
 _QUIET_S: Final = 90.0
 _SMALL: Final = {
-    backup.merging: {"_PIECES_MIN": 2, "_JOINED_BYTES_MAX": 6_000},
+    backup.merging: {"_CHUNKS_MIN": 2, "_MERGED_BYTES_MAX": 6_000},
     backup.store: {"_INDEXES_KEPT": 4},
-    control_plane.backup.nodes: {"_SLOW_S": 2.0},
-    control_plane.volumes.restore_points: {"_LOOK_AGAIN_S": 0.25},
+    control_plane.backup.nodes: {"_TIMEOUT_S": 2.0},
+    control_plane.volumes.restore_points: {"_POLL_S": 0.25},
     storage_node.node: {"_IDLE_TICK_S": 0.3},
     storage_node.compactor: {"_IDLE_TICK_S": 0.3},
     storage_node.fetching: {"_OPENING_S": 1.5, "_RETRY_S_MAX": 2.0},
@@ -316,7 +316,7 @@ async def _live(seed: int, trace: Trace) -> dict[str, int]:
         async with asyncio.timeout(SECONDS + _QUIET_S):
             await world.unless_broken(_story(world, users))
     except TimeoutError:
-        troubles = {name: each.troubles for name, each in world.backups.uploaders.items()}
+        troubles = {name: each.errors for name, each in world.backups.uploaders.items()}
         raise AssertionError(f"not at rest: {troubles}\n  {world.describe()}") from None
     await world.control.stop()
     world.control.close()
@@ -334,7 +334,7 @@ def _is_archived(world: BackupWorld, time_s: float) -> bool:
     return all(
         each.current_at_s > time_s
         and not (
-            each.troubles or each.copying.locked() or snapshots_to_archive(world.state, cluster, each.index)
+            each.errors or each.copying.locked() or snapshots_to_archive(world.state, cluster, each.index)
         )
         for cluster, each in world.backups.uploaders.items()
     )

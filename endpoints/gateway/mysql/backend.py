@@ -37,8 +37,8 @@ _LONG_IDLE_TICKS: Final = round(60 / TICK_S)
 """In a cluster with auto-pause, a session that is idle this long is parked even if that loses its warnings or
 its row count.
 """
-_ASK_S: Final = 30.0
-_AGAIN_S: Final = 0.1
+_CAPTURE_S: Final = 30.0
+_RETRY_S: Final = 0.1
 _WRITER_IS_GONE_S: Final = 10.0
 """A connection counts as lost with its writer if the control plane reports a change within this time."""
 _REPEATED_MAX: Final = 8
@@ -57,7 +57,7 @@ class Backend:
         wake: Callable[[], None],
     ) -> None:
         self.credentials = credentials
-        self.link: ServerConnection | None = None
+        self.server: ServerConnection | None = None
         self.statements = PreparedStatements()
         self.status = 0
         """The last status flags of the previous server connection."""
@@ -65,18 +65,18 @@ class Backend:
         self.has_failed = False
         self.affected_rows = 0
         """These three describe the client's last statement."""
-        self.has_forgotten = False
+        self.has_lost_diagnostics = False
         """Whether the server has lost that statement's diagnostics, apart from the counts that the gateway
         restored.
         """
         self.idle_ticks = 0
         self.is_busy = False
-        self.left_by_force: Target | None = None
+        self.disconnected_by: Target | None = None
         """The writer that closed the last server connection. If it is still the writer, it killed the
         session.
         """
         self._rules = rules
-        self._gate = rules.gate
+        self._proxy = rules.proxy
         self._tls = tls
         self._transport = transport
         self._client = client
@@ -88,27 +88,27 @@ class Backend:
         """The captured state; None means the state right after login."""
         self._counts: RowCounts | None = None
         """The row counts that were captured with `_state`."""
-        self._since: list[bytes] | None = []
+        self._replay_queries: list[bytes] | None = []
         """The queries to replay on top of `_state`; None if the current state is unknown."""
-        self._is_asked = False
+        self._capture_attempted = False
         """Whether the gateway has tried to capture the state since the last command."""
         self._is_pinned = False
         self._program = credentials.hello.program
 
     def on_hold(self) -> None:
-        self._is_asked = False
+        self._capture_attempted = False
         if not self.is_busy:
             self._unpin()
             self._wake()
 
     def on_writer(self, writer: Target) -> None:
-        if self.link is not None and not is_same_writer(self.link.target, writer):
-            self.link.wire.abort()
+        if self.server is not None and not is_same_writer(self.server.target, writer):
+            self.server.connection.abort()
 
     def on_tick(self, now_s: float) -> None:
-        works = self.is_busy or not self.idle_ticks or (self.link and self.link.in_transaction)
+        works = self.is_busy or not self.idle_ticks or (self.server and self.server.in_transaction)
         if works and not self._is_quiet:
-            self._gate.record_activity()
+            self._proxy.record_activity()
         if not self.is_busy:
             self.idle_ticks += 1
             if self.should_park:
@@ -116,32 +116,34 @@ class Backend:
 
     @property
     def _is_quiet(self) -> bool:
-        return self._program in self._gate.route.quiet_clients
+        return self._program in self._proxy.route.quiet_clients
 
     def note_change(self, repeatable: bytes = b"") -> None:
         """Record a command that may change the state. `repeatable` is its query, if it succeeded and may be
         replayed.
         """
-        self._is_asked = False
-        if not self._gate.holds:
+        self._capture_attempted = False
+        if not self._proxy.holds:
             self._unpin()
-        if repeatable and self._since is not None and len(self._since) < _REPEATED_MAX:
-            self._since.append(repeatable)
+        if repeatable and self._replay_queries is not None and len(self._replay_queries) < _REPEATED_MAX:
+            self._replay_queries.append(repeatable)
         else:
-            self._since = None
+            self._replay_queries = None
 
     @property
     def is_resumable(self) -> bool:
         """Whether the session is parked and nothing known prevents it from continuing."""
-        proxy = self._gate
-        return not (self.link or self.left_by_force or proxy.route.stopped or proxy.has_left(self._volume))
+        proxy = self._proxy
+        return not (
+            self.server or self.disconnected_by or proxy.route.stopped or proxy.has_left(self._volume)
+        )
 
     @property
-    def can_ask_unnoticed(self) -> bool:
+    def can_restore_diagnostics(self) -> bool:
         """Whether the gateway can restore all diagnostics that its own queries would overwrite."""
-        return self.has_forgotten or not (self.has_warnings or self.affected_rows > ROW_COUNT_MAX)
+        return self.has_lost_diagnostics or not (self.has_warnings or self.affected_rows > ROW_COUNT_MAX)
 
-    def has_lost_answer_to(self, text: bytes) -> bool:
+    def needs_lost_diagnostics(self, text: bytes) -> bool:
         """Return whether the query reads diagnostics of the last statement that the gateway could not
         restore.
         """
@@ -157,98 +159,112 @@ class Backend:
 
     @property
     def should_park(self) -> bool:
-        if self.link is None or self._is_asked or (self.link.in_transaction and not self.has_failed):
+        if (
+            self.server is None
+            or self._capture_attempted
+            or (self.server.in_transaction and not self.has_failed)
+        ):
             return False
-        if self._gate.holds or self.idle_ticks < _IDLE_TICKS:
-            return self._gate.holds
-        return self.can_ask_unnoticed or (self._gate.route.may_pause and self.idle_ticks >= _LONG_IDLE_TICKS)
+        if self._proxy.holds or self.idle_ticks < _IDLE_TICKS:
+            return self._proxy.holds
+        return self.can_restore_diagnostics or (
+            self._proxy.route.may_pause and self.idle_ticks >= _LONG_IDLE_TICKS
+        )
 
     async def park(self) -> None:
         """Capture the state, and disconnect from the writer only for a client hold or to allow auto-pause.
 
         Raises OSError if the session must be closed.
         """
-        link = self.link
-        assert link is not None
-        async with asyncio.timeout(_ASK_S):
+        server = self.server
+        assert server is not None
+        async with asyncio.timeout(_CAPTURE_S):
             if self.has_failed:  # an error does not say whether a transaction is open
-                self.has_failed, self.has_forgotten = False, True
-                await link.run(Command.PING)
-            if link.in_transaction:
+                self.has_failed, self.has_lost_diagnostics = False, True
+                await server.run(Command.PING)
+            if server.in_transaction:
                 return
-            self.status = link.status
-            if self._since is None and not await self._capture_state(link):
+            self.status = server.status
+            if self._replay_queries is None and not await self._capture_state(server):
                 return
-        if not (self._gate.holds or self._gate.route.may_pause):
-            self._is_asked = True
+        if not (self._proxy.holds or self._proxy.route.may_pause):
+            self._capture_attempted = True
             return
-        self.link, self.has_forgotten, self._is_pinned = None, True, False
-        link.close()
-        self._gate.place(self, PinState.PARKED)
+        self.server, self.has_lost_diagnostics, self._is_pinned = None, True, False
+        server.close()
+        self._proxy.place(self, PinState.PARKED)
 
-    async def _capture_state(self, link: ServerConnection) -> bool:
+    async def _capture_state(self, server: ServerConnection) -> bool:
         self._counts = None
-        can_move = await self._capture(link)
-        await self._restore_counts(link)
+        can_move = await self._capture(server)
+        await self._restore_counts(server)
         return can_move
 
-    async def _restore_counts(self, link: ServerConnection) -> None:
+    async def _restore_counts(self, server: ServerConnection) -> None:
         if self._counts is not None:
             with suppress(Refused):
-                await restore_counts(link, self._counts)
+                await restore_counts(server, self._counts)
 
-    async def _capture(self, link: ServerConnection) -> bool:
+    async def _capture(self, server: ServerConnection) -> bool:
         try:
             if not self.statements.can_move:
                 raise CannotMove("a prepared statement that is in use, or too long")
-            facts = await state.inspect(link, self._transport)
-            self.has_forgotten = True
-            context, self._counts = await state.context_of(link)
+            facts = await state.inspect(server, self._transport)
+            self.has_lost_diagnostics = True
+            context, self._counts = await state.context_of(server)
             self.statements.set_context(context)
-            found = await state.capture(link, facts, self.statements)
+            found = await state.capture(server, facts, self.statements)
         except (CannotMove, Refused, VolumeError, ValueError) as error:
-            if self._gate.holds:
-                events.info("gateway.pinned", cluster=self._gate.cluster, reason=str(error))
-            self._is_asked = True
+            if self._proxy.holds:
+                events.info("gateway.pinned", cluster=self._proxy.cluster, reason=str(error))
+            self._capture_attempted = True
             self.pin()
             return False
         try:
-            self._state, self._since = await state.with_next_transaction(found, link, self._transport), []
+            self._state, self._replay_queries = (
+                await state.with_next_transaction(found, server, self._transport),
+                [],
+            )
         except (CannotMove, Refused, VolumeError) as error:
             raise ConnectionAbortedError(f"its next transaction is unknown: {error}") from error
         return True
 
     def pin(self) -> None:
         self._is_pinned = True
-        self._gate.place(self, PinState.PINNED)
+        self._proxy.place(self, PinState.PINNED)
 
     def _unpin(self) -> None:
         if self._is_pinned:
             self._is_pinned = False
-            self._gate.place(self, PinState.ATTACHED)
+            self._proxy.place(self, PinState.ATTACHED)
 
-    def on_link_lost(self) -> None:
+    def on_server_lost(self) -> None:
         """Handle the loss of an idle server connection.
 
         Raises ConnectionError if the session must be closed.
         """
-        link = self.link
-        assert link is not None
-        if self._since is None or link.last_words:
+        server = self.server
+        assert server is not None
+        if self._replay_queries is None or server.close_reason:
             raise ConnectionResetError("the session's state is lost")
-        self.link, self.status, self.left_by_force, self.has_forgotten = None, link.status, link.target, True
-        self._gate.place(self, PinState.PARKED)
+        self.server, self.status, self.disconnected_by, self.has_lost_diagnostics = (
+            None,
+            server.status,
+            server.target,
+            True,
+        )
+        self._proxy.place(self, PinState.PARKED)
 
     async def attach(self) -> tuple[ServerConnection, bytes]:
         """Connect to the writer, and return the connection and the server's OK packet. Raises Refused."""
         with suppress(TimeoutError):
             async with asyncio.timeout(WRITER_TIMEOUT_S):
                 while True:
-                    self._gate.place(self, PinState.PARKED)
+                    self._proxy.place(self, PinState.PARKED)
                     if found := await self._try(await self._serving_writer()):
                         return found
-                    self._gate.place(self, PinState.PARKED)
-                    await self._gate.news(_AGAIN_S)
+                    self._proxy.place(self, PinState.PARKED)
+                    await self._proxy.wait_for_change(_RETRY_S)
         raise mysql_error(
             SHUTTING_DOWN, "08S01", f"No writer has been available for {WRITER_TIMEOUT_S:.0f} s"
         )
@@ -257,79 +273,79 @@ class Backend:
         name = self._program or self.credentials.hello.user.decode(errors="replace")
         who = "" if self._is_quiet else f"{name[:63]} (from {self._client.host})"
         try:
-            writer = await self._gate.writer(who, self._volume if self._writer else 0)
+            writer = await self._proxy.writer(who, self._volume if self._writer else 0)
         except VolumeReplaced as error:
-            self._gate.counts["ended"] += 1
+            self._proxy.counts["ended"] += 1
             raise mysql_error(1152, "08S01", f"The session was closed: {error}") from error
         except NoWriter as error:
             raise mysql_error(3032, "HY000", f"No writer: {error}") from error
-        self._volume = self._gate.route.volume or self._volume
+        self._volume = self._proxy.route.volume or self._volume
         return writer
 
     async def _try(self, writer: Target) -> tuple[ServerConnection, bytes] | None:
         # After the first login, a disconnected client has still left a command to run.
         if self._client.is_lost and self._writer is None:
             raise ConnectionResetError("the client has gone")
-        self._gate.place(self, PinState.ATTACHED)
+        self._proxy.place(self, PinState.ATTACHED)
         try:
             async with asyncio.timeout(LOGIN_S):
                 if sql_patterns.is_token(self.credentials.password):
                     self.credentials = await tokens.redeem(self._transport, writer, self.credentials)
                 rules = await self._rules.refresh() if self._client.has_tls else None
                 tls = self._tls.for_engines(verifies=not (rules and rules.is_users_own))
-                if self._gate.known_writer != writer:
+                if self._proxy.known_writer != writer:
                     return None
-                link = self.link = ServerConnection(
+                server = self.server = ServerConnection(
                     await connect_to_engine(writer.sql, self._client.host), writer
                 )
-                accepted = await link.log_in(self._login(), tls, self._wake)
-            await self._resume(link)
+                accepted = await server.log_in(self._login(), tls, self._wake)
+            await self._resume(server)
         except PermissionError as error:
             raise mysql_error(1130, "HY000", f"This host is not allowed to connect: {error}") from error
         except (OSError, Refused) as error:
             if isinstance(error, Refused) and error.number != SHUTTING_DOWN:
                 raise
-            self._drop_link()
+            self._disconnect()
             return None
         if self._writer is not None and not is_same_writer(self._writer, writer):
-            self._gate.counts["moved"] += 1
-        self._writer, self.left_by_force, self.idle_ticks, self._is_asked = writer, None, 0, False
-        self._client.pair(link.wire)
-        return link, accepted
+            self._proxy.counts["moved"] += 1
+        self._writer, self.disconnected_by, self.idle_ticks, self._capture_attempted = writer, None, 0, False
+        self._client.pair(server.connection)
+        return server, accepted
 
     def _login(self) -> Credentials:
         hello = self.credentials.hello
         return Credentials(hello._replace(schema=b"") if self._state else hello, self.credentials.password)
 
-    async def _resume(self, link: ServerConnection) -> None:
-        assert self._since is not None
-        if self.left_by_force and is_same_writer(self.left_by_force, link.target):
+    async def _resume(self, server: ServerConnection) -> None:
+        assert self._replay_queries is not None
+        if self.disconnected_by and is_same_writer(self.disconnected_by, server.target):
             raise mysql_error(3169, "HY000", "Session was killed")
         try:
             if self._state is not None:
-                await state.restore(link, self._state, self.statements)
-                await self._restore_counts(link)
-            for query in self._since:
-                await link.run(Command.QUERY, query)
+                await state.restore(server, self._state, self.statements)
+                await self._restore_counts(server)
+            for query in self._replay_queries:
+                await server.run(Command.QUERY, query)
         except (CannotMove, Refused, ValueError) as error:
             if isinstance(error, Refused) and error.number == SHUTTING_DOWN:
                 raise
-            self._gate.counts["ended"] += 1
+            self._proxy.counts["ended"] += 1
             raise mysql_error(
                 1152, "08S01", f"The session cannot continue on the new writer: {error}"
             ) from error
 
-    def _drop_link(self) -> None:
-        link, self.link = self.link, None
-        if link is not None:
-            link.close()
+    def _disconnect(self) -> None:
+        server, self.server = self.server, None
+        if server is not None:
+            server.close()
 
     def close(self) -> None:
-        if (link := self.link) is not None and link.wire.is_lost and not self._client.is_at_eof:
-            self._client.write(link.last_words)
-            self._gate.start(self._count_if_gone(link.target))
-        self._drop_link()
-        self._gate.forget(self)
+        if (server := self.server) is not None and server.connection.is_lost and not self._client.is_at_eof:
+            self._client.write(server.close_reason)
+            self._proxy.start(self._count_if_gone(server.target))
+        self._disconnect()
+        self._proxy.forget(self)
 
     async def _count_if_gone(self, writer: Target) -> None:
         """Count the session as lost only if the writer changes, because KILL and wait_timeout also close
@@ -337,7 +353,7 @@ class Backend:
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_WRITER_IS_GONE_S):
-                while self._gate.known_writer == writer:
-                    await self._gate.news(_WRITER_IS_GONE_S)
-            self._gate.counts["ended"] += 1
-            self._gate.forget(self)  # triggers a report of the counts
+                while self._proxy.known_writer == writer:
+                    await self._proxy.wait_for_change(_WRITER_IS_GONE_S)
+            self._proxy.counts["ended"] += 1
+            self._proxy.forget(self)  # triggers a report of the counts

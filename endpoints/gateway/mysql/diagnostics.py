@@ -28,7 +28,7 @@ class RowCounts(NamedTuple):
 COUNTS: Final = (b"ROW_COUNT()", b"FOUND_ROWS()")
 
 
-async def restore_counts(link: ServerConnection, counts: RowCounts) -> None:
+async def restore_counts(server: ServerConnection, counts: RowCounts) -> None:
     """Run a query that reproduces the counts. A count above its maximum is not restored."""
     found = counts.found if counts.found <= FOUND_ROWS_MAX else 0
     into = b""
@@ -38,6 +38,6 @@ async def restore_counts(link: ServerConnection, counts: RowCounts) -> None:
     # FOUND_ROWS() includes the rows that OFFSET skips.
     tables = b", ".join(b"%b AS d%d" % (_DIGITS, each) for each in range(len(str(found))))
     limit = b"1 OFFSET %d" % (found - 1) if found else b"0"
-    await link.run(Command.QUERY, b"SELECT %b 1 FROM %b LIMIT %b%b" % (_UNLIMITED, tables, limit, into))
+    await server.run(Command.QUERY, b"SELECT %b 1 FROM %b LIMIT %b%b" % (_UNLIMITED, tables, limit, into))
     if counts.affected == 0:
-        await link.run(Command.PING)
+        await server.run(Command.PING)

@@ -100,9 +100,9 @@ class InputBuffer:
     async def _more_for(self, server: Connection) -> None:
         if server.is_lost or self._client.is_at_eof:
             raise ConnectionResetError("the connection has ended within a command")
-        await self.news()
+        await self.next_event()
 
-    def news(self) -> asyncio.Future[None]:
+    def next_event(self) -> asyncio.Future[None]:
         """Return a future that completes at the next data or `wake`."""
         if self._is_paused:
             self._is_paused = False

@@ -55,21 +55,21 @@ class Credentials:
 class LoginExchange:
     """The exchange of sequence-numbered packets during a login."""
 
-    def __init__(self, wire: Connection, sequence: int = 0) -> None:
-        self.wire: Final = wire
+    def __init__(self, connection: Connection, sequence: int = 0) -> None:
+        self.connection: Final = connection
         self._sequence = sequence
 
     def send(self, payload: bytes) -> None:
-        self.wire.write(packet(payload, self._sequence))
+        self.connection.write(packet(payload, self._sequence))
         self._sequence += 1
 
     async def receive(self) -> bytes:
         """Raises ValueError and ConnectionError."""
-        header = await self.wire.read(HEADER_BYTES)
+        header = await self.connection.read(HEADER_BYTES)
         if number(header[:3]) > _LOGIN_BYTES_MAX or header[3] != self._sequence & 0xFF:
             raise ValueError("this is no packet of a login")
         self._sequence += 1
-        return await self.wire.read(number(header[:3]))
+        return await self.connection.read(number(header[:3]))
 
     def end_login(self) -> None:
         """Reset the sequence number, because the next packet is the response to a command."""
@@ -99,14 +99,14 @@ async def password_of(
     client: LoginExchange, hello: HandshakeResponse, proof: AuthResponse | None, nonce: bytes
 ) -> bytes:
     """Obtain the client's password. Raises Refused, ValueError and ConnectionError."""
-    if proof and proof.method == CLEAR and client.wire.has_tls:
+    if proof and proof.method == CLEAR and client.connection.has_tls:
         return proof.data.removesuffix(b"\0")
     if proof is None or proof.method != SHA2:
         proof = AuthResponse(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
     if proof.data in (b"", b"\0"):
         return b""
     sent = await client.ask(handshake.SEND_PASSWORD)
-    if client.wire.has_tls:
+    if client.connection.has_tls:
         return sent.removesuffix(b"\0")
     if sent == handshake.SEND_KEY:
         form = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -127,7 +127,7 @@ async def log_in(server: LoginExchange, nonce: bytes, credentials: Credentials, 
     hello, password = credentials.hello, credentials.password
     if hello.flags & handshake.TLS:
         server.send(hello.start())
-        await server.wire.start_tls(tls)
+        await server.connection.start_tls(tls)
     answer = await server.ask(hello.payload(handshake.scramble(SHA2, password, nonce)))
     if answer[0] == EOF:
         fields = PayloadReader(answer[1:])
@@ -150,7 +150,7 @@ async def log_in(server: LoginExchange, nonce: bytes, credentials: Credentials, 
 
 
 async def _send_password(server: LoginExchange, password: bytes, nonce: bytes, send_key: bytes) -> bytes:
-    if server.wire.has_tls or not password:
+    if server.connection.has_tls or not password:
         return await server.ask(password + b"\0")
     key = serialization.load_pem_public_key(_checked(await server.ask(send_key))[1:])
     assert isinstance(key, rsa.RSAPublicKey)

@@ -12,7 +12,7 @@ from endpoints.gateway.mysql.login import Credentials, LoginExchange, greeting_o
 from endpoints.gateway.mysql.packets import IN_TRANSACTION, Command, Refused, packet, payloads
 from endpoints.gateway.mysql.responses import Cell, ResponseParser, rows_in
 
-_LAST_WORDS_BYTES_MAX: Final = 1024
+_CLOSE_REASON_BYTES_MAX: Final = 1024
 
 
 class ServerConnection:
@@ -20,8 +20,8 @@ class ServerConnection:
 
     greeting: Greeting
 
-    def __init__(self, wire: Connection, target: Target) -> None:
-        self.wire: Final = wire
+    def __init__(self, connection: Connection, target: Target) -> None:
+        self.connection: Final = connection
         self.target: Final = target
         self.is_open = False
         """Whether the login has succeeded."""
@@ -31,11 +31,11 @@ class ServerConnection:
         """The number of the client's successful statements that begin with CREATE TABLE."""
         self.statements_named = 0
         """The number of queries that `texts.PREPARE` matched."""
-        self.last_words = b""
+        self.close_reason = b""
         """Unsolicited data from the server: its reason for closing the connection."""
         self._answer: ResponseParser | None = None
-        self._sink: Callable[[bytes], object] = wire.write
-        self._news: asyncio.Future[None] | None = None
+        self._sink: Callable[[bytes], object] = connection.write
+        self._waiter: asyncio.Future[None] | None = None
 
     @property
     def in_transaction(self) -> bool:
@@ -47,16 +47,16 @@ class ServerConnection:
         """Log in, and return the server's OK packet. Raises Refused and OSError."""
 
         def lose() -> None:
-            self._tell()
+            self._wake_waiter()
             on_lost()
 
-        server = LoginExchange(self.wire)
+        server = LoginExchange(self.connection)
         self.greeting = await greeting_of(server)
         accepted = await log_in(server, self.greeting.nonce, credentials, tls)
         self.expect(Command.PING, len)
         self._on_data(packet(accepted))
         self.is_open = True
-        self.wire.follow(self._on_data, lose)
+        self.connection.follow(self._on_data, lose)
         return accepted
 
     def expect(self, command: int, sink: Callable[[bytes], object]) -> ResponseParser:
@@ -67,10 +67,10 @@ class ServerConnection:
     async def until_answered(self, answer: ResponseParser) -> None:
         """Wait until the response is complete or the server requests a file. Raises ConnectionError."""
         while not (answer.is_whole or answer.wants_file):
-            if self.wire.is_lost:
+            if self.connection.is_lost:
                 raise ConnectionResetError("the writer has closed the connection")
-            self._news = asyncio.get_running_loop().create_future()
-            await self._news
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
 
     async def run(self, command: Command, argument: bytes = b"") -> bytes:
         """Run one of the gateway's own commands, and return the whole response. Raises Refused and
@@ -78,7 +78,7 @@ class ServerConnection:
         """
         parts: list[bytes] = []
         answer = self.expect(command, parts.append)
-        self.wire.write(packet(bytes([command]) + argument))
+        self.connection.write(packet(bytes([command]) + argument))
         await self.until_answered(answer)
         if answer.failed:
             raise Refused(payloads(b"".join(parts))[-1])
@@ -96,16 +96,16 @@ class ServerConnection:
         return [each.value or b"" for each in row]
 
     def close(self) -> None:
-        self.wire.unfollow()
+        self.connection.unfollow()
         if self._answer is None and self.is_open:
-            self.wire.write(packet(bytes([Command.QUIT])))
-            self.wire.close()
+            self.connection.write(packet(bytes([Command.QUIT])))
+            self.connection.close()
         else:
-            self.wire.abort()
+            self.connection.abort()
 
     def _on_data(self, data: bytes) -> None:
         if (answer := self._answer) is None:
-            self.last_words = (self.last_words + data)[:_LAST_WORDS_BYTES_MAX]
+            self.close_reason = (self.close_reason + data)[:_CLOSE_REASON_BYTES_MAX]
             return
         self._sink(data)
         answer.feed(data)
@@ -113,10 +113,10 @@ class ServerConnection:
             self._answer = None
             if answer.status is not None:
                 self.status = answer.status
-            self._tell()
+            self._wake_waiter()
         elif answer.wants_file:
-            self._tell()
+            self._wake_waiter()
 
-    def _tell(self) -> None:
-        if self._news is not None and not self._news.done():
-            self._news.set_result(None)
+    def _wake_waiter(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)

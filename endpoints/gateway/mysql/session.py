@@ -36,11 +36,11 @@ _NOT_FOLLOWED: Final = (
     Command.CLONE,
 )
 
-_LOOK_BACK_S: Final = 0.02
+_DIAGNOSTICS_WAIT_S: Final = 0.02
 """How long a client hold waits for a query that reads the previous statement's diagnostics."""
-_LOOKS_BACK_MAX: Final = 4
+_DIAGNOSTICS_QUERIES_MAX: Final = 4
 
-_FORGOTTEN: Final = mysql_error(
+_DIAGNOSTICS_LOST: Final = mysql_error(
     1105,
     "HY000",
     "The session has changed its connection, so the last statement's counts and warnings are lost",
@@ -55,13 +55,13 @@ class ClientSession:
     def __init__(
         self,
         client: Connection,
-        inbox: InputBuffer,
+        input_buffer: InputBuffer,
         backend: Backend,
         transport: Transport,
         sessions: Mapping[int, "ClientSession"],
     ) -> None:
         self._client = client
-        self._inbox = inbox
+        self._input_buffer = input_buffer
         self._backend = backend
         self._transport = transport
         self._sessions = sessions
@@ -73,33 +73,33 @@ class ClientSession:
 
         Raises OSError and Refused.
         """
-        backend, inbox = self._backend, self._inbox
-        inbox.open(self._on_client_eof)
+        backend, input_buffer = self._backend, self._input_buffer
+        input_buffer.open(self._on_client_eof)
         # A server runs what a client has sent before it closed.
-        while ((start := inbox.start()) or not self._client.is_at_eof) and not self._is_killed:
-            link = backend.link
-            if link is not None and link.wire.is_lost:
-                backend.on_link_lost()
-            elif backend.should_park and not await self._may_look_back():
+        while ((start := input_buffer.start()) or not self._client.is_at_eof) and not self._is_killed:
+            server = backend.server
+            if server is not None and server.connection.is_lost:
+                backend.on_server_lost()
+            elif backend.should_park and not await self._next_reads_diagnostics():
                 self._reads_diagnostics = 0
                 await backend.park()
-            elif (start := start or inbox.start()) is None:
+            elif (start := start or input_buffer.start()) is None:
                 if not self._client.is_at_eof:
-                    await inbox.news()
+                    await input_buffer.next_event()
             elif start[0] in (Command.QUIT, Command.CHANGE_USER):
-                inbox.drop()
+                input_buffer.drop()
                 return start if start[0] == Command.CHANGE_USER else b""
-            elif answer := self._own_answer(start):
+            elif answer := self._local_response(start):
                 if self._client.is_slow:
                     raise ConnectionAbortedError("the client does not read its answers")
-                inbox.drop()
+                input_buffer.drop()
                 self._client.write(packet(answer, 1))
-            elif link is not None:
+            elif server is not None:
                 backend.is_busy = True
-                await self._pass(link, start)
+                await self._forward(server, start)
                 backend.is_busy = False
             elif start[0] == Command.CLOSE_STATEMENT and len(start) < START_BYTES:
-                inbox.drop()
+                input_buffer.drop()
                 backend.statements.remove(start)
             else:
                 await backend.attach()
@@ -107,22 +107,26 @@ class ClientSession:
 
     def _on_client_eof(self) -> None:
         """Pass the client's EOF on once the server has the last command."""
-        self._inbox.wake()
-        if self._backend.is_busy and (link := self._backend.link) is not None and self._inbox.is_empty:
-            (link.wire.close if self._client.is_lost else link.wire.write_eof)()
+        self._input_buffer.wake()
+        if (
+            self._backend.is_busy
+            and (server := self._backend.server) is not None
+            and self._input_buffer.is_empty
+        ):
+            (server.connection.close if self._client.is_lost else server.connection.write_eof)()
 
-    async def _may_look_back(self) -> bool:
+    async def _next_reads_diagnostics(self) -> bool:
         """Return whether the next command reads the previous statement's diagnostics.
 
         SELECT ROW_COUNT() and SHOW WARNINGS belong to the statement before them, so a client hold lets them
         pass.
         """
-        if self._backend.has_forgotten or self._reads_diagnostics >= _LOOKS_BACK_MAX:
+        if self._backend.has_lost_diagnostics or self._reads_diagnostics >= _DIAGNOSTICS_QUERIES_MAX:
             return False
-        if self._inbox.start() is None and not self._backend.idle_ticks:
-            await asyncio.wait([self._inbox.news()], timeout=_LOOK_BACK_S)
+        if self._input_buffer.start() is None and not self._backend.idle_ticks:
+            await asyncio.wait([self._input_buffer.next_event()], timeout=_DIAGNOSTICS_WAIT_S)
         self._reads_diagnostics += 1
-        return (start := self._inbox.start()) is not None and sql_patterns.reads_diagnostics(
+        return (start := self._input_buffer.start()) is not None and sql_patterns.reads_diagnostics(
             self._text_of(start)
         )
 
@@ -131,50 +135,50 @@ class ClientSession:
             return statement.text
         return start[1:] if start[0] in (Command.QUERY, Command.PREPARE) else b""
 
-    def _own_answer(self, start: bytes) -> bytes:
+    def _local_response(self, start: bytes) -> bytes:
         """Return the gateway's own response, or empty bytes if the server must respond."""
         backend = self._backend
         if start[0] == Command.PING and len(start) == 1 and backend.is_resumable:
             return ok(backend.status)  # a pool's health check must not resume the cluster
-        if backend.has_forgotten and start[0] != Command.PREPARE and len(start) < START_BYTES:
-            return _FORGOTTEN.payload if backend.has_lost_answer_to(self._text_of(start)) else b""
+        if backend.has_lost_diagnostics and start[0] != Command.PREPARE and len(start) < START_BYTES:
+            return _DIAGNOSTICS_LOST.payload if backend.needs_lost_diagnostics(self._text_of(start)) else b""
         return b""
 
-    async def _pass(self, link: ServerConnection, start: bytes) -> None:
+    async def _forward(self, server: ServerConnection, start: bytes) -> None:
         backend, command = self._backend, start[0]
         if command == Command.QUERY:
-            await self._query(link, start)
+            await self._query(server, start)
         elif command in _OF_STATEMENT:
-            await self._use_statement(link, start)
+            await self._use_statement(server, start)
         elif command == Command.PREPARE:
-            await self._prepare(link, start)
+            await self._prepare(server, start)
         elif command == Command.PING:
-            await self._exchange(link, start)
+            await self._exchange(server, start)
             return
         elif command in _NOT_FOLLOWED:
-            await self._pipe(link)
+            await self._pipe(server)
         else:
-            await self._other(link, start)
+            await self._other(server, start)
         backend.idle_ticks = 0
 
     async def _exchange(
-        self, link: ServerConnection, start: bytes, parts: list[bytes] | None = None
+        self, server: ServerConnection, start: bytes, parts: list[bytes] | None = None
     ) -> ResponseParser:
         """Forward one command and its response. If `parts` is given, it receives the response instead of the
         client.
         """
-        answer = link.expect(start[0], self._client.write if parts is None else parts.append)
-        await self._inbox.pass_command(link.wire, start)
+        answer = server.expect(start[0], self._client.write if parts is None else parts.append)
+        await self._input_buffer.pass_command(server.connection, start)
         if self._client.is_at_eof:
             self._on_client_eof()
-        await link.until_answered(answer)
+        await server.until_answered(answer)
         while answer.wants_file:
             answer.wants_file = False
-            await self._inbox.pass_file(link.wire)
-            await link.until_answered(answer)
+            await self._input_buffer.pass_file(server.connection)
+            await server.until_answered(answer)
         if start[0] in (Command.QUERY, Command.EXECUTE) or answer.failed:
             backend = self._backend
-            backend.has_failed, backend.has_forgotten = answer.failed, False
+            backend.has_failed, backend.has_lost_diagnostics = answer.failed, False
             backend.affected_rows = answer.affected_rows
             keeps_warnings = backend.has_warnings and self._reads_warnings(start)
             backend.has_warnings = answer.failed or answer.warnings > 0 or keeps_warnings
@@ -185,29 +189,31 @@ class ClientSession:
             sql_patterns.SHOWS_WARNINGS.match(sql_patterns.without_comments(self._text_of(start)[:1024]))
         )
 
-    async def _query(self, link: ServerConnection, start: bytes) -> None:
+    async def _query(self, server: ServerConnection, start: bytes) -> None:
         backend, is_whole = self._backend, len(start) < START_BYTES
         if backend.statements.without_context and (
             not is_whole or sql_patterns.may_change_context(start[1:])
         ):
-            await self._learn_context(link, start[1:])
+            await self._capture_context(server, start[1:])
         if not sql_patterns.NOTABLE.match(start, 1):
-            await self._exchange(link, start)
+            await self._exchange(server, start)
             return backend.note_change()
         text = start[1:]
         if is_whole and sql_patterns.REPEATABLE.match(text):  # a plain COMMIT needs no other pattern
-            return backend.note_change(b"" if (await self._exchange(link, start)).failed else text)
+            return backend.note_change(b"" if (await self._exchange(server, start)).failed else text)
         bare = sql_patterns.without_comments(text)
         if is_whole and (kill := sql_patterns.KILL.match(bare)):
             start = self._kill(int(kill[2]), only_query=bool(kill[1])) or start
         elif is_whole and (marking := sql_patterns.TOKEN_ACCOUNT.match(bare)):
-            start = start[:1] + await tokens.rewrite_iam_account(self._transport, link.target, text, marking)
+            start = start[:1] + await tokens.rewrite_iam_account(
+                self._transport, server.target, text, marking
+            )
         elif is_whole and (named := sql_patterns.PREPARE.match(bare)):
             backend.statements.add_named(named[1].decode(), text)
-            link.statements_named += 1
-        answer = await self._exchange(link, start)
+            server.statements_named += 1
+        answer = await self._exchange(server, start)
         if not answer.failed and sql_patterns.CREATE_TABLE.match(bare):
-            link.tables_created += 1
+            server.tables_created += 1
         backend.note_change(
             text if is_whole and not answer.failed and sql_patterns.REPEATABLE.match(bare) else b""
         )
@@ -219,8 +225,8 @@ class ClientSession:
         """
         if (victim := self._sessions.get(id)) is None:
             return b""
-        if (link := victim._backend.link) is not None and link.is_open:
-            text = b"KILL %b %d" % (b"QUERY" if only_query else b"CONNECTION", link.greeting.connection_id)
+        if (server := victim._backend.server) is not None and server.is_open:
+            text = b"KILL %b %d" % (b"QUERY" if only_query else b"CONNECTION", server.greeting.connection_id)
         elif victim._backend.credentials.hello.user == self._backend.credentials.hello.user:
             text = b"DO 0"
             if not only_query:
@@ -230,65 +236,65 @@ class ClientSession:
             return b""
         return bytes([Command.QUERY]) + text
 
-    async def _learn_context(self, link: ServerConnection, next_text: bytes) -> TextContext | None:
+    async def _capture_context(self, server: ServerConnection, next_text: bytes) -> TextContext | None:
         """Ask for the session's context, unless that could change the result of the client's next statement."""
         context, may_look_back = None, sql_patterns.EXECUTE.match(sql_patterns.without_comments(next_text))
-        if self._backend.can_ask_unnoticed or not (
+        if self._backend.can_restore_diagnostics or not (
             may_look_back or sql_patterns.reads_diagnostics(next_text)
         ):
             with suppress(Refused):
-                context, counts = await state.context_of(link)
-                await restore_counts(link, counts)
+                context, counts = await state.context_of(server)
+                await restore_counts(server, counts)
         self._backend.statements.set_context(context)
         return context
 
-    async def _prepare(self, link: ServerConnection, start: bytes) -> None:
+    async def _prepare(self, server: ServerConnection, start: bytes) -> None:
         text, parts = start[1:], list[bytes]()
         self._backend.note_change()
-        answer = await self._exchange(link, start, parts)
+        answer = await self._exchange(server, start, parts)
         whole, is_short = b"".join(parts), len(start) < START_BYTES
         if not answer.failed:
             may_change = not is_short or sql_patterns.may_change_context(text)
             whole = self._backend.statements.add(whole, text if is_short else b"", may_change)
         self._client.write(whole)
 
-    async def _use_statement(self, link: ServerConnection, start: bytes) -> None:
+    async def _use_statement(self, server: ServerConnection, start: bytes) -> None:
         command, statement = start[0], self._backend.statements.named_by(start)
         self._backend.note_change()
         if statement is not None and (statement.error or statement.may_change_context):
-            await self._before_use(link, command, statement)
+            await self._before_use(server, command, statement)
         sent = for_server(start, statement)
-        if len(sent) > len(start) and self._inbox.size + len(sent) - len(start) >= PAYLOAD_BYTES_MAX:
+        if len(sent) > len(start) and self._input_buffer.size + len(sent) - len(start) >= PAYLOAD_BYTES_MAX:
             raise mysql_error(
                 1153, "08S01", "After a failover, parameters of 16 MB must come with their types"
             )
         if command in _UNANSWERED:
-            await self._inbox.pass_command(link.wire, sent)
+            await self._input_buffer.pass_command(server.connection, sent)
             is_in_use = True
         elif statement is not None and statement.error:
-            await self._answer_unprepared(link, sent, statement.error)
+            await self._answer_unprepared(server, sent, statement.error)
             is_in_use = False
         else:
-            is_in_use = bool(((await self._exchange(link, sent)).status or 0) & CURSOR_EXISTS)
+            is_in_use = bool(((await self._exchange(server, sent)).status or 0) & CURSOR_EXISTS)
         if command == Command.CLOSE_STATEMENT:
             self._backend.statements.remove(start)
         elif statement is not None:
             statement.is_in_use = is_in_use
 
-    async def _answer_unprepared(self, link: ServerConnection, start: bytes, error: bytes) -> None:
+    async def _answer_unprepared(self, server: ServerConnection, start: bytes, error: bytes) -> None:
         """Answer a command about a statement that the server could not prepare."""
         parts, backend = list[bytes](), self._backend
         if len(start) < START_BYTES:
-            self._inbox.drop()
+            self._input_buffer.drop()
         else:
-            await self._exchange(link, start, parts)  # the server takes all packets, and knows no such id
+            await self._exchange(server, start, parts)  # the server takes all packets, and knows no such id
         sequence = b"".join(parts)[HEADER_BYTES - 1] if parts else 1
         self._client.write(
-            packet(ok(link.status) if start[0] == Command.RESET_STATEMENT else error, sequence)
+            packet(ok(server.status) if start[0] == Command.RESET_STATEMENT else error, sequence)
         )
-        backend.has_warnings, backend.has_forgotten = True, False
+        backend.has_warnings, backend.has_lost_diagnostics = True, False
 
-    async def _before_use(self, link: ServerConnection, command: int, statement: PreparedStatement) -> None:
+    async def _before_use(self, server: ServerConnection, command: int, statement: PreparedStatement) -> None:
         """Prepare a failed statement again, because its table may exist again, and capture a context that it
         may change.
         """
@@ -296,22 +302,22 @@ class ClientSession:
         if has_lost_data or command not in (Command.EXECUTE, Command.SEND_LONG_DATA):
             return
         if statement.error or self._backend.statements.without_context:
-            context = await self._learn_context(link, statement.text)
+            context = await self._capture_context(server, statement.text)
             if statement.error and context == statement.context:
-                await state.prepare(link, statement)
+                await state.prepare(server, statement)
 
-    async def _other(self, link: ServerConnection, start: bytes) -> None:
+    async def _other(self, server: ServerConnection, start: bytes) -> None:
         backend, command = self._backend, start[0]
         if command == Command.INIT_DB and backend.statements.without_context:
-            await self._learn_context(link, b"")
+            await self._capture_context(server, b"")
         backend.note_change()
         if command == Command.PROCESS_KILL and len(start) < START_BYTES:
             start = self._kill(number(start[1:5]), only_query=False) or start
-        if (await self._exchange(link, start)).failed:
+        if (await self._exchange(server, start)).failed:
             return
         if command == Command.RESET_CONNECTION:
             backend.statements = PreparedStatements()
-            link.tables_created = link.statements_named = 0
+            server.tables_created = server.statements_named = 0
         elif command == Command.SET_OPTION:
             hello = backend.credentials.hello
             flags = hello.flags & ~handshake.MULTI_STATEMENTS | (
@@ -319,13 +325,13 @@ class ClientSession:
             )
             backend.credentials = Credentials(hello._replace(flags=flags), backend.credentials.password)
 
-    async def _pipe(self, link: ServerConnection) -> None:
+    async def _pipe(self, server: ServerConnection) -> None:
         """Forward a replication stream without parsing it, until one side disconnects."""
         ended = asyncio.Event()
         self._backend.pin()
-        link.expect(Command.BINLOG_DUMP, len)  # so the connection never counts as idle again
-        self._inbox.close()
-        link.wire.follow(self._client.write, ended.set)
-        self._client.follow(link.wire.write, ended.set, link.wire.write_eof)
+        server.expect(Command.BINLOG_DUMP, len)  # so the connection never counts as idle again
+        self._input_buffer.close()
+        server.connection.follow(self._client.write, ended.set)
+        self._client.follow(server.connection.write, ended.set, server.connection.write_eof)
         await ended.wait()
         raise ConnectionResetError("the connection has ended")

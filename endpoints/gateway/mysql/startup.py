@@ -30,14 +30,14 @@ _FIRST_ID: Final = 1 << 30
 """The lowest connection ID that the gateway assigns. A client is greeted before it has a server, so its ID
 lies far above those that a server reaches.
 """
-_LOOK_S: Final = 1.0
+_GREETING_S: Final = 1.0
 
 
 class MysqlStartupHandler:
     """The startup handler for the MySQL clients of one cluster."""
 
     def __init__(self, proxy: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
-        self._gate = proxy
+        self._proxy = proxy
         self._tls = tls
         self._transport = transport
         self._rules = LoginRulesCache(proxy, transport)
@@ -46,55 +46,59 @@ class MysqlStartupHandler:
         self._sessions: dict[int, ClientSession] = {}
 
     async def serve(self, client: Connection) -> None:
-        dialogue, id = LoginExchange(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
+        login_exchange, id = LoginExchange(client), _FIRST_ID + secrets.randbelow(_FIRST_ID)
         try:
-            greeting = Greeting(self._server or await self._look(client), id, new_nonce())
+            greeting = Greeting(self._server or await self._read_greeting(client), id, new_nonce())
             async with asyncio.timeout(LOGIN_S):
-                credentials = await self._login_of(dialogue, greeting)
-            while change := await self._run(dialogue, credentials, greeting):
+                credentials = await self._login_of(login_exchange, greeting)
+            while change := await self._run(login_exchange, credentials, greeting):
                 async with asyncio.timeout(LOGIN_S):
                     hello = handshake.read_change_of_user(change, credentials.hello)
-                    credentials = Credentials(hello, await password_of(dialogue, hello, None, greeting.nonce))
+                    credentials = Credentials(
+                        hello, await password_of(login_exchange, hello, None, greeting.nonce)
+                    )
         except Refused as error:
-            dialogue.send(error.payload)
+            login_exchange.send(error.payload)
         except ValueError:
-            dialogue.send(mysql_error(1043, "08S01", "Bad handshake").payload)
+            login_exchange.send(mysql_error(1043, "08S01", "Bad handshake").payload)
         client.close()
 
-    async def _look(self, client: Connection) -> ServerTraits:
+    async def _read_greeting(self, client: Connection) -> ServerTraits:
         """Read the writer's greeting if it serves. A connection without a login neither waits for a writer
         nor resumes the cluster.
         """
-        if (writer := self._gate.known_writer) and writer.serves:
+        if (writer := self._proxy.known_writer) and writer.serves:
             with suppress(OSError, Refused, ValueError):
-                async with asyncio.timeout(_LOOK_S):
-                    with closing(await connect_to_engine(writer.sql, client.host)) as wire:
-                        self._server = (await greeting_of(LoginExchange(wire))).server
+                async with asyncio.timeout(_GREETING_S):
+                    with closing(await connect_to_engine(writer.sql, client.host)) as connection:
+                        self._server = (await greeting_of(LoginExchange(connection))).server
         return self._server or ServerTraits()
 
-    async def _login_of(self, dialogue: LoginExchange, greeting: Greeting) -> Credentials:
-        payload = await dialogue.ask(greeting.payload())
+    async def _login_of(self, login_exchange: LoginExchange, greeting: Greeting) -> Credentials:
+        payload = await login_exchange.ask(greeting.payload())
         if handshake.asks_for_tls(payload):
             rules = await self._rules.refresh()
-            await dialogue.wire.start_tls(await self._tls.for_clients(EngineName.MYSQL, rules))
-            payload = await dialogue.receive()
-        hello, proof = handshake.read_hello(payload, has_tls=dialogue.wire.has_tls)
-        return Credentials(hello, await password_of(dialogue, hello, proof, greeting.nonce))
+            await login_exchange.connection.start_tls(await self._tls.for_clients(EngineName.MYSQL, rules))
+            payload = await login_exchange.receive()
+        hello, proof = handshake.read_hello(payload, has_tls=login_exchange.connection.has_tls)
+        return Credentials(hello, await password_of(login_exchange, hello, proof, greeting.nonce))
 
-    async def _run(self, dialogue: LoginExchange, credentials: Credentials, greeting: Greeting) -> bytes:
+    async def _run(
+        self, login_exchange: LoginExchange, credentials: Credentials, greeting: Greeting
+    ) -> bytes:
         """Run one user's session, and return the result of `ClientSession.run`."""
-        client, inbox = dialogue.wire, InputBuffer(dialogue.wire)
+        client, inbox = login_exchange.connection, InputBuffer(login_exchange.connection)
         backend = Backend(self._rules, self._tls, self._transport, client, credentials, inbox.wake)
         session = ClientSession(client, inbox, backend, self._transport, self._sessions)
         try:
-            link, accepted = await backend.attach()
-            self._server = link.greeting.server
+            server, accepted = await backend.attach()
+            self._server = server.greeting.server
             if (greeting.server.status ^ self._server.status) & AUTOCOMMIT:  # drivers rely on the greeting
                 raise mysql_error(
                     1043, "08S01", "The new writer has a different autocommit default: reconnect"
                 )
-            dialogue.send(accepted)
-            dialogue.end_login()
+            login_exchange.send(accepted)
+            login_exchange.end_login()
             self._sessions[greeting.connection_id] = session
             return await session.run()
         finally:

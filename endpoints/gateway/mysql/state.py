@@ -24,7 +24,7 @@ from runtime.rpc.transport import Transport
 SHUTTING_DOWN: Final = 1053
 
 _DOUBLE, _INTEGER, _DECIMAL = 5, 8, 246
-_NOT_THE_USERS: Final = (1227, 1238, 1621)
+_NOT_SETTABLE: Final = (1227, 1238, 1621)
 """MySQL's errors for a variable that this session cannot set, and so cannot have set before."""
 
 _COUNTERS: Final = b"SHOW SESSION STATUS WHERE Variable_name IN ('Com_create_table', 'Com_ha_open', 'Com_ha_close', 'Com_prepare_sql')"
@@ -51,42 +51,42 @@ class MysqlState(NamedTuple):
     """The characteristics that SET TRANSACTION chose for the next transaction."""
 
 
-async def context_of(link: ServerConnection) -> tuple[TextContext, RowCounts]:
+async def context_of(server: ServerConnection) -> tuple[TextContext, RowCounts]:
     """Return the session's context, and the row counts that this query overwrites."""
     names = b"DATABASE()", b"@@sql_mode", b"@@character_set_client", b"@@collation_connection"
-    affected, found, *context = await link.values(*COUNTS, *names)
+    affected, found, *context = await server.values(*COUNTS, *names)
     return TextContext(*context), RowCounts(int(affected), int(found))
 
 
 async def inspect(
-    link: ServerConnection, transport: Transport, *, only_transaction: bool = False
+    server: ServerConnection, transport: Transport, *, only_transaction: bool = False
 ) -> SessionDetails:
     """Have the instance inspect the session, without using the session's connection. Raises CannotMove."""
-    id = link.greeting.connection_id
-    facts = await inspect_session(transport, link.target.address, id, only_transaction=only_transaction)
+    id = server.greeting.connection_id
+    facts = await inspect_session(transport, server.target.address, id, only_transaction=only_transaction)
     if facts.obstacle:
         raise CannotMove(facts.obstacle)
     return facts
 
 
 async def capture(
-    link: ServerConnection, facts: SessionDetails, statements: PreparedStatements
+    server: ServerConnection, facts: SessionDetails, statements: PreparedStatements
 ) -> MysqlState:
     """Capture all but the next transaction's characteristics. Only the last statement's diagnostics are lost.
 
     Raises CannotMove.
     """
-    (clock,) = await link.values(b"@@timestamp")
-    counters = {name.value: int(count.value or 0) for name, count in await link.rows(_COUNTERS)}
-    if counters.get(b"Com_create_table", -1) not in range(link.tables_created + 1):
+    (clock,) = await server.values(b"@@timestamp")
+    counters = {name.value: int(count.value or 0) for name, count in await server.rows(_COUNTERS)}
+    if counters.get(b"Com_create_table", -1) not in range(server.tables_created + 1):
         raise CannotMove("a table that may be temporary")  # the instance sees only those of InnoDB
     if counters.get(b"Com_ha_open", 1) > counters.get(b"Com_ha_close", 0):
         raise CannotMove("a HANDLER")
-    has_seen_all = counters.get(b"Com_prepare_sql") == link.statements_named
+    has_seen_all = counters.get(b"Com_prepare_sql") == server.statements_named
     if not statements.keep_named(facts.statement) or (facts.statement and not has_seen_all):
         raise CannotMove("a statement of a PREPARE that the gateway has not seen")
-    assignments = [await _user_variable(link, name) for name in facts.user_variable]
-    later, last_id, *identity = await link.values(b"@@timestamp", b"LAST_INSERT_ID()", *_IDENTITY)
+    assignments = [await _user_variable(server, name) for name in facts.user_variable]
+    later, last_id, *identity = await server.values(b"@@timestamp", b"LAST_INSERT_ID()", *_IDENTITY)
     assignments.append(b"last_insert_id = %b" % last_id)
     if later == clock:  # the session has fixed its time with SET timestamp
         assignments.append(b"timestamp = %b" % clock)
@@ -94,30 +94,30 @@ async def capture(
 
 
 async def with_next_transaction(
-    state: MysqlState, link: ServerConnection, transport: Transport
+    state: MysqlState, server: ServerConnection, transport: Transport
 ) -> MysqlState:
     """Add the characteristics from SET TRANSACTION. Only a transaction reveals them, and it consumes them."""
-    await link.run(Command.QUERY, b"START TRANSACTION")
-    chosen = (await inspect(link, transport, only_transaction=True)).transaction
+    await server.run(Command.QUERY, b"START TRANSACTION")
+    chosen = (await inspect(server, transport, only_transaction=True)).transaction
     state = state._replace(next_transaction=chosen.encode())
-    await _choose_next_transaction(link, state)
+    await _choose_next_transaction(server, state)
     return state
 
 
-async def _choose_next_transaction(link: ServerConnection, state: MysqlState) -> None:
+async def _choose_next_transaction(server: ServerConnection, state: MysqlState) -> None:
     """Replay SET TRANSACTION, after rolling back the gateway's own transaction, which is open without
     autocommit.
     """
-    await link.run(Command.QUERY, b"ROLLBACK AND NO CHAIN NO RELEASE")
-    await link.run(Command.QUERY, b"SET TRANSACTION " + state.next_transaction)
+    await server.run(Command.QUERY, b"ROLLBACK AND NO CHAIN NO RELEASE")
+    await server.run(Command.QUERY, b"SET TRANSACTION " + state.next_transaction)
 
 
-async def _user_variable(link: ServerConnection, name: str) -> bytes:
+async def _user_variable(server: ServerConnection, name: str) -> bytes:
     if not name.isascii():
         raise CannotMove("a user variable whose name is not ASCII")
     variable = b"@`%b`" % name.encode().replace(b"`", b"``")
-    ((typed,),) = await link.rows(b"SELECT %b LIMIT 1" % variable)
-    text, character_set, collation = await link.values(
+    ((typed,),) = await server.rows(b"SELECT %b LIMIT 1" % variable)
+    text, character_set, collation = await server.values(
         variable, b"CHARSET(%b)" % variable, b"COLLATION(%b)" % variable
     )
     if typed.value is None:
@@ -134,31 +134,31 @@ def _number(typed: Cell, text: bytes) -> bytes:
     return b"CAST('%b' AS DOUBLE)" % text if typed.type == _DOUBLE else b""
 
 
-async def restore(link: ServerConnection, state: MysqlState, statements: PreparedStatements) -> None:
+async def restore(server: ServerConnection, state: MysqlState, statements: PreparedStatements) -> None:
     """Restore the state on a new connection that has no default schema. Raises CannotMove if the result
     differs.
     """
     _, role, schema = state.identity
-    await link.run(Command.QUERY, b"SET NAMES utf8mb4")
-    if [role] != await link.values(b"CURRENT_ROLE()"):
-        await link.run(Command.QUERY, b"SET ROLE %b" % role)
-    await _prepare_again(link, statements)
-    await _use(link, schema)
+    await server.run(Command.QUERY, b"SET NAMES utf8mb4")
+    if [role] != await server.values(b"CURRENT_ROLE()"):
+        await server.run(Command.QUERY, b"SET ROLE %b" % role)
+    await _prepare_again(server, statements)
+    await _use(server, schema)
     for assignment in state.assignments:
-        await link.run(Command.QUERY, b"SET " + assignment)
-    await _set_variables(link, json.loads(state.variables))
-    if tuple(await link.values(*_IDENTITY)) != state.identity:
+        await server.run(Command.QUERY, b"SET " + assignment)
+    await _set_variables(server, json.loads(state.variables))
+    if tuple(await server.values(*_IDENTITY)) != state.identity:
         raise CannotMove("another account, role or schema")
-    await _choose_next_transaction(link, state)
+    await _choose_next_transaction(server, state)
 
 
-async def _use(link: ServerConnection, schema: bytes) -> None:
+async def _use(server: ServerConnection, schema: bytes) -> None:
     if schema:
-        await link.run(Command.QUERY, b"SET NAMES utf8mb4")
-        await link.run(Command.INIT_DB, schema)
+        await server.run(Command.QUERY, b"SET NAMES utf8mb4")
+        await server.run(Command.INIT_DB, schema)
 
 
-async def _prepare_again(link: ServerConnection, statements: PreparedStatements) -> None:
+async def _prepare_again(server: ServerConnection, statements: PreparedStatements) -> None:
     """Prepare all statements again.
 
     Those without a default schema come first, because USE cannot unset it.
@@ -169,21 +169,21 @@ async def _prepare_again(link: ServerConnection, statements: PreparedStatements)
         with _noting_error(each):
             if context != each.context:
                 context = None
-                await _use(link, each.context.schema)
+                await _use(server, each.context.schema)
                 settings = b"SET sql_mode = '%b', character_set_client = '%b', collation_connection = '%b'"
-                await link.run(Command.QUERY, settings % each.context[1:])
+                await server.run(Command.QUERY, settings % each.context[1:])
                 context = each.context
-            await prepare(link, each)
+            await prepare(server, each)
 
 
-async def prepare(link: ServerConnection, statement: PreparedStatement) -> None:
+async def prepare(server: ServerConnection, statement: PreparedStatement) -> None:
     """Prepare the statement in the session's current context."""
     with _noting_error(statement):
         if statement.server_id:
-            statement.server_id = id_in(await link.run(Command.PREPARE, statement.text))
+            statement.server_id = id_in(await server.run(Command.PREPARE, statement.text))
         else:
-            link.statements_named += 1
-            await link.run(Command.QUERY, statement.text)
+            server.statements_named += 1
+            await server.run(Command.QUERY, statement.text)
         statement.error, statement.server_has_types = b"", False
 
 
@@ -200,22 +200,22 @@ def _noting_error(statement: PreparedStatement) -> Iterator[None]:
         statement.error = error.payload
 
 
-async def _set_variables(link: ServerConnection, wanted: dict[str, str | None]) -> None:
+async def _set_variables(server: ServerConnection, wanted: dict[str, str | None]) -> None:
     """Set the variables in several passes, because one may change another, as a character set changes the
     collation.
     """
     for _ in range(3):
-        (text,) = await link.values(_VARIABLES)
+        (text,) = await server.values(_VARIABLES)
         present = json.loads(text)
         if not (names := sorted(name for name, value in wanted.items() if present.get(name) != value)):
             return
         for name in names:
             try:
-                await link.run(
+                await server.run(
                     Command.QUERY, f"SET SESSION `{name}` = {_literal(name, wanted[name])}".encode()
                 )
             except Refused as error:
-                if error.number not in _NOT_THE_USERS:
+                if error.number not in _NOT_SETTABLE:
                     raise
                 del wanted[name]
     raise CannotMove(f"other values of {', '.join(names)}")

@@ -35,7 +35,7 @@ from endpoints.gateway.postgres.state import (
     statements_query,
 )
 
-_AGAIN_S: Final = 0.05
+_RETRY_S: Final = 0.05
 _FULL_S: Final = 5.0
 """How long a new client waits for idle sessions to release a connection slot."""
 
@@ -60,12 +60,12 @@ class Backend:
         place: Callable[[PinState], None],
     ) -> None:
         self.exchange: Final = ProtocolState()
-        self.wire: Connection | None = None
+        self.connection: Connection | None = None
         self.writer: Target | None = None
         self.key = b""
         self.known: SessionState | None = SessionState()
         """The captured state; None if the session has run something since the capture, or cannot move."""
-        self.owes_sequences = False
+        self.sequences_pending = False
         """Whether the values of currval have yet to be restored. That takes locks, so it is deferred until
         they are needed.
         """
@@ -81,7 +81,7 @@ class Backend:
         self._parameters: dict[bytes, bytes] = {}
         self._volume = 0
         """The volume that the session has used."""
-        self._carried = SessionState()
+        self._last_state = SessionState()
         """The last captured state. Its sequences include those of earlier servers."""
 
     async def attach(self, who: str, *, is_first: bool) -> LoginResult | None:
@@ -92,12 +92,12 @@ class Backend:
         """
         try:
             async with asyncio.timeout(WRITER_TIMEOUT_S):
-                return await self._keep_trying(who, is_first)
+                return await self._attach_with_retries(who, is_first)
         except VolumeReplaced as error:
             raise SessionRefused(fatal("57P01", str(error))) from None
         except NoWriter as error:
             # With 57P03, pg_isready would say that a paused cluster rejects connections.
-            code = "08004" if self._shared_state.gate.route.paused else "57P03"
+            code = "08004" if self._shared_state.proxy.route.paused else "57P03"
             raise SessionRefused(fatal(code, str(error))) from None
         except PermissionError as error:
             raise SessionRefused(fatal("28000", str(error))) from None
@@ -105,8 +105,8 @@ class Backend:
             words = f"no writer accepted this session within {WRITER_TIMEOUT_S:.0f} s: see `sixfold status`"
             raise SessionRefused(fatal("57P03" if is_first else "08006", words)) from None
 
-    async def _keep_trying(self, who: str, is_first: bool) -> LoginResult | None:
-        proxy, clock, full_s = self._shared_state.gate, asyncio.get_running_loop().time, 0.0
+    async def _attach_with_retries(self, who: str, is_first: bool) -> LoginResult | None:
+        proxy, clock, full_s = self._shared_state.proxy, asyncio.get_running_loop().time, 0.0
         # After the first login, the session itself cancels this step if the client no longer needs it.
         while not (is_first and self._client.is_lost):
             writer = await proxy.writer(who, 0 if is_first else self._volume)
@@ -123,7 +123,7 @@ class Backend:
             except OSError:
                 pass
             self.detach()
-            await proxy.news(_AGAIN_S)
+            await proxy.wait_for_change(_RETRY_S)
         raise SessionRefused(b"")
 
     async def _try(self, writer: Target, is_first: bool) -> LoginResult | None:
@@ -131,57 +131,59 @@ class Backend:
             rules = await self._shared_state.refresh() if is_first else self._shared_state.rules
             if (
                 rules is None
-                or self._shared_state.gate.holds
-                or self._shared_state.gate.known_writer != writer
+                or self._shared_state.proxy.holds
+                or self._shared_state.proxy.known_writer != writer
             ):
                 raise ConnectionRefusedError("the writer is not responding, or a failover is in progress")
             self._place(PinState.ATTACHED)
-            self.writer, self.wire = writer, await connect_to_engine(writer.sql, self._client.host)
-            if self._shared_state.gate.known_writer != writer:
+            self.writer, self.connection = writer, await connect_to_engine(writer.sql, self._client.host)
+            if self._shared_state.proxy.known_writer != writer:
                 raise ConnectionRefusedError("the writer has changed")
-            await self._login.greet(self.wire, verifies=not rules.is_users_own)
-            await self.wire.peek(1)
+            await self._login.greet(self.connection, verifies=not rules.is_users_own)
+            await self.connection.peek(1)
         if is_first and rules.is_users_own:
             return None
-        if (welcome := await self._login.enter(self.wire, writer)) is not None:
-            self.key, self._parameters = welcome.key, welcome.parameters
+        if (login_result := await self._login.enter(self.connection, writer)) is not None:
+            self.key, self._parameters = login_result.key, login_result.parameters
             if not is_first:
                 await self._restore()
             self._parameters = {}
-        return welcome
+        return login_result
 
     def detach(self) -> None:
-        wire, self.wire = self.wire, None
-        if wire is not None:
-            wire.unfollow()
-            wire.close()
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            connection.unfollow()
+            connection.close()
         self._place(PinState.PARKED)
 
     async def _restore(self) -> None:
         state = self.known
         assert state is not None
         if question := restore_query(state):
-            await self._insist(question)
+            await self._query_or_close(question)
         await self._prepare(state.statements)
         if self.exchange.unnamed:  # if this fails, its next use fails, too
-            await self._ask(InternalQuery(self.exchange.unnamed + SYNC, 1))
+            await self._query(InternalQuery(self.exchange.unnamed + SYNC, 1))
         self._client.write(b"".join(self._parameters.values()))
-        self.owes_sequences = self.exchange.lacks_sequences = bool(state.sequences)
+        self.sequences_pending = self.exchange.lacks_sequences = bool(state.sequences)
 
     async def _prepare(self, statements: Sequence[Prepared]) -> None:
         """Prepare the statements, and placeholders for the stale ones. Raises OSError and SessionRefused."""
         stale, errors = [], {}
         if statements:
-            if (await self._ask(prepare_query(statements))).error:
-                errors = {each.name: (await self._ask(prepare_query([each]))).error for each in statements}
-            stale = stale_among(statements, statements_of(await self._insist(statements_query())))
+            if (await self._query(prepare_query(statements))).error:
+                errors = {each.name: (await self._query(prepare_query([each]))).error for each in statements}
+            stale = stale_among(statements, statements_of(await self._query_or_close(statements_query())))
         if stale:
-            await self._insist(prepare_query(placeholder_for(it, errors.get(it.name, b"")) for it in stale))
+            await self._query_or_close(
+                prepare_query(placeholder_for(it, errors.get(it.name, b"")) for it in stale)
+            )
         self.exchange.has_placeholders, self.retries_stale = bool(stale), False
 
-    async def _insist(self, question: InternalQuery) -> bytes:
+    async def _query_or_close(self, question: InternalQuery) -> bytes:
         """Run one of the gateway's own queries, and close the session if it fails."""
-        answer = await self._ask(question)
+        answer = await self._query(question)
         if answer.error:
             words = "the writer cannot take over this session's state"
             raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
@@ -204,7 +206,7 @@ class Backend:
             return state.pin
         hints.guesses.clear()
         self._forget_discarded()
-        self.known = self._carried = state.after(self._carried)
+        self.known = self._last_state = state.after(self._last_state)
         if self.retries_stale:
             names = {each.name for each in state.statements if is_placeholder(each)}
             await self._prepare([each for each in self.known.statements if each.name in names])
@@ -215,44 +217,48 @@ class Backend:
         names = {
             *hints.names,
             *hints.guesses,
-            *(each.encode() for each in self._carried.settings if each.isascii()),
+            *(each.encode() for each in self._last_state.settings if each.isascii()),
         }
-        answer = await self._ask(capture_query(names))
+        answer = await self._query(capture_query(names))
         if answer.error:
             return SessionState(field(answer.error, b"M").decode(errors="replace"))
         return state_of(answer.value, self._startup.user)
 
     def _forget_discarded(self) -> None:
         if self.exchange.hints.discards_sequences:
-            self._carried = self._carried.without_sequences()
-            self.exchange.hints.discards_sequences = self.exchange.lacks_sequences = self.owes_sequences = (
-                False
-            )
+            self._last_state = self._last_state.without_sequences()
+            self.exchange.hints.discards_sequences = self.exchange.lacks_sequences = (
+                self.sequences_pending
+            ) = False
 
     def needs_sequences(self, unsent: bytes) -> bool:
         self._forget_discarded()
-        return self.owes_sequences and (self._carried.reads_sequences or bool(READS_SEQUENCES.search(unsent)))
+        return self.sequences_pending and (
+            self._last_state.reads_sequences or bool(READS_SEQUENCES.search(unsent))
+        )
 
     async def restore_sequences(self) -> None:
         """Restore the values of currval, which also works inside a transaction. Raises OSError and
         SessionRefused.
         """
-        self.owes_sequences = False
-        answer = await self._ask(sequences_query(self._carried.sequences, self._carried.last_sequence))
+        self.sequences_pending = False
+        answer = await self._query(
+            sequences_query(self._last_state.sequences, self._last_state.last_sequence)
+        )
         if answer.error:
             words = "the writer cannot take over this session's values of currval"
             raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
         self.exchange.lacks_sequences = answer.value != b"t"
 
-    async def _ask(self, question: InternalQuery) -> QueryResult:
+    async def _query(self, question: InternalQuery) -> QueryResult:
         """Run one of the gateway's own queries. Of the server's messages, only notifications reach the
         client.
         """
-        wire, value, error, left = self.wire, b"", b"", question.requests
-        assert wire is not None
-        wire.write(question.messages)
+        connection, value, error, left = self.connection, b"", b"", question.requests
+        assert connection is not None
+        connection.write(question.messages)
         while left:
-            whole = await read_message(wire)
+            whole = await read_message(connection)
             match whole[:1]:
                 case b"Z":
                     left -= 1

@@ -27,10 +27,10 @@ class FailedTransaction:
     def __init__(self, waiting: int, is_open: bool) -> None:
         """The arguments are those of the ProtocolState when the writer was lost."""
         unknown = error("08007", UNKNOWN)
-        self.first_words: Final = (unknown + ready(b"E")) * waiting + unknown * is_open
+        self.first_response: Final = (unknown + ready(b"E")) * waiting + unknown * is_open
         self.is_over = False
         """Whether the client has ended the transaction, so that the session must be closed."""
-        self._has_told = bool(self.first_words)
+        self._has_reported = bool(self.first_response)
         self._skips = is_open
         """Whether messages are discarded until the next Sync."""
         self._ending: bytes | None = None
@@ -78,11 +78,11 @@ class FailedTransaction:
         response.
         """
         found = _ENDS.match(bare_text(text))
-        if found and not found[1] and not self._has_told:
+        if found and not found[1] and not self._has_reported:
             self.is_over = True
             return False
         return found is not None
 
     def _refusal(self) -> bytes:
-        has_told, self._has_told = self._has_told, True
-        return _IGNORED if has_told else _LOST
+        has_reported, self._has_reported = self._has_reported, True
+        return _IGNORED if has_reported else _LOST

@@ -27,8 +27,8 @@ from runtime.addresses import is_loopback
 CLIENT_S: Final = 10.0
 """How long a client may take for each step of its login."""
 
-_OK, _SASL, _SASL_GOES_ON, _SASL_ENDS = (number.to_bytes(4, "big") for number in (0, 10, 11, 12))
-_PASSING: Final = (b"57P01", b"57P02", b"57P03")
+_OK, _SASL, _SASL_CONTINUE, _SASL_ENDS = (number.to_bytes(4, "big") for number in (0, 10, 11, 12))
+_TRANSIENT: Final = (b"57P01", b"57P02", b"57P03")
 TOO_MANY: Final = b"53300"
 
 
@@ -50,11 +50,11 @@ class LoginResult(NamedTuple):
     """The ParameterStatus messages, by name."""
 
 
-async def read_message(wire: Connection, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
-    length = HEAD.unpack(await wire.peek(HEAD.size))[1]
+async def read_message(connection: Connection, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
+    length = HEAD.unpack(await connection.peek(HEAD.size))[1]
     if not 4 <= length <= bytes_max:
         raise BadMessage(f"invalid message length {length}")
-    return await wire.read(1 + length)
+    return await connection.read(1 + length)
 
 
 def note_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
@@ -70,7 +70,7 @@ class ClientLogin:
         self._shared_state = shared_state
         self._proof: Proof | None = None
         self._keys: ScramKeys | None = None
-        self._is_in = False
+        self._is_authenticated = False
 
     async def greet(self, server: Connection, *, verifies: bool = True) -> None:
         """Send the startup message. TLS is used exactly if the client uses it, so that the server's
@@ -90,47 +90,47 @@ class ClientLogin:
         Returns None if the server requires a method that only the client can answer, and leaves the server's
         request unread. Raises SessionRefused, BadMessage, and OSError if a retry may succeed.
         """
-        said, key, parameters = b"", b"", dict[bytes, bytes]()
+        unsent, key, parameters = b"", b"", dict[bytes, bytes]()
         while True:
             whole = await self._from_server(server)
             kind, body = whole[:1], whole[HEAD.size :]
             if kind == b"R" and body[:4] == _SASL and PLAIN in body[4:].split(b"\0"):
-                said = await self._scram(server, writer, said)
+                unsent = await self._scram(server, writer, unsent)
                 continue
             if kind == b"R" and body != _OK:
-                if self._is_in or self._proof:
+                if self._is_authenticated or self._proof:
                     raise SessionRefused(
                         fatal("08006", "the writer now requires another authentication method")
                     )
-                server.unread[:0] = said + whole
+                server.unread[:0] = unsent + whole
                 return None
             if kind != b"v" or not self._proof:
-                said += whole
+                unsent += whole
             if kind == b"K":
                 key = body
             elif kind == b"S":
                 note_parameter(parameters, whole)
             elif kind == b"Z":
-                self._is_in = True
-                return LoginResult(said, key, parameters)
+                self._is_authenticated = True
+                return LoginResult(unsent, key, parameters)
 
     async def _from_server(self, server: Connection) -> bytes:
         whole = await read_message(server)
         if whole[:1] != b"E":
             return whole
-        if field(whole, b"C") in _PASSING:
+        if field(whole, b"C") in _TRANSIENT:
             raise ConnectionRefusedError("the writer is starting or shutting down")
         raise SessionRefused(whole)
 
-    async def _scram(self, server: Connection, writer: Target, said: bytes) -> bytes:
-        """Run the SCRAM exchange. `said` and the result are the messages not yet sent to the client."""
+    async def _scram(self, server: Connection, writer: Target, unsent: bytes) -> bytes:
+        """Run the SCRAM exchange. `unsent` and the result are the messages not yet sent to the client."""
         login = ScramClient(_nonce())
         server.write(message(b"p", login.initial))
         salting = login.salting((await self._from_server(server))[HEAD.size + 4 :])
         if self._proof is None:
-            if self._is_in:
+            if self._is_authenticated:
                 raise SessionRefused(fatal("08006", "the writer now requires a password: reconnect"))
-            self._proof = await self._check_client(said, salting)
+            self._proof = await self._check_client(unsent, salting)
         if self._keys is None:
             self._keys = self._proof.keys(await self._shared_state.verifier(writer, self._startup.user))
         server.write(message(b"p", login.final(self._keys)))
@@ -138,14 +138,14 @@ class ClientLogin:
             raise SessionRefused(fatal("28000", "the writer does not know this role's password"))
         return message(b"R", _SASL_ENDS + self._proof.confirmation(self._keys))
 
-    async def _check_client(self, said: bytes, salting: bytes) -> Proof:
+    async def _check_client(self, unsent: bytes, salting: bytes) -> Proof:
         certificate = (
             self._client.transport.get_extra_info("sslcontext").digest if self._client.has_tls else b""
         )
         mechanisms = b"\0".join([BOUND, PLAIN] if certificate else [PLAIN])
-        initial = await self._ask_client(said + message(b"R", _SASL + mechanisms + b"\0\0"))
+        initial = await self._ask_client(unsent + message(b"R", _SASL + mechanisms + b"\0\0"))
         check = ScramServer(initial, salting, _nonce(), certificate)
-        return check.proof(await self._ask_client(message(b"R", _SASL_GOES_ON + check.challenge)))
+        return check.proof(await self._ask_client(message(b"R", _SASL_CONTINUE + check.challenge)))
 
     async def _ask_client(self, question: bytes) -> bytes:
         self._client.write(question)

@@ -24,7 +24,7 @@ class LostTransaction:
         self._transaction = FailedTransaction(exchange.waiting, exchange.is_open)
         self._unanswered = b""
         self._deadline = asyncio.get_running_loop().call_later(_LIFETIME_S, self._end)
-        client.write(self._transaction.first_words)
+        client.write(self._transaction.first_response)
         client.unread[:0] = unsent
         client.pair(client)  # backpressure: stop reading a client that reads no responses
         client.follow(self._on_client, self._deadline.cancel)

@@ -57,25 +57,25 @@ class PostgresSession:
         self._client = client
         self._startup = startup
         self._shared_state = shared_state
-        self._gate = shared_state.gate
+        self._proxy = shared_state.proxy
         self._who = who
         self._backend = Backend(client, startup, shared_state, self._place)
         self._exchange = self._backend.exchange
         self._key = b""
         self._unsent = self._unreceived = b""
-        self._flows_to: Connection | None = None
+        self._server: Connection | None = None
         self._step: asyncio.Task[None] | None = None
-        self._is_over = False
+        self._is_closed = False
         self._pin = ""
         """Why the session could not move at the last capture."""
-        self._is_asked = True
+        self._is_captured = True
         """Whether the session has run nothing since the last capture."""
         self._has_run = False
         """Whether the session has run anything since the last tick."""
         self._idle_since_s = 0.0
         self._changes = 0
         """The cluster's count of writer changes when the session last attached."""
-        self._dismissal = b""
+        self._termination_error = b""
         """The error with which a server terminated the idle session."""
         self._half_message: asyncio.TimerHandle | None = None
 
@@ -84,40 +84,40 @@ class PostgresSession:
 
     async def _log_in(self) -> None:
         welcome = await self._backend.attach(self._who, is_first=True)
-        server, writer = self._backend.wire, self._backend.writer
+        server, writer = self._backend.connection, self._backend.writer
         assert server is not None and writer is not None
         self._client.write(welcome.messages if welcome else b"")
         if welcome is None or self._startup.replicates:
-            self._leave()
-            PassthroughSession(self._gate, self._client, server, writer)
+            self._unregister()
+            PassthroughSession(self._proxy, self._client, server, writer)
             return
         self._key = welcome.key
         self._shared_state.cancellers[self._key] = self._cancel
         self._on_attached()
         self._client.follow(self._on_client, self._on_client_eof, self._on_client_eof)
-        if self._shared_state.is_crowded(self._idle_since_s) and not self._unsent and not self._is_over:
+        if self._shared_state.is_crowded(self._idle_since_s) and not self._unsent and not self._is_closed:
             self._park()
 
     async def _resume(self) -> None:
         if replaces_unnamed(self._unsent):  # parsing the old one again might wait for a migration's lock
             self._exchange.unnamed = b""
         await self._backend.attach(self._who, is_first=False)
-        if self._changes != self._gate.changes:
-            self._gate.counts["moved"] += 1
-        elif self._dismissal:  # the writer never changed, so somebody terminated this session
-            raise SessionRefused(self._dismissal)
+        if self._changes != self._proxy.changes:
+            self._proxy.counts["moved"] += 1
+        elif self._termination_error:  # the writer never changed, so somebody terminated this session
+            raise SessionRefused(self._termination_error)
         self._on_attached()
 
     def _on_attached(self) -> None:
-        assert self._backend.wire is not None
-        self._changes, self._dismissal = self._gate.changes, b""
+        assert self._backend.connection is not None
+        self._changes, self._termination_error = self._proxy.changes, b""
         self._idle_since_s = asyncio.get_running_loop().time()
-        self._client.pair(self._backend.wire)
+        self._client.pair(self._backend.connection)
 
-    async def _ask(self) -> None:
-        pin, self._is_asked = await self._backend.capture_state(), True
+    async def _capture_state(self) -> None:
+        pin, self._is_captured = await self._backend.capture_state(), True
         if pin and pin != self._pin:
-            events.info("gateway.pinned", cluster=self._gate.cluster, user=self._startup.user, reason=pin)
+            events.info("gateway.pinned", cluster=self._proxy.cluster, user=self._startup.user, reason=pin)
         self._pin = pin
         self._place(PinState.PINNED if pin else PinState.ATTACHED)
 
@@ -126,7 +126,7 @@ class PostgresSession:
     def _on_client(self, data: bytes) -> None:
         if self._unsent:
             data = self._unsent + data
-        if self._flows_to is None or (self._backend.owes_sequences and self._needs_sequences(data)):
+        if self._server is None or (self._backend.sequences_pending and self._needs_sequences(data)):
             self._unsent = data
             if len(data) > 2 * WHOLE_BYTES_MAX:
                 self._client.pause()
@@ -134,11 +134,11 @@ class PostgresSession:
         try:
             size = self._exchange.sent(data)
         except BadMessage as problem:
-            return self._end(fatal("08P01", str(problem)))
+            return self._close(fatal("08P01", str(problem)))
         self._unsent = data[size:]
         if size:
-            self._flows_to.write(data[:size])
-            self._backend.known, self._is_asked, self._has_run = None, False, True
+            self._server.write(data[:size])
+            self._backend.known, self._is_captured, self._has_run = None, False, True
         if self._unsent or self._exchange.client_left:
             self._await_rest()
 
@@ -152,7 +152,7 @@ class PostgresSession:
             self._on_server_lost()
         elif self._exchange.placeholder_error:
             self._replace_placeholder_error()
-        elif self._gate.holds and not self._pin and self._exchange.is_idle:
+        elif self._proxy.holds and not self._pin and self._exchange.is_idle:
             self._advance()
 
     def _replace_placeholder_error(self) -> None:
@@ -169,8 +169,8 @@ class PostgresSession:
             self._advance()
 
     def _needs_sequences(self, unsent: bytes) -> bool:
-        may_ask = self._exchange.is_quiet and self._exchange.status != FAILED
-        return bool(unsent) and may_ask and self._backend.needs_sequences(unsent)
+        may_capture = self._exchange.is_quiet and self._exchange.status != FAILED
+        return bool(unsent) and may_capture and self._backend.needs_sequences(unsent)
 
     def _await_rest(self) -> None:
         if self._half_message is not None:
@@ -181,28 +181,28 @@ class PostgresSession:
         if self._unsent or self._exchange.client_left:
             if self._step or self._exchange.is_in_mid_request or self._client.waits_for_peer:
                 return self._await_rest()
-            self._end(fatal("08P01", f"the rest of a message has not come within {HALF_MESSAGE_S:.0f} s"))
+            self._close(fatal("08P01", f"the rest of a message has not come within {HALF_MESSAGE_S:.0f} s"))
 
     # Choosing the next step
 
     def _advance(self) -> None:
-        if self._step is not None or self._is_over:
+        if self._step is not None or self._is_closed:
             return
-        server = self._backend.wire
+        server = self._backend.connection
         if server is None:
             self._resume_if_needed()
-        elif self._gate.holds and not self._pin and self._exchange.is_idle:
+        elif self._proxy.holds and not self._pin and self._exchange.is_idle:
             if self._backend.known is None:
-                return self._start(self._ask)
+                return self._start(self._capture_state)
             self._park()
             self._resume_if_needed()
         elif self._needs_sequences(self._unsent):
             self._start(self._backend.restore_sequences)
-        elif self._flows_to is None:
-            self._flows_to = server
+        elif self._server is None:
+            self._server = server
             self._client.resume()
             server.follow(self._on_server, self._on_server_lost)
-            if self._flows_to is server and self._unsent:
+            if self._server is server and self._unsent:
                 self._on_client(b"")
         if self._client.is_at_eof:
             self._on_client_eof()
@@ -210,84 +210,84 @@ class PostgresSession:
     def _resume_if_needed(self) -> None:
         try:
             if self._unsent.startswith(TERMINATE):
-                self._end()
+                self._close()
             elif needs_server(self._unsent):
                 self._start(self._resume)
             elif self._unsent:
                 self._await_rest()
         except BadMessage as problem:
-            self._end(fatal("08P01", str(problem)))
+            self._close(fatal("08P01", str(problem)))
 
     def _start(self, step: Callable[[], Awaitable[None]]) -> None:
-        self._stop_flowing()
-        self._step = self._gate.start(self._take_step(step))
+        self._stop_forwarding()
+        self._step = self._proxy.start(self._take_step(step))
 
     async def _take_step(self, step: Callable[[], Awaitable[None]]) -> None:
         try:
             await step()
         except SessionRefused as refusal:
-            self._gate.counts["ended"] += bool(self._key)
-            self._end(refusal.words)
+            self._proxy.counts["ended"] += bool(self._key)
+            self._close(refusal.words)
         except BadMessage as problem:
-            self._end(fatal("08P01", str(problem)))
+            self._close(fatal("08P01", str(problem)))
         except OSError:
             self._on_server_lost()
         except BaseException:
-            self._end()
+            self._close()
             raise
         self._step = None
         self._advance()
 
-    def _stop_flowing(self) -> None:
-        if self._flows_to is not None:
-            self._flows_to.unfollow()
-            self._flows_to.unread[:0] = self._unreceived
-            self._flows_to, self._unreceived = None, b""
+    def _stop_forwarding(self) -> None:
+        if self._server is not None:
+            self._server.unfollow()
+            self._server.unread[:0] = self._unreceived
+            self._server, self._unreceived = None, b""
 
     def _park(self) -> None:
-        assert self._backend.wire is not None
-        self._stop_flowing()
-        self._backend.wire.write(TERMINATE)
+        assert self._backend.connection is not None
+        self._stop_forwarding()
+        self._backend.connection.write(TERMINATE)
         self._backend.detach()
         self._client.resume()
 
     def _place(self, pin_state: PinState) -> None:
-        if not self._is_over:
-            self._gate.place(self, pin_state)
+        if not self._is_closed:
+            self._proxy.place(self, pin_state)
 
     # The callbacks of GatewaySession
 
     def on_hold(self) -> None:
-        if not self._is_asked:
+        if not self._is_captured:
             self._pin = ""
             self._place(PinState.ATTACHED)
         self._advance()
 
     def on_writer(self, writer: Target) -> None:
-        wire, old = self._backend.wire, self._backend.writer
-        if wire is not None and old is not None and not is_same_writer(old, writer):
-            wire.abort()
+        connection, old = self._backend.connection, self._backend.writer
+        if connection is not None and old is not None and not is_same_writer(old, writer):
+            connection.abort()
 
     def on_tick(self, now_s: float) -> None:
         if self._has_run or not self._exchange.is_idle:
             self._has_run, self._idle_since_s = False, now_s
             if self._who:
-                self._gate.record_activity()
-        elif self._flows_to is not None:
+                self._proxy.record_activity()
+        elif self._server is not None:
             idle_s, is_crowded = now_s - self._idle_since_s, self._shared_state.is_crowded(now_s)
-            stays_s = PARK_FOR_PAUSE_AFTER_S if self._gate.route.may_pause else PARK_AFTER_S
+            stays_s = PARK_FOR_PAUSE_AFTER_S if self._proxy.route.may_pause else PARK_AFTER_S
             known = self._backend.known
-            if known is not None and known.statements and not self._gate.route.may_pause:
+            if known is not None and known.statements and not self._proxy.route.may_pause:
                 stays_s = math.inf  # preparing them again is slow, and waits for a migration's locks
             if known is not None and (is_crowded or idle_s >= stays_s):
                 self._park()
-            elif not self._is_asked and (
-                is_crowded or (idle_s >= ASK_AFTER_S and self._shared_state.may_ask(now_s))
+            elif not self._is_captured and (
+                is_crowded or (idle_s >= ASK_AFTER_S and self._shared_state.may_capture(now_s))
             ):
-                self._start(self._ask)
+                self._start(self._capture_state)
 
     async def _cancel(self, host: str) -> None:
-        if self._flows_to is not None and self._backend.writer is not None:
+        if self._server is not None and self._backend.writer is not None:
             await send_cancel(self._backend.writer, self._backend.key, host)
         elif self._exchange.is_idle and is_one_request(self._unsent):
             self._unsent = b""
@@ -300,60 +300,60 @@ class PostgresSession:
         """Handle the client's EOF. A server runs what a client sent before closing, and responds while the
         client reads.
         """
-        server, writer = self._flows_to, self._backend.writer
-        if self._is_over or (server is None and self._unsent and not self._unsent.startswith(TERMINATE)):
+        server, writer = self._server, self._backend.writer
+        if self._is_closed or (server is None and self._unsent and not self._unsent.startswith(TERMINATE)):
             if self._step is None:  # only part of a message has arrived
-                self._end()
+                self._close()
         elif server is None or writer is None or self._exchange.is_quiet or self._client.is_lost:
-            self._end()
+            self._close()
         else:
-            self._leave()
+            self._unregister()
             self._client.unread[:0] = self._unsent
-            PassthroughSession(self._gate, self._client, server, writer)
+            PassthroughSession(self._proxy, self._client, server, writer)
 
     def _on_server_lost(self) -> None:
         exchange = self._exchange
         fatal_error, exchange.fatal_error = exchange.fatal_error, b""
-        self._stop_flowing()
+        self._stop_forwarding()
         self._backend.detach()
-        if self._is_over or exchange.is_finished or self._client.is_lost:
-            return self._end()
+        if self._is_closed or exchange.is_finished or self._client.is_lost:
+            return self._close()
         if self._backend.known is not None and not exchange.server_left:
-            self._dismissal = fatal_error if field(fatal_error, b"C") == b"57P01" else b""
+            self._termination_error = fatal_error if field(fatal_error, b"C") == b"57P01" else b""
             self._client.resume()
             return self._advance()
-        self._gate.counts["ended"] += 1
+        self._proxy.counts["ended"] += 1
         detail = field(fatal_error, b"M")
         if exchange.server_left:  # an error would become a part of the large message
-            self._end()
+            self._close()
         elif misses_sequence(fatal_error):
-            self._end(
+            self._close(
                 fatal("08006", "this session's value of currval was lost with an earlier server", detail)
             )
         elif exchange.status != IDLE and not exchange.client_left:
-            self._leave()
+            self._unregister()
             LostTransaction(self._client, exchange, self._unsent)
         elif not exchange.is_quiet:
-            self._end(fatal("08007", UNKNOWN, detail))
+            self._close(fatal("08007", UNKNOWN, detail))
         else:
             lost = f"which had {self._pin}" if self._pin else "whose state was not known"
-            self._end(fatal("08006", f"the writer was lost, and with it this session, {lost}", detail))
+            self._close(fatal("08006", f"the writer was lost, and with it this session, {lost}", detail))
 
-    def _end(self, last_words: bytes = b"") -> None:
-        if self._is_over:
+    def _close(self, last_words: bytes = b"") -> None:
+        if self._is_closed:
             return
-        self._leave()
+        self._unregister()
         if not self._exchange.server_left:
             self._client.write(last_words)
         self._client.unfollow()
         self._client.close()
         self._backend.detach()
 
-    def _leave(self) -> None:
+    def _unregister(self) -> None:
         """Unregister the session, so that nothing calls it any more."""
-        self._is_over = True
-        self._stop_flowing()
-        self._gate.forget(self)
+        self._is_closed = True
+        self._stop_forwarding()
+        self._proxy.forget(self)
         self._shared_state.cancellers.pop(self._key, None)
         if self._half_message is not None:
             self._half_message.cancel()

@@ -19,7 +19,7 @@ from volume.limits import CALL_TIMEOUT_S
 _FRESH_S: Final = 1.0
 _CROWDED: Final = 0.8
 """A fraction of max_connections. Above it, idle sessions release their server connections at once."""
-_QUESTIONS_PER_TICK: Final = 4
+_CAPTURES_PER_TICK: Final = 4
 """Capturing a session's state costs the writer some milliseconds, so captures are rate-limited."""
 _LOGINS_MAX: Final = 32
 """The limit on concurrent logins, each of which makes the writer start a process."""
@@ -37,7 +37,7 @@ class SharedState(LoginRulesCache):
         self.cancellers: Final[dict[bytes, Callable[[str], Awaitable[None]]]] = {}
         """Cancel functions by the client's cancel key. Their argument is the request's source address."""
         self._refused_s = self._turn_s = -_FRESH_S
-        self._questions = 0
+        self._captures = 0
 
     async def verifier(self, writer: Target, user: str) -> str:
         """Fetch the role's SCRAM verifier from the writer's instance. Raises OSError."""
@@ -53,17 +53,17 @@ class SharedState(LoginRulesCache):
         self._refused_s = asyncio.get_running_loop().time()
 
     def is_crowded(self, now_s: float) -> bool:
-        used = self.gate.count(PinState.ATTACHED) + self.gate.count(PinState.PINNED)
+        used = self.proxy.count(PinState.ATTACHED) + self.proxy.count(PinState.PINNED)
         return now_s < self._refused_s + _FRESH_S or bool(
             self.rules and used > _CROWDED * self.rules.max_connections
         )
 
-    def may_ask(self, now_s: float) -> bool:
+    def may_capture(self, now_s: float) -> bool:
         """Return whether the rate limit allows one more state capture in this tick, and count it."""
         if now_s != self._turn_s:
-            self._turn_s, self._questions = now_s, 0
-        self._questions += 1
-        return self._questions <= _QUESTIONS_PER_TICK
+            self._turn_s, self._captures = now_s, 0
+        self._captures += 1
+        return self._captures <= _CAPTURES_PER_TICK
 
 
 async def send_cancel(writer: Target, key: bytes, client_host: str) -> None:

@@ -39,7 +39,7 @@ class SqlHints:
     def read(self, text: bytes) -> None:
         text = text.lower()
         if b"seed" in text or b"load" in text:
-            self.is_beyond_asking |= _is_beyond_asking(text)
+            self.is_beyond_asking |= _is_uncapturable(text)
         if b"set" in text:
             self.names_are_parameters |= b"set_config" in text and b"$1" in text
             if b"." in text:
@@ -54,7 +54,7 @@ class SqlHints:
             _add(self.guesses, _DOTTED.findall(bind.lower()))
 
 
-def _is_beyond_asking(text: bytes) -> bool:
+def _is_uncapturable(text: bytes) -> bool:
     """Search both the raw and the stripped text, because the body of a DO block is a string."""
     return bool(_SEEDS.search(text) or (_MAY_SEED_OR_LOAD.search(text) and _SEEDS.search(bare_text(text))))
 

@@ -34,7 +34,7 @@ class PostgresStartupHandler:
     """The startup handler for the PostgreSQL clients of one cluster."""
 
     def __init__(self, proxy: ClusterProxy, tls: GatewayTls, transport: Transport) -> None:
-        self._gate = proxy
+        self._proxy = proxy
         self._shared_state = SharedState(proxy, tls, transport)
 
     async def serve(self, client: Connection) -> None:
@@ -81,17 +81,17 @@ class PostgresStartupHandler:
 
     async def _pass_through(self, client: Connection) -> None:
         async with asyncio.timeout(WRITER_TIMEOUT_S):
-            writer = await self._gate.writer(f"a client with TLS (from {client.host})")
-        PassthroughSession(self._gate, client, await connect_to_engine(writer.sql, client.host), writer)
+            writer = await self._proxy.writer(f"a client with TLS (from {client.host})")
+        PassthroughSession(self._proxy, client, await connect_to_engine(writer.sql, client.host), writer)
 
     async def _cancel(self, key: bytes, host: str) -> None:
         """Forward a cancel request. An unknown key may belong to a pass-through session."""
         if cancel := self._shared_state.cancellers.get(key):
             await cancel(host)
-        elif (writer := self._gate.known_writer) and writer.serves:
+        elif (writer := self._proxy.known_writer) and writer.serves:
             await send_cancel(writer, key, host)
 
     def _who(self, startup: Startup, client: Connection) -> str:
-        if startup.application in (_ALWAYS_QUIET, *self._gate.route.quiet_clients):
+        if startup.application in (_ALWAYS_QUIET, *self._proxy.route.quiet_clients):
             return ""
         return f"{startup.application[:63] or 'a client'} (user {startup.user[:63]}, from {client.host})"

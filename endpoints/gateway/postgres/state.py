@@ -22,9 +22,9 @@ from endpoints.gateway.postgres.sql_text import bare_text
 
 _OWN: Final = b"sixfold gateway"
 _TEXT: Final = b"pg_catalog.convert_from(pg_catalog.decode($%d, 'hex'), 'UTF8')"
-_ASK: Final = b"SELECT pg_catalog.sixfold_session_state($1, pg_catalog.current_setting('search_path'))"
+_CAPTURE: Final = b"SELECT pg_catalog.sixfold_session_state($1, pg_catalog.current_setting('search_path'))"
 _SET: Final = b"SELECT pg_catalog.set_config(%s, %s, false) IS NULL" % (_TEXT % 1, _TEXT % 2)
-_GIVE: Final = b"SELECT pg_catalog.sixfold_take_sequences($1, $2)"
+_RESTORE_SEQUENCES: Final = b"SELECT pg_catalog.sixfold_take_sequences($1, $2)"
 _OWN_PATH: Final = b"SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true) IS NULL"
 _STATEMENTS: Final = (
     b"SELECT encode(convert_to(coalesce(jsonb_agg(jsonb_build_array("
@@ -32,7 +32,7 @@ _STATEMENTS: Final = (
     b") ORDER BY name), '[]')::text, 'UTF8'), 'hex') FROM pg_prepared_statement() AS it WHERE name <> '%s'"
     % _OWN
 )
-"""Returns the same list of statements as _ASK, which costs a new server process several times as much."""
+"""Returns the same list of statements as _CAPTURE, which costs a new server process several times as much."""
 _CLEAN_UP: Final = SYNC + close(_OWN) + SYNC
 """After an error, the server skips everything up to the Sync."""
 
@@ -47,7 +47,7 @@ _OTHER_COLUMNS: Final = (
 """On this error, drivers prepare a statement again. asyncpg, JDBC and Rails recognise it by the routine's
 name.
 """
-_NAMES_NOTHING: Final = (b"\0C42", b"\0C3F")
+_UNDEFINED_OBJECT: Final = (b"\0C42", b"\0C3F")
 """The SQLSTATE classes for missing objects. Other errors, such as a lock timeout, may be transient."""
 
 _BORROWS_COLUMNS: Final = re.compile(rb"\s*(?:execute|fetch)\b", re.IGNORECASE)
@@ -109,7 +109,7 @@ class SessionState:
 
 def capture_query(names: Iterable[bytes]) -> InternalQuery:
     """Build the query that captures the state. `names` may be custom settings."""
-    return InternalQuery(run(_OWN, _ASK, b",".join(names)) + _CLEAN_UP, 2)
+    return InternalQuery(run(_OWN, _CAPTURE, b",".join(names)) + _CLEAN_UP, 2)
 
 
 def state_of(answer: bytes, user: str) -> SessionState:
@@ -187,7 +187,7 @@ def placeholder_for(statement: Prepared, error: bytes) -> Prepared:
     """Build a stale statement's placeholder. `error` is why preparing it failed, or empty if only its columns
     differ.
     """
-    quoted = error[HEAD.size :] if any(each in error for each in _NAMES_NOTHING) else b""
+    quoted = error[HEAD.size :] if any(each in error for each in _UNDEFINED_OBJECT) else b""
     text = f"{_PLACEHOLDER_START}{quoted.hex()}'::pg_catalog.text::pg_catalog.int4"
     return statement._replace(text=text, is_sql=False)
 
@@ -214,4 +214,6 @@ def _prepare(statement: Prepared) -> bytes:
 
 def sequences_query(values: Mapping[str, int | None], last: str) -> InternalQuery:
     """Build the query that restores currval and lastval. It returns `t` if the server accepted all values."""
-    return InternalQuery(run(_OWN, _GIVE, json.dumps(values).encode(), last.encode()) + _CLEAN_UP, 2)
+    return InternalQuery(
+        run(_OWN, _RESTORE_SEQUENCES, json.dumps(values).encode(), last.encode()) + _CLEAN_UP, 2
+    )

@@ -227,7 +227,7 @@ async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_u
         stored = sound | {span.chunk_name(after): encode_chunk(after, foreign, foreign.lsn, [])}
         it.store.stored = dict(stored)
         it.start_uploader()
-        await soon(lambda: any("log" in each.troubles for each in it.backups.uploaders.values()))
+        await soon(lambda: any("log" in each.errors for each in it.backups.uploaders.values()))
         assert words in (await it.status()).held_by and it.store.stored == stored
         await it.kill_uploaders()
 

@@ -105,7 +105,7 @@ def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running
             return segments[0].window_from, (await it.archive.index()).bases[0].lsn
 
         await it.world.metadata.change(rules.set_window, "main", 200)
-        it.backups.parts = replace(it.backups.parts, pace=replace(it.backups.parts.pace, prune_s=10))
+        it.backups.context = replace(it.backups.context, pace=replace(it.backups.context.pace, prune_s=10))
         await it.backups.turn_on("main", PLACE, keep_s=200)
         for _ in range(3):
             await it.write(12)

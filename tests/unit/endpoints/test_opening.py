@@ -22,12 +22,12 @@ def test_a_writer_has_time_to_leave_the_cluster_endpoint(monkeypatch, name, hand
     async def scene():
         endpoints = process.Endpoints(SocketTransport(), "127.0.0.1:1")
         with socket.create_server(("127.0.0.1", 0)) as writer:
-            endpoints._wanted = [Endpoint(name, f"127.0.0.1:{writer.getsockname()[1]}", gateway=True)]
-            endpoints.gateways.take(Routes(1, endpoints._wanted, []))
+            endpoints._desired = [Endpoint(name, f"127.0.0.1:{writer.getsockname()[1]}", gateway=True)]
+            endpoints.gateways.take(Routes(1, endpoints._desired, []))
             for _ in range(3):
                 await endpoints._listen()
         await endpoints._listen()
-        endpoints._wanted = []
+        endpoints._desired = []
         await endpoints._listen()
 
     with capture_logs() as logged:

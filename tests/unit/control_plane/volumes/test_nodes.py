@@ -225,7 +225,7 @@ async def test_a_change_of_a_nodes_health_is_told_once() -> None:
     with capture_logs() as told:
         for now in seen:
             observer.now = now
-            await supervisor._tell_health()
+            await supervisor._log_health_changes()
     assert [(each["node"], each["from"], each["to"], each["why"]) for each in told] == [
         ("s2", "ok", "unreachable", "no response for 4 s"),
         ("s2", "unreachable", "ok", ""),
