@@ -1,6 +1,6 @@
-"""As bugs.py, for the simulation of backups: each bug below is put into the real code, and a seed must find it.
+"""The injected bugs that the backup simulation must detect (see bugs.py).
 
-python -m tests.simulation.archive_bugs [--only NAME] [--seeds 40]
+python -m tests.simulation.backup_bugs [--only NAME] [--seeds 40]
 """
 
 import sys
@@ -17,7 +17,7 @@ from volume.errors import StoreUnavailable
 
 
 def a_piece_is_missing() -> None:
-    """The uploader goes on as if a failed request had stored its piece."""
+    """The uploader continues as if a failed request had stored its log chunk."""
     write = log_chain.LogChain._write
 
     async def hopeful(self: Any, span: Any, end: Any, vdl: Any, timeline: Any) -> None:
@@ -38,7 +38,9 @@ def a_conflict_counts_as_stored() -> None:
 
 
 def an_old_header_is_believed() -> None:
-    """A restore takes the end of a group's log from the header of the piece before, so the last records are lost."""
+    """A restore takes the end of a group's log from the previous chunk's header, and so loses the last
+    records.
+    """
     commit_within = restore_plan._commit_within
 
     async def believing(archive: Any, before: Any, chunk: Any, until_us: Any) -> Any:
@@ -62,7 +64,7 @@ def log_above_the_vdl_counts_as_archived() -> None:
 
 
 def a_layer_is_deleted_too_early() -> None:
-    """By its age alone, although a newer base shares it."""
+    """Pruning deletes a layer by age alone, although a newer base backup shares it."""
     pruning.unused = lambda index, parts, listed: retention.unused(index, set(), listed)
 
 

@@ -1,10 +1,13 @@
-"""Clusters are backed up, backtracked, cloned and restored at random moments, amid faults.
+"""The backup simulation: clusters are backed up, backtracked, cloned and restored at random times, under
+faults.
 
-Goal: the archive is whole at every moment. Each time within the retention period, and each snapshot, is restored as
-clients saw it. Everything else is deleted in the end. Method: the real uploader, retention and restore on the machines of
-simulation.py and a simulated object store, compared with a ledger of all commits.
+Goal: the backup is complete at all times. Every time within the retention period, and every snapshot, is
+restored as clients saw it. Everything else is eventually deleted.
 
-    python -m tests.simulation.archives --seeds 1-50
+Method: the real uploader, pruning and restore run on the machines of simulation.py with a simulated object
+store. The results are compared with a ledger of all commits.
+
+    python -m tests.simulation.backups --seeds 1-50
 """
 
 import asyncio
@@ -71,19 +74,19 @@ async def _until(condition: Callable[[], object]) -> None:
 
 
 class Users:
-    """What people do with the clusters."""
+    """The workload of operator actions on the clusters."""
 
     def __init__(self, world: BackupWorld) -> None:
         self.world, self.rng, self.ledger = world, world.rng, world.commits
         self.keep_s = self.rng.choice([2, 5, 12])
         self.counts = Counter[str]()
         self.snapshots: dict[str, Entry] = {}
-        """Those that the archive must get, and keep."""
+        """The snapshots that the backup must receive and keep."""
         self.clone_writers: list[PageWriter] = []
         self.closed = False
 
     async def ask(self, work: Callable[[], Awaitable[object]]) -> bool:
-        """Let the control plane do it. After False, it may still have been done."""
+        """Run an operation in the control plane. It may have taken effect even if this returns False."""
         control = self.world.control
         await _until(lambda: control.serves)
         task = control.process.spawn(work)
@@ -131,7 +134,7 @@ class Users:
             await self.ask(lambda: self.world.control.metadata.change(rules.delete_volume, name))
 
     async def backtrack(self) -> None:
-        """As Clusters.backtrack does it."""
+        """Backtrack in the same steps as Clusters.backtrack."""
         world, until_s = self.world, math.ceil(SimClock().now())
         fork, old = self.name("main+"), f"main~{until_s}"
         if self.counts["backtracks"] >= 2 or (id := await self._fork(fork)) is None:
@@ -156,7 +159,7 @@ class Users:
             self.snapshots[name] = self.ledger.origins[id]
 
     async def delete_snapshot(self) -> None:
-        """From the cluster, or from the archive."""
+        """Delete a snapshot from the deployment or from the backup."""
         archive = BackupStore(self.world.stores["main"])
         with suppress(VolumeError):
             index = await archive.index()
@@ -169,19 +172,19 @@ class Users:
 
 
 class Auditor:
-    """Restores, and compares with the ledger."""
+    """The checker that restores backups and compares them with the ledger."""
 
     def __init__(self, users: Users) -> None:
         self.users, self.world, self.rng, self.ledger = users, users.world, users.rng, users.ledger
         self._first_us: dict[str, int] = {}
-        """By cluster: the first time that its archive has ever offered."""
+        """By cluster: the earliest restorable time that its backup has ever offered."""
 
     def _frozen(self, cluster: str) -> BackupStore:
-        """What would be left if all machines were lost now."""
+        """Return what would remain if all machines were lost now."""
         return BackupStore(SimObjects(self.rng, dict(self.world.stores[cluster].stored), way_s=0.0))
 
     async def _times(self, cluster: str, archive: BackupStore, index: BackupIndex) -> range:
-        """The times that the archive owes. Raises NotRestorable."""
+        """Return the times that the backup must be able to restore. Raises NotRestorable."""
         end_us = (await plan_restore(archive, index)).mark.time_us
         first_us = self._first_us.setdefault(cluster, min(earliest_us(it) for it in index.spans if it.bases))
         archived = [span for span in index.spans if span.bases][-1].volume
@@ -235,7 +238,10 @@ class Auditor:
                     self.ledger.judge(cluster, time_us, found)
 
     async def _restore(self, cluster: str, time_us: int | None = None, snapshot: str = "") -> Entry | None:
-        """The restored volume is read and written at once, and read again when all is fetched. None: it was refused."""
+        """Restore a volume, read and write it at once, and read it again when all layers are fetched.
+
+        Returns None if the restore was rejected.
+        """
         world, name = self.world, self.users.name("restored")
         spec = RestoreSpec(name, f"/{cluster}", time_us, snapshot)
         await self.users.ask(lambda: world.restores.begin(ObjectStoreAccess(spec.url), spec))
@@ -296,7 +302,7 @@ class Auditor:
 
 
 def simulate(seed: int, *, echo: bool = False) -> dict[str, int]:
-    """Live through one seed, and count what happened. Raises AssertionError, with the seed in its message."""
+    """Run one seed, and count what happened. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
@@ -347,7 +353,7 @@ async def _story(world: BackupWorld, users: Users) -> None:
     await asyncio.sleep(0.3)
     await users.back_up("main")
     await asyncio.sleep(0.5)
-    await store_is_full(injector)  # these two seldom meet a working uploader by chance
+    await store_is_full(injector)  # chance alone rarely combines these with a running uploader
     await writer_dies_half_heard(injector)
     if world.rng.random() < 0.6:
         world.start_second()

@@ -1,5 +1,7 @@
-"""Shows that the judges judge. Each bug below is put into the real code, and seeds are run
-until one of them fails. A bug that no seed finds is a hole in the simulation.
+"""Injected bugs that test the checkers of the main simulation.
+
+Each bug is patched into the real code, and seeds run until one fails. A bug that no seed detects is a gap in
+the simulation.
 
     python -m tests.simulation.bugs [--only NAME] [--seeds 400] [--remember]
 """
@@ -91,7 +93,7 @@ def truncation_not_persisted() -> None:
         try:
             await install(self, timeline, vdl)
         finally:
-            self.__dict__.pop("save", None)  # another one may have been quicker
+            self.__dict__.pop("save", None)  # another call may have been faster
 
     SegmentStore.install = forgetful  # type: ignore[method-assign]
 
@@ -116,7 +118,7 @@ def gaps_not_checked() -> None:
 
 
 def _believe_any_page() -> None:
-    """Whatever records make of a page is taken for it, or the page before if they make none."""
+    """Accept any page that the records produce, or the previous page if they produce none."""
     import storage_node.layers.delta_writing as delta_writing
     import volume.page_parts as page_parts
     from volume.errors import CorruptPage
@@ -133,7 +135,7 @@ def _believe_any_page() -> None:
 
 
 def checksums_not_checked() -> None:
-    """Neither of frames read back nor of the pages that they make."""
+    """Neither frames that are read back nor the resulting pages are verified."""
     import storage_node.hot_log as hot_log
 
     hot_log.check_against = lambda header, frame: None  # type: ignore[assignment]
@@ -141,7 +143,7 @@ def checksums_not_checked() -> None:
 
 
 def layers_not_checked() -> None:
-    """Neither on the node nor by the reader."""
+    """Neither the node nor the reader verifies layers."""
     import storage_node.layers.layer_file as layer_file
     import volume.packed_pages as packed_pages
     import volume.page_parts as page_parts
@@ -152,7 +154,7 @@ def layers_not_checked() -> None:
 
 
 class _LikeAny(int):
-    """A checksum that is equal to any other."""
+    """A checksum that equals every other."""
 
     def __eq__(self, other: object) -> bool:
         return True
@@ -191,7 +193,7 @@ def no_completion_before_the_first_write() -> None:
 
 
 def lsns_used_again() -> None:
-    """An opening annuls nothing, and goes on where the VDL ends."""
+    """Recovery annuls nothing, and the writer continues right after the VDL."""
     import volume_client.opening as opening
     from volume.timeline import EMPTY_TIMELINE, Timeline
 
@@ -306,7 +308,7 @@ def finished_before_it_is_filled() -> None:
 
 
 def lost_segment_made_anew() -> None:
-    """An empty segment in the place of one that is gone, with its vote, and without its promises."""
+    """A lost segment is replaced by an empty one, which has its vote but not its promises."""
     import control_plane.volumes.controller as volumes
     from control_plane.volumes.segment_rules import CreateSegment
 
@@ -323,7 +325,7 @@ def lost_segment_made_anew() -> None:
 
 
 def leases_not_waited_for() -> None:
-    """Neither those that storage has confirmed nor those of the control plane."""
+    """A new writer waits neither for leases from storage nor for those from the control plane."""
     from volume_client.opening import OpenResult
 
     async def until_leases_expire(self: Any, clock: Any) -> None:
@@ -333,14 +335,14 @@ def leases_not_waited_for() -> None:
 
 
 def unlogged_acknowledged_by_scl() -> None:
-    """Segments tell how far they have taken log, not how far it is on their disk."""
+    """Segments acknowledge the log that they have received, not the log that is on disk."""
     from storage_node.segment.chain import Chain
 
     Chain.durable_scl = property(lambda self: self.scl, lambda self, value: None)  # type: ignore[assignment, method-assign]
 
 
 def whole_page_of_another_moment() -> None:
-    """The last record of a page with many is kept whole, as the page was before it."""
+    """The last record of a long chain is stored as a whole page, with the content from before that record."""
     import storage_node.layers.delta_writing as delta_writing
 
     kept = delta_writing.whole_page_record
@@ -380,7 +382,7 @@ def evicted_above_the_vdl() -> None:
 
 
 def old_content_arrives_over_new() -> None:
-    """A page was read from storage while a commit changed it."""
+    """A read from storage overwrites a page that a commit has changed in the meantime."""
     from volume_client.page_cache import PageCache
 
     def arrived(self: Any, page: Any, version: Any) -> None:
@@ -420,7 +422,7 @@ def local_cache_trusts_its_disk() -> None:
 
 
 def commits_in_halves() -> None:
-    """The first half of the pages of a commit ends a commit of its own."""
+    """The first half of a commit's pages becomes a commit of its own."""
     from volume_client.volume import Volume
 
     commit = Volume.commit
@@ -435,7 +437,7 @@ def commits_in_halves() -> None:
 
 
 def half_a_block_committed() -> None:
-    """The background flush takes what a program is in the middle of writing."""
+    """The background flush commits a block that a program is still writing."""
     from db_instance.files import FileSystem
 
     sync = FileSystem.sync
@@ -443,7 +445,7 @@ def half_a_block_committed() -> None:
 
 
 def size_without_content() -> None:
-    """The next commit of whatever brings a file's new size; the content waits for its own."""
+    """The next commit of any file includes a file's new size, but not its content."""
     from db_instance.files import FileSystem
 
     after_write = FileSystem._after_write
@@ -459,7 +461,7 @@ def size_without_content() -> None:
 
 
 def fsync_answered_before_the_name_is_durable() -> None:
-    """A commit with a file's content leaves out the directories, which follow a little later."""
+    """The commit of a file's content omits the directories, which follow a little later."""
     from db_instance.files.inodes import Inodes
 
     collect = Inodes.collect
@@ -476,7 +478,7 @@ def fsync_answered_before_the_name_is_durable() -> None:
 
 
 def freed_page_reused_too_early() -> None:
-    """While commits still contain the size from before the file was cut."""
+    """A freed page is reused while commits still contain the file's size from before the truncation."""
     from db_instance.files.file import RegularFile
     from db_instance.files.free_space import FreeSpace
 
@@ -498,7 +500,7 @@ def pages_emptied_that_a_file_has_again() -> None:
 
 
 def empty_pages_missing_in_newer_images() -> None:
-    """A reader finds what the page held before, in an older one."""
+    """A reader finds the page's earlier content in an older image."""
     import storage_node.layers.compaction as compaction
 
     compaction._omits_empty = lambda wanted: True
@@ -518,7 +520,7 @@ def older_block_wins() -> None:
 
 
 def a_step_skips_the_oldest_delta() -> None:
-    """It stays below the image, and the next merge leaves out its pages."""
+    """The oldest delta stays below the image, and the next merge omits its pages."""
     import storage_node.layers.compaction as compaction
 
     oldest = compaction._image_of_oldest
@@ -547,7 +549,7 @@ def clean_stop_forgets_what_looks_half_written() -> None:
 
 
 def half_a_rename() -> None:
-    """The old name goes in one commit, the new one comes in the next."""
+    """The old name is removed in one commit, and the new name is added in the next."""
     from db_instance.files.tree import Tree
 
     remove = Tree.remove_name

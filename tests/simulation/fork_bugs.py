@@ -1,4 +1,4 @@
-"""As bugs.py, for the simulation of forks and pins: each bug below is put into the real code, and a seed must find it.
+"""The injected bugs that the fork simulation must detect (see bugs.py).
 
 python -m tests.simulation.fork_bugs [--only NAME] [--seeds 40]
 """
@@ -37,7 +37,7 @@ def the_sources_later_records_count_in_the_fork() -> None:
 
 
 def what_is_in_memory_is_not_in_the_fork() -> None:
-    """The layers are linked as they are; the chain is told to go on from the end of the log."""
+    """The layers are linked without a flush, but the chain continues from the end of the log."""
     import storage_node.node as node
     from storage_node.forking import _check_source
 
@@ -54,7 +54,7 @@ def fork_of_what_is_not_durable() -> None:
 
 
 def fork_without_the_last_commits() -> None:
-    """It begins with what segments have heard to be durable, and not with all that was acknowledged."""
+    """The fork starts at the VDL that segments know, and so misses some acknowledged commits."""
     import control_plane.volumes.restore_points as points
     from volume.ids import Lsn
 
@@ -74,7 +74,7 @@ def pins_ignored_by_collection() -> None:
 
 
 def a_new_writer_drops_the_pins() -> None:
-    """Their holders are taken for clients of the old one from then on, and cannot renew them."""
+    """The pins' holders count as clients of the old writer, and cannot renew them."""
     from storage_node.segment_store import SegmentStore
 
     promise = SegmentStore.promise
@@ -95,7 +95,7 @@ def pins_forgotten_at_a_start() -> None:
 
 
 def collection_below_an_image_of_the_future() -> None:
-    """What a larger image has taken the place of goes, also while somebody reads below it."""
+    """Layers that a larger image replaces are deleted, even while a reader reads below that image."""
     import storage_node.layers.coverage as coverage
 
     coverage.base_of = lambda images, kept: list(images)
@@ -109,7 +109,7 @@ def copies_forget_how_far_back_they_reach() -> None:
 
 
 def deleting_a_volume_clears_what_forks_share() -> None:
-    """The files are emptied, and not only unlinked."""
+    """The files are truncated, not just unlinked."""
     import storage_node.segment_store as segment_store
 
     clear = segment_store.clear_folder
@@ -124,7 +124,7 @@ def deleting_a_volume_clears_what_forks_share() -> None:
 
 
 def lsns_of_the_source_used_again() -> None:
-    """The fork's writer begins right after the fork's LSN, where the layers have the source's records."""
+    """The fork's writer starts right after the fork's LSN, where the layers have the source's records."""
     import volume_client.opening as opening
 
     recover = opening.recover
@@ -137,7 +137,7 @@ def lsns_of_the_source_used_again() -> None:
 
 
 def local_cache_of_another_volume() -> None:
-    """Storage cannot tell what has changed since a moment of another volume, and that counts as no change."""
+    """Storage cannot list the changes since an LSN of another volume, and that counts as no change."""
     from volume_client.local.source import CacheSource
 
     changed_since = CacheSource.changed_since

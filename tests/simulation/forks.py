@@ -1,9 +1,10 @@
-"""Volumes that are forked, pinned, written to and deleted at random moments, amid faults.
+"""The fork simulation: volumes are forked, pinned, written and deleted at random times, under faults.
 
-Goal: a fork holds what its source held at its LSN, whatever either writes after; a pinned moment can be read until its holder
-lets go; what a volume's window keeps can be forked. Method: the real storage nodes, control plane and volume client on the
-machines of simulation.py; a model that keeps what every page was after every commit; and readers that compare, while the
-faults go on and once they are over.
+Goal: a fork contains what its source contained at the fork's LSN, whatever either writes later. A pinned read
+point is readable until it is released. Every point in a volume's retention window can be forked.
+
+Method: the real storage nodes, control plane and volume client run on the machines of simulation.py. A model
+keeps every page after every commit, and readers compare with it during and after the faults.
 
     python -m tests.simulation.forks --seeds 1-50
 """
@@ -44,7 +45,7 @@ from volume_client.volume import Volume, VolumeSettings
 SECONDS: Final = 10.0
 _QUIET_S: Final = 150.0
 _PAGES: Final = tuple(PageNumber(number) for number in (1, 2, 3, 4, 130, 131, 132, 133))
-"""Some in each of two protection groups, of 128 pages each."""
+"""Some pages in each of two protection groups of 128 pages."""
 
 _PAGES_PER_GROUP: Final = 128
 _FORKS_MAX: Final = 6
@@ -54,17 +55,17 @@ Pages = Mapping[PageNumber, bytes]
 
 
 class Past:
-    """What one volume's pages were after each of its commits, also those that came to nothing."""
+    """The model of one volume: its pages after each commit, including commits that were annulled."""
 
     def __init__(self, name: str, commits: Mapping[Lsn, Pages] | None = None) -> None:
         self.name = name
         self.commits: dict[Lsn, Pages] = dict(commits or {})
         self.made_s: dict[Lsn, float] = {}
         self.acknowledged: dict[Lsn, Epoch] = {}
-        """With the epoch of the writer that told its client."""
+        """Each with the epoch of the writer that acknowledged it."""
 
     def at(self, lsn: Lsn, timeline: Timeline) -> dict[PageNumber, bytes]:
-        """Every page as of the LSN."""
+        """Return every page as of the LSN."""
         pages = dict.fromkeys(_PAGES, ZERO_PAGE)
         for each in sorted(self.commits):
             if each <= lsn and timeline.counts(each):
@@ -72,7 +73,10 @@ class Past:
         return pages
 
     def check_acknowledged(self, lsn: Lsn, timeline: Timeline) -> None:
-        """A writer has opened the volume. Another one may have replaced it already: it need not know what that one did."""
+        """Check a writer that has opened the volume.
+
+        It need not have the commits of a writer that has already replaced it.
+        """
         lost = [
             each
             for each, epoch in self.acknowledged.items()
@@ -83,7 +87,7 @@ class Past:
 
 @dataclass(slots=True)
 class PageInstance:
-    """As the faults know an instance."""
+    """The part of an instance's interface that the faults use."""
 
     volume: Volume | None = None
     state: str = "opening"
@@ -109,7 +113,7 @@ class PageWriter:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """What the main volume held at one LSN."""
+    """The content of the main volume at one LSN."""
 
     name: str
     point: ReadPoint
@@ -118,7 +122,7 @@ class Moment:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A pinned moment, and the process that renews the pin."""
+    """A pinned read point, and the process that renews the pin."""
 
     moment: Moment
     process: Process
@@ -129,13 +133,13 @@ class Held:
 
 
 class _NoWatch:
-    """The judge of simulation.py's disks knows one volume, and here there are many."""
+    """A disabled durability checker. The one of simulation.py supports only one volume."""
 
     def look(self, node: str, disk: SimDisk) -> None: ...
 
 
 class UnwatchedWorld(World):
-    """What is on the disks is compared at the end, if at all."""
+    """A deployment whose disks are checked only at the end, if at all."""
 
     def __init__(self, seed: int, trace: Trace) -> None:
         super().__init__(seed, trace)
@@ -150,6 +154,8 @@ class UnwatchedWorld(World):
 
 
 class ForkWorld(UnwatchedWorld):
+    """The simulated deployment of the fork simulation."""
+
     writers: list[PageWriter]  # type: ignore[assignment]
 
     def __init__(self, seed: int, trace: Trace) -> None:
@@ -159,15 +165,15 @@ class ForkWorld(UnwatchedWorld):
         self.gone: dict[str, Past] = {}
         self.fork_writers: list[PageWriter] = []
         self.snapshots: dict[str, None] = {}
-        """Forks that nobody writes to: they stay as they began."""
+        """Forks that are never written, and so must not change."""
         self.moments: list[Moment] = []
-        """Those that were pinned at some time."""
+        """The read points that were pinned at some time."""
         self.forked = self.forked_from_the_past = self.pinned = self.deleted = self.compared = 0
         self._count = 0
         self._names = 0
 
     def read_often(self, writer: object) -> None:
-        """Nothing: no client asks a page writer, it has no engine."""
+        """Do nothing, because a page writer has no engine."""
 
     # Writers
 
@@ -200,7 +206,7 @@ class ForkWorld(UnwatchedWorld):
         writer.instance.state = "fenced"
 
     async def _open(self, writer: PageWriter) -> Volume | None:
-        """None: another writer was quicker, or the volume is deleted."""
+        """Returns None if another writer was faster, or the volume is deleted."""
         past, host = writer.past, self.network.host(writer.name, writer.process)
         client = VolumeControl(host, control.ADDRESS, writer.name, past.name)
         while True:
@@ -233,7 +239,7 @@ class ForkWorld(UnwatchedWorld):
             text = f"{past.name} {self._count} ".encode()
             pages[page] = (text * (PAGE_SIZE_BYTES // len(text) + 1))[:PAGE_SIZE_BYTES]
             if len(pages) > 2:
-                pages[page] = ZERO_PAGE  # as the pages of a deleted file
+                pages[page] = ZERO_PAGE  # like the pages of a deleted file
         lsn = volume.commit(pages)
         past.commits[lsn] = pages
         past.made_s[lsn] = SimClock().monotonic()
@@ -248,10 +254,10 @@ class ForkWorld(UnwatchedWorld):
                 self.network.kill(writer.name)
                 await writer.process.kill()
 
-    # What users do
+    # Operator actions
 
     async def use(self) -> None:
-        """Fork, pin, look at snapshots, write to forks and delete them, one after the other."""
+        """Fork, pin, read snapshots, write to forks and delete them, one at a time."""
         deeds = [
             self.fork,
             self.fork,
@@ -289,11 +295,11 @@ class ForkWorld(UnwatchedWorld):
         await self._take_in(name, source, acknowledged if bound is None else Lsn(0), bound)
 
     def _some_moment(self, past: Past) -> Lsn | None:
-        """One of the last commits, which may have come to nothing."""
+        """Return one of the last commits, which may have been annulled."""
         return self.rng.choice(sorted(past.commits)[-60:]) if past.commits else None
 
     async def _take_in(self, name: str, source: str, at_least: Lsn, bound: Lsn | None) -> None:
-        """What the fork must hold, if there is one: a request that failed may have been carried out."""
+        """Add the fork to the model, if it exists. A request that failed may still have taken effect."""
         found = await self._metadata_of(name)
         if found is None:
             return
@@ -321,14 +327,14 @@ class ForkWorld(UnwatchedWorld):
         self.trace.note("forked", volume=name, source=source, lsn=origin.lsn)
 
     async def _metadata_of(self, name: str) -> VolumeModel | None:
-        """Once the control plane answers: the volume, if there is one of that name."""
+        """Wait for the control plane, and return the volume of this name, if there is one."""
         while self.control.process is None or self.control._metadata is None:
             await asyncio.sleep(0.1)
         found = [volume for volume in (await self.control.metadata.state()).volumes() if volume.name == name]
         return found[0] if found else None
 
     async def look_at_a_snapshot(self) -> None:
-        """Some node tells, amid whatever happens, what a fork that nobody writes to holds."""
+        """Read a snapshot from some node during the faults, and compare it with the model."""
         if self.snapshots:
             name = self.rng.choice(sorted(self.snapshots))
             await self._compare_snapshot(name, timeout_s=0.0)
@@ -346,7 +352,7 @@ class ForkWorld(UnwatchedWorld):
     async def _compare_view(
         self, what: str, volume: VolumeId, point: ReadPoint, wanted: Pages, timeout_s: float
     ) -> bool:
-        """Each group's pages as some node has them. False if none answered in time."""
+        """Compare each group's pages on some node. Returns False if no node responded in time."""
         name = self._user()
         reads = DirectReads(
             self.network.host(name, Process(name)), volume, timeline_epoch=point.timeline_epoch
@@ -388,7 +394,7 @@ class ForkWorld(UnwatchedWorld):
             await asyncio.sleep(0.2)
 
     async def pin(self) -> None:
-        """A reader keeps a moment for a while. As long as it holds the pin, some node can tell."""
+        """Pin a read point for a while. Some node must be able to serve it while the pin lasts."""
         held = await self._hold()
         if held is None:
             return
@@ -403,7 +409,7 @@ class ForkWorld(UnwatchedWorld):
         await held.release()
 
     async def _hold(self) -> "Held | None":
-        """Pin the present. None if nobody writes just now, or too few nodes answer."""
+        """Pin the current read point. Returns None if there is no writer, or too few nodes respond."""
         volumes = [writer.instance.volume for writer in self.writers if writer.instance.state == "serving"]
         volume = volumes[-1] if volumes else None
         if volume is None or volume.fenced.done() or volume.size_pages <= _PAGES_PER_GROUP:
@@ -424,7 +430,10 @@ class ForkWorld(UnwatchedWorld):
         return Held(moment, process, pin)
 
     async def look_at_the_past(self) -> None:
-        """At a moment that perhaps nobody has pinned any more: a node says what was, or that it has not kept it."""
+        """Read at a point that may no longer be pinned.
+
+        A node must return the right pages, or report that it no longer has them.
+        """
         if self.moments:
             await self._compare_moment(self.rng.choice(self.moments), 0.0)
 
@@ -432,7 +441,7 @@ class ForkWorld(UnwatchedWorld):
         return await self._compare_view(moment.name, VolumeId(1), moment.point, moment.pages, timeout_s)
 
     def check_kept(self, point: ReadPoint, pin: Pin) -> None:
-        """Nobody answered: are there at least the layers?"""
+        """No node has responded, so check that at least the layers exist."""
         for group in point.group_ends:
             holders = [
                 segment
@@ -444,7 +453,7 @@ class ForkWorld(UnwatchedWorld):
             assert pin.lost.done() or holders or self._away(group), f"lsn {point.lsn} was pinned, and is gone"
 
     def _away(self, group: GroupId) -> bool:
-        """Is a node that should have the group dead now?"""
+        """Is a node that should have the group down now?"""
         return len(self._segments(VolumeId(1), group)) < COPIES
 
     def _segments(self, volume: VolumeId, group: GroupId) -> list[SegmentStore]:
@@ -456,7 +465,7 @@ class ForkWorld(UnwatchedWorld):
         ]
 
     async def change_a_fork(self) -> None:
-        """Somebody opens a fork and writes to it for a while."""
+        """Open a fork, and write to it for a while."""
         names = sorted(self.pasts.keys() - {"main"})
         if not names:
             return
@@ -477,16 +486,16 @@ class ForkWorld(UnwatchedWorld):
         request = control_pb2.DeleteClusterRequest(name=name).SerializeToString()
         with suppress(VolumeError):
             await host.call(control.ADDRESS, f"{_PREFIX}DeleteCluster", request, timeout_s=5)
-        # Another user may have deleted it meanwhile, and noted that.
+        # Another user may have deleted it in the meantime, and recorded that.
         if await self._metadata_of(name) is None and name in self.pasts:
             self.gone[name] = self.pasts.pop(name)
             self.snapshots.pop(name, None)
             self.deleted += 1
 
-    # The end
+    # Final checks
 
     async def hold_pins(self) -> None:
-        """Without faults no pin may be lost: not when the window has passed it, not by a new writer or by restarts."""
+        """Without faults no pin may be lost: not to the retention window, a new writer, or restarts."""
         held: list[Held] = []
         for disturb in self.rng.sample([self._replace_the_writer, self._restart_all_nodes, self._wait], 3):
             while (new := await self._hold()) is None:
@@ -516,7 +525,9 @@ class ForkWorld(UnwatchedWorld):
             await self.start_node(name)
 
     async def judge(self) -> None:
-        """At rest: every volume is whole, opens, and is in all copies what the model says. What was deleted is gone."""
+        """Check that every volume is complete, opens, and matches the model in all copies, and that deleted
+        volumes are gone.
+        """
         while not await self._is_whole():
             await asyncio.sleep(0.2)
         for name in sorted(self.snapshots):
@@ -593,7 +604,7 @@ class ForkWorld(UnwatchedWorld):
 
 
 def _check_images(segment: SegmentStore) -> None:
-    """No image was made or linked twice, and every delta below an image has one, too."""
+    """Check that no image was written or linked twice, and that every delta below an image has one too."""
     layers, where = segment.layers, f"{segment.id} of volume {segment.volume}"
     ranges = [(info.lsn_from, info.lsn_to) for info in layers.layers if info.kind == "image"]
     assert len(set(ranges)) == len(ranges), f"{where} has an image twice: {ranges}"
@@ -611,7 +622,9 @@ def _compare(what: str, lsn: Lsn, found: Pages, wanted: Pages) -> None:
 
 
 class ForkFaultInjector(FaultInjector):
-    """Those faults of simulation.py that leave every volume enough copies, however few it has just now."""
+    """The injector of those faults of simulation.py that leave every volume enough copies, however few it has
+    now.
+    """
 
     def faults(self) -> Sequence[tuple[Fault, float]]:
         return _FAULTS
@@ -640,6 +653,8 @@ _FAULTS: Final[Sequence[tuple[Fault, float]]] = (
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
+    """The statistics of one run."""
+
     seed: int
     digest: str
     faults: int
@@ -652,7 +667,7 @@ class Outcome:
 
 
 def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
-    """Live through one seed. Raises AssertionError, with the seed in its message."""
+    """Run one seed. Raises AssertionError, with the seed in its message."""
     trace = Trace(echo=echo)
     trace.capture_events()
     try:
@@ -701,7 +716,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
 
 
 async def _end(world: ForkWorld, using: list[asyncio.Task[None]]) -> None:
-    await asyncio.sleep(5.0)  # users go on for a while, now that nothing stands in their way
+    await asyncio.sleep(5.0)  # users continue for a while without faults
     for task in using:
         task.cancel()
     await asyncio.wait(using)

@@ -1,4 +1,4 @@
-"""The end of a run: the cluster is at rest, nothing is wrong any more, and everything is compared."""
+"""The final checks of a run, after all faults are repaired and the cluster is quiescent."""
 
 import asyncio
 from contextlib import suppress
@@ -21,7 +21,10 @@ _PAGES_A_READ: Final = 64
 
 
 async def judge_at_rest(world: World) -> Volume:
-    """Raises AssertionError for what is lost, half there, or different from copy to copy. Returns the last writer's volume."""
+    """Raise AssertionError for data that is lost, partial, or differs between copies.
+
+    Returns the last writer's volume.
+    """
     await _serving_writer(world)
     await _whole_again(world)
     if world.bits_flipped or world.disks_unreadable:
@@ -31,7 +34,7 @@ async def judge_at_rest(world: World) -> Volume:
     writer = await _serving_writer(world)
     while len(world.ledger.acknowledged) < before + 5:
         await asyncio.sleep(_POLL_S)
-        writer = await _serving_writer(world)  # what the faults have left behind may still end one
+        writer = await _serving_writer(world)  # a delayed effect of a fault may still stop a writer
     await world.end_clients(writer)
     await world.judge_rows(writer)
     world.histories.judge()
@@ -43,10 +46,11 @@ async def judge_at_rest(world: World) -> Volume:
 
 
 async def judge_damaged_layers(world: World, volume: Volume) -> None:
-    """Damage every blob in the layers of one copy. A read there must then fail, or return what it returned before.
+    """Corrupt every blob in the layers of one copy. A read there must then fail, or return the same as
+    before.
 
-    Random damage is nearly always found by a scrub before anybody reads it. A blob's last byte is a literal of lz4, so the
-    page still unpacks, and only a checksum can tell.
+    A scrub finds nearly all random corruption before any read does. A blob's last byte is an lz4 literal, so
+    the page still decompresses, and only a checksum can detect the change.
     """
     group = GroupId(0)
     _, name = world.rng.choice(list(world.control.members(group)))
@@ -60,7 +64,7 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
     layers = node.service.host.segment(_VOLUME, group).layers
     for info in layers.layers:
         reader, path = layers.reader(info.name), layers.folder.path(info.name)
-        head_bytes = node.disk.size_of(path) - reader.file.size  # of an encrypted file
+        head_bytes = node.disk.size_of(path) - reader.file.size  # the header of an encrypted file
         if reader.content is reader.file:
             offsets = [entry.offset + entry.size - 1 for entry in reader.entries()]
         else:  # the index of a compressed layer does not tell where its blobs are stored
@@ -82,13 +86,13 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
 
 
 async def _whole_again(world: World) -> None:
-    """No segment is being replaced any more, and every group has six that are well."""
+    """Wait until no segment is being replaced, and every group has six healthy ones."""
     while not all(_is_whole(world, group) for group in world.control.groups()):
         await asyncio.sleep(_POLL_S)
 
 
 async def _scrubbed(world: World) -> None:
-    """A scrub of every node finds what is still damaged, and after it another one finds nothing."""
+    """Scrub every node to repair the remaining corruption. A second scrub must find nothing."""
     await _scrub_all(world)
     found = await _scrub_all(world)
     assert not found, f"still damaged after a scrub: {found}"
@@ -99,7 +103,9 @@ async def _scrub_all(world: World) -> list[str]:
 
 
 async def _scrub_one(node: Node) -> list[str]:
-    """Of a process that ends meanwhile, as one whose disk has room again does, the next one is asked."""
+    """If the node restarts in the meantime, as it does when its disk has space again, its next process is
+    asked.
+    """
     while True:
         service = node.service
         while service is not None and node.service is service and service.scrub.report.running:
@@ -130,7 +136,7 @@ def _is_whole(world: World, group: Group) -> bool:
 
 
 async def _serving_writer(world: World) -> Writer:
-    """The writer of the newest epoch, once it serves; all others are ended."""
+    """Return the writer of the newest epoch once it serves, and stop all others."""
     while True:
         for writer in [writer for writer in world.writers if writer.task.done()]:
             await world.stop_writer(writer)
@@ -151,13 +157,13 @@ def _serves(world: World, writer: Writer) -> bool:
 
 
 def _is_outrun(world: World, writer: Writer) -> bool:
-    """It serves in an epoch older than the last one granted, which only a repeated message was given."""
+    """Does it serve in an older epoch than the last granted one, which only a duplicated request received?"""
     volume = writer.instance.volume
     return volume is not None and writer.opened.is_set() and volume.epoch < world.control.newest_epoch
 
 
 async def _compare_copies(world: World, volume: Volume) -> None:
-    """Each page of each group from each of its six segments, as of the VDL. Nobody writes any more."""
+    """Compare each page of each group on its six segments, as of the VDL. No writer is active."""
     assert volume.vdl == volume.last_lsn
     per_group = volume._opened.layout.pages_per_group
     for group in volume.read_point().group_ends:
@@ -191,9 +197,9 @@ async def _compare_pages(world: World, volume: Volume, group: GroupId, pages: li
 async def _read(
     world: World, volume: Volume, node: str, group: GroupId, pages: list[PageNumber]
 ) -> list[tuple[Lsn, bytes]] | None:
-    """Asked until the copy is complete: gossip closes its gaps, and damage is mended from the peers. None if
+    """Retry until the copy is complete: gossip fills its gaps, and corruption is repaired from peers.
 
-    the node hosts the group no more: segments are moved to nodes that came back with room.
+    Returns None if the node no longer hosts the group, because segments move to nodes that have space again.
     """
     judge = world.network.host("judge", Process("judge"))
     reads = DirectReads(judge, _VOLUME, volume.epoch, timeline_epoch=volume.epoch)

@@ -1,10 +1,12 @@
-"""A disk that keeps only what it has promised, and of the rest what the dice leave.
+"""A simulated disk that guarantees only synced data, and keeps a random part of the rest.
 
-Promised is what a sync that returned has covered: bytes appended before the sync began, and names whose
-folder was synced (POSIX promises no more of a file's sync). `crash` gives the disk as the next process finds it after a power cut: of each
-unsynced append all, nothing, or some of its sectors; of an unsynced creation, removal or truncation
-either side. `durable_copy` is the meanest of these disks: nothing but what was promised. After `kill`,
-which ends only the process, the next one finds everything, and still nothing more is promised.
+A completed sync guarantees the bytes that were appended before it started. A name is guaranteed only after a
+sync of its directory, as in POSIX.
+
+`crash` returns the disk after a power cut. It has all, none, or some sectors of each unsynced append, and
+either outcome of an unsynced creation, removal or truncation. `durable_copy` is the worst case, with only the
+guaranteed data. After `kill`, which ends only the process, the next process finds everything, but nothing
+more is guaranteed.
 """
 
 import asyncio
@@ -22,33 +24,35 @@ from runtime.kernel_io import OnSynced
 
 SECTOR_BYTES: Final = 512
 KEY: Final = Key(bytes(range(32)))
-"""Of the nodes in an encrypted world. The judge of the disks has it, too."""
+"""The key of the nodes in an encrypted run. The durability checker has it too."""
 
 
 @dataclass(slots=True)
 class DiskFaults:
-    """What is wrong with the disk right now."""
+    """The disk's current faults."""
 
     sync_s: tuple[float, float] = (0.0002, 0.002)
     slow_factor: float = 1.0
     quick: float = 0.0
-    """Chance that a sync is done at once, unless the disk is slowed down."""
+    """The chance that a sync completes at once, unless the disk is slowed down."""
     full: bool = False
     broken: bool = False
-    """Every write and sync meets EIO."""
+    """Every write and sync fails with EIO."""
     loses: Literal["", "beginning", "end"] = ""
-    """What a power cut surely takes of the bytes that no sync has covered: their first sector, or some at the end."""
+    """The unsynced bytes that a power cut certainly loses: their first sector, or some at the end."""
     unreadable: str = ""
-    """What is read of files whose names end so meets EIO."""
+    """Reads of files with this suffix fail with EIO."""
 
 
 @dataclass(slots=True, eq=False)
 class _Inode:
+    """A file's content, and the part of it that is durable."""
+
     data: bytearray = field(default_factory=bytearray)
     synced: int = 0
-    """This much of `data` was promised."""
+    """This many bytes of `data` are durable."""
     before_cut: bytes | None = None
-    """What was promised before a truncation that no sync has covered yet."""
+    """The durable content before a truncation that is not synced yet."""
     cuts: int = 0
     zeros_end: int = 0
     """If the process dies, zeros follow the data up to here."""
@@ -67,6 +71,8 @@ class _Inode:
 
 
 class SimFile:
+    """An open file on the simulated disk."""
+
     def __init__(self, disk: "SimDisk", path: str, inode: _Inode) -> None:
         self._disk = disk
         self._path = path
@@ -136,16 +142,21 @@ class SimFile:
 
 
 class SimDisk:
+    """A `Disk` in memory, with injected faults and power cuts."""
+
     def __init__(self, rng: random.Random, capacity_bytes: int = 1 << 32) -> None:
         self.faults = DiskFaults()
         self.on_durable: Callable[[str, bytes], None] = lambda _path, _data: None
-        """Told of bytes that a sync has just made durable."""
+        """Called with the bytes that a sync has just made durable."""
         self.syncs = 0
         self.last_sync_s = QUICK_SYNC_S
         self.lent: SimFile
         """The file whose end was lent last."""
         self._written = 0
-        """Since the files were last counted: while that fits there is room, and nobody has to count them."""
+        """The bytes written since the files were last measured.
+
+        While they fit into the free space, no new measurement is needed.
+        """
         self._free = 0
         self._rng = rng
         self._capacity = capacity_bytes
@@ -210,7 +221,7 @@ class SimDisk:
         self._names.pop(path, None)
 
     def remove_folder(self, folder: str) -> None:
-        """A simulated folder exists only while it has files."""
+        """A simulated directory exists only while it has files."""
 
     def free_bytes(self) -> int:
         if self.faults.full:
@@ -218,7 +229,7 @@ class SimDisk:
         inodes = {id(inode): len(inode.data) for inode in self._names.values()}
         return max(0, self._capacity - sum(inodes.values()))
 
-    # What files ask of their disk
+    # The interface for open files
 
     def check(self, path: str, *, reads: bool = False, writes: bool = False) -> None:
         if self._gone:
@@ -229,7 +240,7 @@ class SimDisk:
             raise OSError(errno.EIO, "simulated I/O error", path)
 
     def admit(self, data: bytes, path: str) -> bytes:
-        """The part of an append that still fits."""
+        """Return the part of an append that still fits."""
         self.check(path, writes=True)
         if self.faults.full or self._written + len(data) > self._free:
             self._free, self._written = self.free_bytes(), 0
@@ -269,7 +280,7 @@ class SimDisk:
             self.on_durable(path, self.content(inode.data, before, inode.synced))
 
     def content(self, stored: bytes | bytearray, start: int = 0, end: int | None = None) -> bytes:
-        """These bytes of a file, decrypted if the file is encrypted."""
+        """Return these bytes of a file, decrypted if the file is encrypted."""
         if (cipher := EncryptedDisk(self, KEY).cipher_of(bytes(stored[:HEAD_BYTES]))) is None:
             return bytes(stored[start:end])
         start = max(start, HEAD_BYTES)
@@ -284,7 +295,7 @@ class SimDisk:
     # Faults
 
     def kill(self) -> "SimDisk":
-        """The disk after the process, and only the process, has died."""
+        """Return the disk after its process has died, without a power cut."""
         self._gone = True
         for inode in self._names.values():
             inode.data += bytes(max(0, inode.zeros_end - len(inode.data)))
@@ -294,7 +305,7 @@ class SimDisk:
         return successor
 
     def crash(self) -> "SimDisk":
-        """The disk after a power cut. This one is dead: every later operation on it raises EIO."""
+        """Return the disk after a power cut. Every later operation on this object raises EIO."""
         self._gone = True
         survivor = SimDisk(self._rng, self._capacity)
         left: dict[int, _Inode] = {}
@@ -310,7 +321,7 @@ class SimDisk:
         return survivor
 
     def durable_copy(self) -> "SimDisk":
-        """A disk of its own that holds just what this one has promised."""
+        """Return a separate disk with only the durable data of this one."""
         copy = SimDisk(self._rng, self._capacity)
         for path, inode in self._durable_names.items():
             twin = _Inode(bytearray(inode.data[: inode.synced]), synced=inode.synced)
@@ -318,22 +329,22 @@ class SimDisk:
         return copy
 
     def synced(self, folder: str) -> dict[str, int]:
-        """How much of each file in the folder was promised."""
+        """Return the durable size of each file in the directory."""
         return {path: inode.synced for path, inode in self._names.items() if _parent(path) == folder}
 
     def unsynced(self) -> tuple[str, ...]:
-        """The files with bytes that no sync has covered."""
+        """Return the files that have unsynced bytes."""
         return tuple(path for path, inode in self._names.items() if inode.synced < len(inode.data))
 
     def unsync(self, folder: str, since: dict[str, int]) -> None:
-        """The syncs of these files since then were lies: a power cut finds out."""
+        """Undo the later syncs of these files, so that a power cut loses their data."""
         for path in self.synced(folder):
             inode = self._names[path]
             if inode.before_cut is None:
                 inode.synced = min(inode.synced, since.get(path, 0))
 
     def flip_bit(self, path: str, offset: int | None = None) -> None:
-        """One bit of the file rots: in this byte, or in any."""
+        """Flip one bit of the file, in this byte or in a random one."""
         data = self._names[path].data
         if offset is not None:
             data[offset] ^= 1 << self._rng.randrange(8)

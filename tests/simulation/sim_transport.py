@@ -1,9 +1,9 @@
-"""The network of the simulated cluster, and each host's end of it.
+"""The simulated network, and each host's transport.
 
-Requests may be late, lost, repeated, or overtaken by others. The caller only sees that the
-answer did not come. A stream is ordered and reliable until it breaks, and then both ends see
-PeerUnavailable (the serving end by the cancellation of its handler, as in gRPC, or by its next call).
-A cut between two hosts swallows what is sent; streams that stay cut for longer than keep-alive break.
+Requests may be delayed, lost, duplicated or reordered. The caller sees only that no response came. A stream
+is ordered and reliable until it breaks. Then both ends get PeerUnavailable; on the server, the handler is
+cancelled, as in gRPC, or its next call fails. A partition between two hosts drops all messages, and breaks
+their streams after the keep-alive timeout.
 """
 
 import asyncio
@@ -29,40 +29,42 @@ from volume.limits import MESSAGE_BYTES_MAX
 KEEP_ALIVE_S: Final = 6.0
 _RESEND_S: Final = 0.1
 _UNDELIVERED_MAX: Final = 16
-"""Messages one end of a stream may be ahead of the other: beyond it `send` waits."""
+"""How many messages one end of a stream may be ahead of the other before `send` waits."""
 
 
 @dataclass(slots=True)
 class NetworkFaults:
-    """The dice of every message."""
+    """The latency and the fault probabilities of messages."""
 
     latency_s: tuple[float, float] = (0.0002, 0.002)
     late: float = 0.0
-    """Chance that a message takes up to `late_s` instead."""
+    """The chance that a message takes up to `late_s` instead."""
     late_s: float = 0.5
     lost: float = 0.0
-    """Chance that a request or its answer is lost, or that a message breaks its stream."""
+    """The chance that a request or its response is lost, or that a message breaks its stream."""
     repeated: float = 0.0
 
 
 class Network:
+    """The network between all simulated hosts, with its partitions."""
+
     def __init__(self, rng: random.Random) -> None:
         self.faults = NetworkFaults()
         self.messages = 0
         self.bugs: list[str] = []
-        """What handlers raised that is no VolumeError."""
+        """The errors of handlers that are not a VolumeError."""
         self._rng = rng
         self._hosts: dict[str, Host] = {}
         self._cuts: set[tuple[str, str]] = set()
         self._connections: dict[_Connection, None] = {}
 
     def host(self, name: str, process: Process) -> "Host":
-        """A host (re)starts: this is its transport."""
+        """Start or restart a host, and return its transport."""
         host = self._hosts[name] = Host(self, name, process)
         return host
 
     def kill(self, name: str) -> None:
-        """The host's process is gone: nobody answers there, its streams break."""
+        """Take a host down: it no longer responds, and its streams break."""
         host = self._hosts.get(name)
         if host is not None:
             host.down = True
@@ -72,18 +74,18 @@ class Network:
                     connection.fail(f"{name} is gone")
 
     def cut(self, source: str, target: str) -> None:
-        """What `source` sends to `target` arrives nowhere."""
+        """Drop all messages from `source` to `target`."""
         self._cuts.add((source, target))
         asyncio.get_running_loop().call_later(KEEP_ALIVE_S, self._keep_alive, source, target)
 
     def reset(self, host: str) -> None:
-        """The host's streams break at once, as when a firewall begins to refuse them."""
+        """Break the host's streams at once, as a firewall does that starts to reject them."""
         for connection in list(self._connections):
             if host in (connection.client.name, connection.server_name):
                 connection.fail("connection reset")
 
     def heal(self, host: str | None = None) -> None:
-        """All cuts, or those of one host."""
+        """Remove all partitions, or those of one host."""
         self._cuts = {cut for cut in self._cuts if host is not None and host not in cut}
 
     def is_cut(self, source: str, target: str) -> bool:
@@ -95,7 +97,7 @@ class Network:
                 if {source, target} == {connection.client.name, connection.server_name}:
                     connection.fail(f"no sign of life from {source} to {target}")
 
-    # Dice
+    # Random choices
 
     def latency(self) -> float:
         self.messages += 1
@@ -123,7 +125,7 @@ class Network:
 
 
 def again(error: VolumeError) -> VolumeError:
-    """The error as it arrives at the other end: by name and message."""
+    """Return the error as the other end receives it: by class name and message."""
     kind = error_by_name(type(error).__name__)
     return kind(str(error)) if kind is not None else PeerUnavailable(str(error))
 
@@ -164,7 +166,7 @@ class Host:
         except TimeoutError:
             raise DeadlineExceeded(f"{doing}: no answer in time") from None
         finally:
-            # Who gave up may or may not get through with that, as in gRPC.
+            # As in gRPC, a caller's cancellation may or may not reach the handler.
             for handler in serving:
                 if not handler.done() and network.coin():
                     handler.cancel()
@@ -235,6 +237,8 @@ def _bug(network: Network, method: str, error: Exception) -> VolumeError:
 
 
 class _SimServer:
+    """The handle of a listening host (runtime.rpc.transport.Server)."""
+
     def __init__(self, host: Host, address: str) -> None:
         self.address = address
         self._host = host
@@ -255,11 +259,17 @@ class _End:
         self._target = target
         self._arrived: deque[bytes | None] = deque()
         self._coming: deque[tuple[float, bytes | VolumeError | None]] = deque()
-        """With the time at which each arrives, if nothing is cut. An error is the status that ends the stream."""
+        """The messages in flight, each with its arrival time if there is no partition.
+
+        An error is the status that ends the stream.
+        """
         self._changed = asyncio.Event()
         self._pumping = False
         self._receiver: tuple[asyncio.Future[None], InlineHandler | None, Context] | None = None
-        """While `receive` waits. The context names its process, which takes nothing while it is paused or dead."""
+        """Set while `receive` waits.
+
+        The context names its process, which receives nothing while it is frozen or dead.
+        """
         self.on_lent_readable: Callable[[], object] | None = None
         """While a fast path has the stream: called instead of the receiver."""
         self.other: _End
@@ -267,7 +277,7 @@ class _End:
 
     async def send(self, message: bytes) -> None:
         assert len(message) <= MESSAGE_BYTES_MAX
-        # One turn of the loop at least, as for a real socket.
+        # Yield to the loop at least once, as a real socket does.
         await asyncio.sleep(0)
         while self.broken is None and self._connection.open and self.other.undelivered >= _UNDELIVERED_MAX:
             self._changed.clear()
@@ -351,14 +361,14 @@ class _End:
         if self._arrived or self.broken is not None:
             waiting.set_result(None)
 
-    # The way here
+    # Incoming messages
 
     @property
     def undelivered(self) -> int:
         return len(self._coming) + len(self._arrived)
 
     def expect(self, message: bytes | VolumeError | None) -> None:
-        """The other end sent this; it arrives in order, each message later than the one before."""
+        """Queue a message from the other end. Messages arrive in order, each later than the previous one."""
         loop = asyncio.get_running_loop()
         earliest = self._coming[-1][0] if self._coming else 0.0
         self._coming.append((max(earliest, loop.time() + self._connection.network.latency()), message))
@@ -372,7 +382,7 @@ class _End:
         loop = asyncio.get_running_loop()
         network = self._connection.network
         if network.is_cut(self._target, self._source):
-            # Sent again until the cut heals, or until keep-alive gives the stream up.
+            # Retransmit until the partition heals, or the keep-alive timeout breaks the stream.
             if self._coming and self.broken is None:
                 if not self._connection.open and self._coming[0][0] + KEEP_ALIVE_S < loop.time():
                     self.break_off(PeerUnavailable(f"{self._connection.doing}: no sign of life"))
@@ -424,7 +434,7 @@ class LentStream:
         return not self.is_readable
 
     def send(self, messages: Sequence[bytes]) -> bool:
-        """What finds no room waits in the stream, as after SocketStream.take_back."""
+        """Messages that do not fit are buffered in the stream, as after SocketStream.take_back."""
         end, had_room = self._end, self._end.has_room
         for message in messages:
             if end.broken is None and end._connection.open:
@@ -433,7 +443,7 @@ class LentStream:
 
 
 class _Connection:
-    """A stream: the asking end, the serving end, and the handler's task."""
+    """A stream: the client's end, the server's end, and the handler's task."""
 
     def __init__(self, client: Host, address: str, method: str) -> None:
         self.network = client.network
@@ -467,7 +477,7 @@ class _Connection:
 
     def _on_handler_done(self, task: "asyncio.Task[Any]") -> None:
         if not self.open:
-            # Its end of a broken stream: how it fared is its own business, unless it is a bug.
+            # The stream is already broken, so the handler's result matters only if it is a bug.
             error = None if task.cancelled() else task.exception()
             if error is not None and not isinstance(error, VolumeError):
                 self.network.bugs.append(f"{self.doing}: {error!r}")
@@ -477,7 +487,7 @@ class _Connection:
             self.near.expect(None)
             self._close()
         elif isinstance(error, VolumeError):
-            # The status comes after what was already sent, and like that not through a cut.
+            # The status follows the messages already sent and, like them, does not cross a partition.
             self.near.expect(again(error))
             self._close()
         else:
@@ -490,7 +500,7 @@ class _Connection:
         self.network._connections.pop(self, None)
 
     def fail(self, why: str) -> None:
-        """Both ends learn of it, each in its own time."""
+        """Break the stream. Each end notices after its own delay."""
         if not self.open:
             return
         self._close()

@@ -1,4 +1,4 @@
-"""The simulated cluster: six real storage nodes, real db instances, made-up disks, network and time."""
+"""The simulated deployment: real storage nodes and instances, with simulated disks, network and time."""
 
 import asyncio
 import random
@@ -42,12 +42,12 @@ from volume_client.volume import Volume, VolumeSettings
 
 _LOOK_EVERY_S = 0.03
 ZONES = {"s1": "az1", "s2": "az1", "s3": "az2", "s4": "az2", "s5": "az3", "s6": "az3"}
-"""The six that every run has; up to two spare ones join them."""
+"""The six nodes of every run. Up to two spare nodes join them."""
 
 
 @dataclass(slots=True)
 class Node:
-    """One storage node's machine: its disk outlives its processes."""
+    """A storage node's machine. Its disk survives its processes."""
 
     name: str
     disk: SimDisk
@@ -56,9 +56,9 @@ class Node:
     service: StorageNode | None = None
     keyring: Keyring | None = None
     damaged: bool = False
-    """Bits rotted, or the disk refused writes, since it was last looked at."""
+    """Whether bits have flipped, or writes have failed, since the last check."""
     acknowledged: dict[tuple[VolumeId, GroupId], tuple[Lsn, Epoch]] = field(default_factory=dict)
-    """What its segments had told to be durable when it was stopped, and in which timeline."""
+    """What its segments had acknowledged when it stopped, and in which timeline."""
 
     def start_scrub(self) -> None:
         if self.process is not None and self.service is not None:
@@ -74,7 +74,7 @@ class Node:
         self.damaged |= self.disk.faults.broken or self.disk.faults.full
 
     def check_acknowledged(self) -> None:
-        """What the disk had acknowledged it still has, unless it was damaged."""
+        """Check that the disk still has what it had acknowledged, unless it was corrupted."""
         assert self.service is not None
         for key, (scl, epoch) in self.acknowledged.items() if not self.damaged else ():
             segment = self.service.host.segments.get(key)
@@ -88,7 +88,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """Who votes in a group since an epoch, and the last LSN that was acknowledged before it."""
+    """A group's voting members since an epoch, and the last LSN that was acknowledged before that."""
 
     epoch: int
     voters: frozenset[str]
@@ -97,6 +97,8 @@ class Membership:
 
 @dataclass(slots=True)
 class Writer:
+    """A writer's process, with its instance and its workloads."""
+
     name: str
     process: Process
     instance: Instance
@@ -106,14 +108,17 @@ class Writer:
     notes: Notes | None = None
     logs: LogPrograms | None = None
     running: list[asyncio.Task[None]] = field(default_factory=list)
-    """The programs, which are among the clients."""
+    """The tasks of the programs, which are also in `clients`."""
     clients: list[asyncio.Task[None]] = field(default_factory=list)
     task: asyncio.Task[None] = field(init=False)
-    """Its life: done when it was fenced, or met what it cannot live with."""
+    """The main task. It completes when the writer is fenced, or on a fatal error."""
 
 
 def is_encrypted(seed: int) -> bool:
-    """Every third seed from 1000 on. The lower seeds are chosen for what they meet, and other file sizes would change that."""
+    """Every third seed from 1000 on.
+
+    Lower seeds are selected for their coverage, which other file sizes would change.
+    """
     return seed >= 1000 and seed % 3 == 0
 
 
@@ -123,8 +128,10 @@ def has_fast_paths(seed: int) -> bool:
 
 
 class World:
+    """The state of one run: its machines, workloads, models and counters."""
+
     newest: "World | None" = None
-    """The hunter of deliberate bugs looks into this world while it runs."""
+    """The mutation test runner inspects this object during the run."""
 
     def __init__(self, seed: int, trace: Trace, *, has_high_pages: bool = False) -> None:
         self.has_high_pages = has_high_pages
@@ -137,12 +144,12 @@ class World:
         self.bank = Bank(self.rng, self.ledger, padding_max=self.rng.choice([0, 3_000, 20_000]))
         self.histories = Histories(self.rng)
         self.programs = Model({}, {})
-        """What may be found in the folder of the programs."""
+        """The model of the programs' directory."""
         self.notes = Notes()
         self.logs = LogModel(POSTGRES if seed % 2 else MYSQL)
         self.has_fast_paths = has_fast_paths(seed)
         self.counts = Counter[str]()
-        """Of the fast paths: fast_appends, fast_commits, preallocations and hedges."""
+        """The counters of the fast paths: fast_appends, fast_commits, preallocations and hedges."""
         self.bank.on_acknowledged = self._check_durable
         spares = self.rng.choice([0, 1, 2])
         self.zones = ZONES | {
@@ -152,35 +159,35 @@ class World:
         for name, node in self.nodes.items():
             self.watch.look(name, node.disk)
         self.writers: list[Writer] = []
-        """All that live, in the order in which they were started."""
+        """The live writers, in the order of their start."""
         self.openings = 0
         self.checked_lsns = 0
         self.pages_compared = 0
         self.bits_flipped = 0
         self.writers_died_halfway = 0
-        """In the middle of a commit of which a part was sent."""
+        """Writers that died during a commit that was partly sent."""
         self.gaps_left = 0
-        """Writers that died and left log behind a gap that nobody can fill."""
+        """Writers that died and left log after a gap that cannot be filled."""
         self.stopped_cleanly = 0
         self.engines = 0
-        """Started after another one on the same mount had died."""
+        """Engines that started after another one on the same mount had died."""
         self.splits = 0
         """Writes that arrived in two pieces."""
         self.disks_lied = 0
         self.disks_unreadable = 0
         self.disks_lost = 0
         self.copies_troubled = 0
-        """Something happened while a node was being filled."""
+        """Faults that hit while a node was being filled."""
         self.broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Somebody met what no run may have."""
+        """Completes at the first unexpected error anywhere in the run."""
         self._checked: dict[int, Lsn] = {}
         """By epoch: how far the disks were compared with what was acknowledged."""
         self._restarts: list[asyncio.Task[None]] = []
         self._memberships: dict[GroupId, Membership] = {}
         self._acknowledged = Lsn(0)
-        """The last LSN that was acknowledged when the members were last looked at."""
+        """The last acknowledged LSN at the last check of the members."""
         self._newest = Timeline(Epoch(0))
-        """The newest timeline that any segment has had: those that run may all be behind."""
+        """The newest timeline that any segment has had. The running segments may all be behind it."""
         self.caches = LeftCaches(seed)
         self._cache_mib = self.rng.choice([0, 1])
         self._pages_per_group = self.rng.choice([128, 256, 512])
@@ -196,7 +203,7 @@ class World:
             await self.start_node(name)
 
     async def watch_segments(self) -> None:
-        """What a segment has told to be durable it never takes back, unless a newer timeline does."""
+        """Check that no segment takes back an acknowledgement, except for a newer timeline."""
         told: dict[SegmentStore, tuple[Epoch, Lsn]] = {}
         while True:
             await asyncio.sleep(_LOOK_EVERY_S)
@@ -208,7 +215,7 @@ class World:
             self._check_new_members()
             for node in self.nodes.values():
                 if node.service is not None and node.service.must_restart.is_set():
-                    # As a supervisor of processes does: the node has ended in order to start again.
+                    # Act as the process supervisor: the node has exited in order to restart.
                     node.service.must_restart.clear()
                     task = asyncio.create_task(self._restart(node))
                     task.add_done_callback(self._on_ended)
@@ -220,8 +227,10 @@ class World:
                 told[segment] = now
 
     def _check_new_members(self) -> None:
-        """When a group's members have changed, what was acknowledged is on four of the new ones. A member that has got its
-        vote also has what was acknowledged when its filling began."""
+        """After a membership change, check that all acknowledged log is on four of the new members.
+
+        A member that has got its vote must also have what was acknowledged when its filling started.
+        """
         acknowledged = max(self._checked.values(), default=Lsn(0))
         for group in self.control.groups():
             now = Membership(
@@ -242,7 +251,7 @@ class World:
         self._acknowledged = acknowledged
 
     def describe(self) -> str:
-        """Where everybody stands, for a run that does not come to rest."""
+        """Describe the state of all processes, for a run that does not become quiescent."""
         rows = [f"{len(self.ledger.acknowledged)} acknowledged"]
         for group in self.control.groups():
             members = ", ".join(
@@ -293,12 +302,12 @@ class World:
         except (OSError, VolumeError, asyncio.CancelledError) as error:
             faults = node.disk.faults
             if node.process is not process:
-                return  # it was killed while it started
+                return  # it was killed during its start
             if not (
                 faults.broken or faults.full or faults.unreadable or isinstance(error, asyncio.CancelledError)
             ):
                 raise
-            # A process that cannot start ends. A fault starts it again later, as a supervisor would.
+            # A process that cannot start exits. A fault restarts it later, as a supervisor would.
             self.trace.note("not_started", node=name, reason=repr(error))
             await self.stop_node(name, power_cut=False)
         else:
@@ -333,7 +342,7 @@ class World:
     # Writers
 
     async def start_writer(self) -> Writer:
-        """A new instance opens the volume; its clients come once it has."""
+        """Start an instance that opens the volume. Its clients start after that."""
         self.openings += 1
         name = f"w{self.openings}"
         process = Process(name)
@@ -352,7 +361,7 @@ class World:
         return writer
 
     async def _live(self, writer: Writer) -> None:
-        """A writer's life: open, check what is there, serve clients until fenced or killed."""
+        """Run a writer: open the volume, check its content, and serve clients until fenced or killed."""
         instance = writer.instance
         try:
             volume = await instance.open_volume()
@@ -380,16 +389,18 @@ class World:
         self.trace.note("ended", writer=writer.name, reason=await serving)
 
     def _check_what_was_recovered(self, volume: Volume) -> None:
-        """Before the first write all that can be read is on four disks, however little the last writer managed."""
+        """Check that all readable log is on four disks before the first write, however little the last writer
+        completed.
+        """
         few = self.watch.too_few_of_what_counts(volume.vdl, volume._opened.recovered.timeline.counts, {})
         assert not few, f"opened at vdl {volume.vdl}, but (lsn, disks): {few[:5]}"
 
     def is_newest(self, instance: Instance) -> bool:
-        """False for a writer that another one may have replaced: it may see the past."""
+        """Return False for a writer that may have been replaced, and so may see stale data."""
         return instance.volume is not None and instance.volume.epoch == self.control.newest_epoch
 
     async def _take_over(self, writer: Writer, before: set[int]) -> None:
-        """Check what is there, then let the clients in."""
+        """Check the volume's content, and then start the clients."""
         instance = writer.instance
         assert instance.files is not None
         owed = self.ledger.owed()
@@ -427,25 +438,25 @@ class World:
         )
 
     def begin_bursts(self) -> bool:
-        """Let the log programs commit now. False if there are none."""
+        """Make the log programs commit now. Returns False if there are none."""
         running = [writer.logs for writer in self.writers if writer.logs is not None]
         for logs in running:
             logs.begin_burst()
         return bool(running)
 
     def read_often(self, writer: Writer) -> None:
-        """One more client, which asks the writer's engine for as long as the process lives."""
+        """Add a client that queries the writer's engine for as long as the process lives."""
         reading = writer.process.spawn(lambda: self.bank.reader(writer.instance, 40.0))
         reading.add_done_callback(self._on_ended)
 
     def _on_ended(self, task: "asyncio.Task[None]") -> None:
-        """A task that should have gone on: was it killed, or did it meet what no run may have?"""
+        """Handle the end of a task that should run for ever: it was killed, or had an unexpected error."""
         if not task.cancelled() and (error := task.exception()) is not None and not self.broken.done():
             self.broken.set_exception(error)
             self.broken.exception()
 
     async def unless_broken(self, work: Awaitable[Any]) -> Any:
-        """Do the work, but stop at once when a client or a service meets what no run may have."""
+        """Do the work, but stop at once if a client or a service has an unexpected error."""
         task = asyncio.ensure_future(work)
         await asyncio.wait([task, self.broken], return_when=asyncio.FIRST_COMPLETED)
         result = task.result() if task.done() else None
@@ -454,7 +465,7 @@ class World:
         return result
 
     def unexpected_errors(self) -> list[str]:
-        """The errors that services have only logged, and those of tasks that nobody awaits."""
+        """Return the errors that services have only logged, and those of tasks that are not awaited."""
         return [*self.network.bugs, *self.trace.bugs, *self.broken.get_loop().failures]
 
     def check_bugs(self) -> None:
@@ -464,14 +475,14 @@ class World:
         assert not bugs, f"a service met a bug of its own: {bugs[:3]}"
 
     async def end_clients(self, writer: Writer) -> None:
-        """Let each end what it is at."""
+        """Let each client finish its current operation."""
         self.bank.closed = self.histories.closed = True
         _end_programs(writer)
         await asyncio.wait(writer.clients)
         writer.clients.clear()
 
     async def judge_rows(self, writer: Writer) -> None:
-        """At rest: the rows against the ledger, and SQLite's own opinion of its files."""
+        """Check the rows against the ledger, and run SQLite's integrity check."""
         task = writer.process.spawn(lambda: self._look(writer.instance, integrity=True))
         self.ledger.judge(await task, self.ledger.owed())
 
@@ -484,7 +495,7 @@ class World:
             return await self.bank.look(session)
 
     def _check_durable(self, instance: Instance, lsn: Lsn | None = None) -> None:
-        """A client was told that its commit is durable: every LSN up to this one, or the VDL, is on four disks."""
+        """After a commit was acknowledged, check that every LSN up to this one, or the VDL, is on four disks."""
         volume = instance.volume
         assert volume is not None
         lsn = lsn or volume.vdl
@@ -501,7 +512,7 @@ class World:
             await self.stop_writer(writer)
 
     async def end_cleanly(self, writer: Writer) -> None:
-        """What was written and never synced is durable, too, once the instance has ended by itself."""
+        """Stop the instance cleanly, which also makes unsynced data durable."""
         assert writer.programs is not None and writer.notes is not None
         _end_programs(writer)
         await asyncio.wait(writer.running)
@@ -514,7 +525,7 @@ class World:
             writer.notes.synced(len(writer.notes.written))
 
     async def judge_files(self, writer: Writer) -> None:
-        """The files as the next writer would find them, from the volume of one that has ended."""
+        """Check the files that the next writer would find, using the volume of a stopped writer."""
 
         async def look() -> None:
             assert writer.instance.volume is not None
@@ -529,7 +540,7 @@ class World:
 
     async def stop_writer(self, writer: Writer) -> None:
         if writer not in self.writers:
-            return  # it is dying already: two faults at once
+            return  # a concurrent fault is already killing it
         self.writers.remove(writer)
         self.trace.note("kill", writer=writer.name)
         self.network.kill(writer.name)
@@ -548,7 +559,7 @@ def _end_programs(writer: Writer) -> None:
 
 
 async def _examine_files(volume: Volume, usable: Sequence[Run]) -> list[str]:
-    """The file system's own check, on what is in the volume."""
+    """Run the file system's own consistency check on the volume."""
     pages = _PagesRead(volume.size_pages)
     while True:
         try:
@@ -558,6 +569,8 @@ async def _examine_files(volume: Volume, usable: Sequence[Run]) -> list[str]:
 
 
 class _PagesRead:
+    """A page source that has only the pages read so far."""
+
     def __init__(self, size: int) -> None:
         self.found: dict[PageNumber, bytes] = {}
         self._size = size

@@ -1,4 +1,4 @@
-"""The house rules that a machine can check: who may import whom, and which code performs no I/O."""
+"""The architecture rules that can be checked automatically: allowed imports, and code that performs no I/O."""
 
 import ast
 import re
@@ -104,7 +104,10 @@ MAY_IMPORT: Final = {
     "control_plane": {*_SHARED, "backup", "launcher"},
     "sixfold": {*_SHARED, "backup", "launcher", "control_plane", "endpoints", "api"},
 }
-"""The command line asks the control plane. It shares the words for the answers, and the rule where an endpoint leads."""
+"""The command line calls the control plane.
+
+It shares the types of the responses, and the routing rule of endpoints.
+"""
 
 DOWNWARD: Final = {
     "control_plane": (
@@ -170,7 +173,7 @@ DOWNWARD: Final = {
         "__main__",
     ),
 }
-"""Within a service each part imports only itself and what stands before it."""
+"""Within a service, each part imports only itself and the parts listed before it."""
 
 
 def _files() -> list[str]:
@@ -180,7 +183,7 @@ def _files() -> list[str]:
 
 @cache
 def _imports(file: str) -> list[tuple[int, str]]:
-    """Line and full name of whatever the file imports, wherever in it."""
+    """Yield the line and the full name of every import in the file, at any depth."""
     found: list[tuple[int, str]] = []
     for node in ast.walk(ast.parse((_ROOT / file).read_text())):
         if isinstance(node, ast.Import):

@@ -1,4 +1,4 @@
-"""A real uploader on real storage nodes, in made-up time, and a ledger with which its archive is compared."""
+"""A real uploader on real storage nodes in virtual time, and a ledger with which its backup is compared."""
 
 import asyncio
 import random
@@ -26,13 +26,15 @@ _PACE = BackupSchedule(piece_bytes=500, base_pieces=3, base_pause_s=10)
 
 
 class MemoryStore:
+    """An object store in memory."""
+
     url = PLACE.url
 
     def __init__(self) -> None:
         self.stored: dict[str, bytes] = {}
         self.fails = 0.0
         self.conflicts: set[str] = set()
-        """Top folders in which the next conditional write gets S3's 409."""
+        """The top-level directories in which the next conditional write gets S3's 409."""
         self.requests = 0
         self._rng = random.Random(1)
 
@@ -71,6 +73,8 @@ class MemoryStore:
 
 
 class BackedUp:
+    """A deployment with backup enabled, and the ledger of its commits."""
+
     def __init__(self, world: World) -> None:
         self.world = world
         self.store = MemoryStore()
@@ -130,7 +134,7 @@ class BackedUp:
             await asyncio.sleep(5)
 
     async def check(self) -> None:
-        """Every moment of the ledger comes back from the archive."""
+        """Check that every point in time of the ledger can be restored from the backup."""
         await self.until_caught_up()
         for time_us, pages in (*self.ledger.items(), (None, self.pages)):
             assert await self.restored(time_us, sorted(pages)) == pages
@@ -166,7 +170,7 @@ class BackedUp:
 
 
 def backed_up(scene):
-    """Makes a test of a scene, which begins with a volume that has some commits."""
+    """Turn a scenario into a test. The scenario starts with a volume that has some commits."""
 
     async def run(world: World) -> None:
         it = BackedUp(world)

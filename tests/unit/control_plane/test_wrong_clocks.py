@@ -1,4 +1,4 @@
-"""Wrong clocks delete no history, and lead no restore, clone or backtrack to the wrong state."""
+"""Wrong clocks delete no history, and never lead a restore, clone or backtrack to the wrong state."""
 
 import asyncio
 from dataclasses import replace
@@ -32,7 +32,7 @@ def _now_us():
 
 
 async def _write(it: BackedUp, commits: int) -> dict[int, int]:
-    """By time: the LSN of the last commit."""
+    """Return the LSN of the last commit, by time."""
     found = {}
     for _ in range(commits):
         await it.write(1)

@@ -39,7 +39,7 @@ def folder(tmp_path):
 
 @asynccontextmanager
 async def control_port(folder, *, is_older=False):
-    """Listens where the folder's control plane would. Yields the names that it was asked to delete."""
+    """Listen where the directory's control plane would. Yields the names that it was asked to delete."""
     deleted, spec = [], folder.load()
 
     async def delete(request):

@@ -29,7 +29,7 @@ EPOCH_ONE: Final = Epoch(1)
 
 
 class Wired:
-    """A node that hosts slot 0 of two groups, and a host that asks it."""
+    """A node that hosts slot 0 of two groups, and a client host."""
 
     def __init__(self) -> None:
         rng = random.Random(1)
@@ -48,7 +48,7 @@ class Wired:
             await self.node.host.segment(VOLUME, group).promise(EPOCH_ONE)
             await self.node.host.segment(VOLUME, group).install(self.log.timeline, LSN_ZERO)
         await self._server.serve("n:1", StorageService(self.node).handlers())
-        await asyncio.sleep(2 * LEASE_S)  # what was confirmed before the start is over
+        await asyncio.sleep(2 * LEASE_S)  # leases from before the start have expired
 
     @property
     def segment(self) -> SegmentStore:
@@ -62,7 +62,7 @@ class Wired:
         return await self._client.call("n:1", SERVICE + method, request.SerializeToString(), timeout_s=5.0)
 
     async def join(self, words: str, group: GroupId = GROUP) -> QuorumSet:
-        """The next membership of the group."""
+        """Send the group's next membership."""
         segment = self.node.host.segment(VOLUME, group)
         members = quorum_set(words, segment.group_slot.membership.epoch + 1)
         await self.node.host.join(segment, members, NO_EPOCH)
@@ -70,7 +70,7 @@ class Wired:
 
 
 class Writer:
-    """One end of AppendLog."""
+    """The writer's end of an AppendLog stream."""
 
     def __init__(self, wired: Wired, epoch: int = 1) -> None:
         self._log = wired.log

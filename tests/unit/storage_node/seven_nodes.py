@@ -28,7 +28,7 @@ FILLING: Final = quorum_set("a b c d e f+g", epoch=2)
 
 
 class Seven:
-    """A group on A to F, all of which have the same: two layers, and more in memory. G has nothing."""
+    """A group on nodes A to F, each with two layers and more log in memory. Node G is empty."""
 
     def __init__(self, seed: int = 1) -> None:
         self.rng = random.Random(seed)

@@ -20,7 +20,7 @@ EPOCH_ONE = Epoch(1)
 
 
 class NoTransport:
-    """These nodes have no peers to call."""
+    """A transport for nodes that have no peers."""
 
 
 def new_node(disk: SimDisk, name: str = "n") -> StorageNode:

@@ -1,5 +1,6 @@
-"""The disk cannot read some sectors any more. If a layer lies there, a peer's layers replace it. If a manifest lies there,
-only its segment is lost."""
+"""Unreadable sectors: a peer's layers replace an affected layer, and an affected manifest loses only its own
+segment.
+"""
 
 import errno
 

@@ -36,6 +36,8 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class LoadedNode:
+    """A storage node that receives a bulk load, with the model of its log."""
+
     def __init__(self) -> None:
         self.log = GroupLog()
 

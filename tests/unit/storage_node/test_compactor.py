@@ -1,4 +1,4 @@
-"""Compaction gives way: to log, more so to many reads, and altogether to an instance that opens the volume."""
+"""Compaction yields to log writes, more to many reads, and entirely to an instance that opens the volume."""
 
 import pytest
 
@@ -63,7 +63,7 @@ def test_images_do_not_wait_once_they_would_have_saved_readers_much() -> None:
         for page in range(1, 5):
             segment = await append_pages(node, log, [page], vdl=page)
             await node.flusher.flush(segment)
-        for page in range(1, 5):  # each is looked for in four layers
+        for page in range(1, 5):  # each read searches four layers
             assert {info.kind for info in segment.layers.layers} == {"delta"}
             read(segment, page, 4, 4)
             await node.compactor.compact(segment)

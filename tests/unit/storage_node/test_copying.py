@@ -74,7 +74,7 @@ def test_a_peer_whose_layers_are_damaged_spreads_nothing() -> None:
             path = next(path for path in seven.disks[name].paths() if path.endswith(".layer"))
             seven.disks[name].flip_bit(path)
         await seven.begin()
-        await seven.until(seven.is_filled)  # F is the one that is well, or the others are mended first
+        await seven.until(seven.is_filled)  # F is the healthy one, or the others are repaired first
         seven.check()
 
     with_seven(work)
@@ -173,9 +173,11 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
         file.append(layers.folder.open_file(new.name).read(0, new.size_bytes))
 
         class Busy(SegmentHost):
+            """A segment host whose peer compacts while it copies layers."""
+
             @property
             def served(self) -> int:
-                """Some of the work is done. Meanwhile the peer compacts."""
+                """Some of the work is done, and the peer compacts in the meantime."""
                 if layers.holds([old]):
                     layers.collect([old.name], LSN_ZERO, frozenset())
                     layers.folder.retire([old.name])

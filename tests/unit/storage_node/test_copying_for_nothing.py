@@ -1,4 +1,4 @@
-"""Layers are copied for nothing: what they took of the disk is free again, and the log never lacks it."""
+"""A failed or abandoned copy of layers frees its disk space, and never takes the space that the log needs."""
 
 import asyncio
 import os
@@ -50,13 +50,15 @@ def test_layers_copied_for_a_segment_that_cannot_take_them_any_more_are_removed(
 
 
 def _open_below(folder: Path) -> list[str]:
-    """The files in the folder that this process has open, also those that are deleted and take up the disk still."""
+    """Return the directory's files that this process has open, including deleted ones that still use disk
+    space.
+    """
     found = []
     for name in os.listdir("/proc/self/fd"):
         try:
             found.append(os.readlink(f"/proc/self/fd/{name}"))
         except FileNotFoundError:
-            continue  # that of the listing
+            continue  # the listing's own descriptor
     return [path for path in found if path.startswith(str(folder))]
 
 
@@ -116,7 +118,7 @@ def test_two_copies_at_a_time_share_the_room_that_there_is(monkeypatch: pytest.M
     async def work(seven: Seven) -> None:
         for name in "abcdef":
             layers = seven.segment(name).layers
-            layers.layers = layers.layers[:1]  # one layer each: nobody looks again half way
+            layers.layers = layers.layers[:1]  # one layer each, so the space is not rechecked halfway
         (info,) = seven.segment("a").layers.layers
         host = SegmentHost("g", seven.disks["g"], SimClock())
         monkeypatch.setattr(SegmentHost, "spare_bytes", info.size_bytes * 3 // 2)

@@ -1,4 +1,4 @@
-"""An idle node gives its memory back."""
+"""An idle node releases its memory."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The hot log on a disk that keeps only what it promised."""
+"""The hot log on a disk that guarantees only synced data."""
 
 import asyncio
 import random
@@ -128,7 +128,7 @@ def test_what_a_killed_process_wrote_is_promised_once_its_successor_has_synced()
 
 
 def _damaged(frames: list[bytes], change: Callable[[bytearray], object], at_file: int = 0) -> SimDisk:
-    """A log of which one file was changed by hand."""
+    """Return a log in which one file was modified."""
     written = _written(frames, file_bytes=400)
     names = written.list("hot")
     disk = SimDisk(random.Random(1))

@@ -1,4 +1,6 @@
-"""A storage node on a disk that fails: what it acknowledged is there, and a failed disk acknowledges nothing."""
+"""A storage node on a failing disk keeps what it has acknowledged, and acknowledges nothing once the disk has
+failed.
+"""
 
 import asyncio
 import random
@@ -202,7 +204,7 @@ def test_creating_a_segment_again_changes_nothing_and_a_newer_membership_does() 
     with_node(work)
 
 
-# Segments that come and go
+# Creating and dropping segments
 
 
 def test_a_segment_is_created_to_stay() -> None:
@@ -350,7 +352,7 @@ def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: i
         if slot == 0:
             segment.fail("its disk")
         await segment.join(quorum_set("a n c d e f" if slot else "n b c d e f", epoch=2), _NONE)
-        # In an epoch that it knows itself it was not given up; it has no other slot by an older one.
+        # A member is not dropped in its own epoch, and an older epoch gives it no other slot.
         for stale in [1] if slot else [1, 2]:
             with pytest.raises(StaleMembership):
                 await node.create_segment(VOLUME, SegmentId(GROUP, slot), quorum_set(words, stale))
@@ -508,7 +510,7 @@ def test_log_of_a_segment_that_was_there_before_does_not_keep_a_node_from_openin
             await node.host.segment(VOLUME, GROUP).install(log.timeline, LSN_ZERO)
         again = new_node(disk.durable_copy())
         await again.open()
-        # What counts may be taken: it is the same record wherever it was kept.
+        # Valid log may be accepted, because a record is the same wherever it was stored.
         assert again.host.segment(VOLUME, GROUP).chain.scl == (1 if installed else 0)
 
     with_node(work)
@@ -650,7 +652,7 @@ def test_watchers_hear_of_log_that_peers_brought() -> None:
 
 
 def _lease_left_s(node: StorageNode, epoch: int) -> float:
-    """To a hundredth: a disk in made-up time takes some as well."""
+    """Rounded to a hundredth, because the simulated disk takes some virtual time too."""
     return round(node.leases.left_s(VOLUME, Epoch(epoch)), 2)
 
 

@@ -1,4 +1,7 @@
-"""A segment that is given up while it reads its tail tells of none: an empty one would say that nothing was there."""
+"""A segment that is dropped while it reads its tail reports no tail.
+
+An empty one would claim that it had no log.
+"""
 
 import asyncio
 import random

@@ -30,7 +30,7 @@ _ALL = range(1, 31)
 
 
 class RestoredGroup(Seven):
-    """The group is backed up, dropped, and restored without its last two records."""
+    """A group that is backed up, dropped, and restored without its last two records."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Bits rot on one of six real nodes on simulated disks; the scrub finds each and puts it right."""
+"""Bits flip on one of six real nodes with simulated disks, and the scrub detects and repairs each."""
 
 import asyncio
 import random
@@ -33,7 +33,7 @@ _ONE = Epoch(1)
 
 
 class Six:
-    """A group on six nodes that all have the same."""
+    """A group on six nodes with identical content."""
 
     def __init__(self, seed: int = 1) -> None:
         self.rng = random.Random(seed)
@@ -76,7 +76,7 @@ class Six:
             await node.host.sync_segments(await node.append(VOLUME, _ONE, frames, self.log.end, LSN_ZERO))
 
     async def fill(self) -> None:
-        """Two layers, and more in memory."""
+        """Write two layers, and more log in memory."""
         for _ in range(2):
             await self.append(*range(1, _PAGES + 1))
             for node in self.nodes.values():
@@ -225,7 +225,10 @@ def test_a_manifest_that_was_never_written_is_noticed() -> None:
 
 
 def test_scrubs_on_all_nodes_leave_the_group_its_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each of six copies is damaged, each elsewhere: given up all at once none could be mended."""
+    """Each of six copies is corrupt in another place.
+
+    If all were taken out of service at once, none could be repaired.
+    """
     monkeypatch.setattr(scrub, "_NO_PROGRESS_S", 5.0)
 
     async def work(six: Six) -> None:
@@ -317,7 +320,7 @@ def test_a_running_scrub_is_not_begun_again() -> None:
 
 
 class TickingClock:
-    """Each look at it takes a millisecond; rests are noted."""
+    """A clock that advances by a millisecond at each reading, and records its sleeps."""
 
     def __init__(self) -> None:
         self.at = 0.0

@@ -1,4 +1,4 @@
-"""One segment on a disk: what its manifest says, what it reads, what it gives to peers, how it fails."""
+"""One segment on a disk: its manifest, its reads, its replies to peers, and its failures."""
 
 import asyncio
 import errno
@@ -52,7 +52,7 @@ _MANIFEST = f"{FOLDER}/manifest"
 
 
 def _says(store: SegmentStore) -> tuple[object, ...]:
-    """What a manifest must bring back."""
+    """Return the state that a manifest must restore."""
     chain = store.chain
     return (
         (store.volume, store.id, store.group_slot.node, store.group_slot.membership, store.flushed_lsn),
@@ -173,7 +173,7 @@ def test_a_flush_that_comes_to_nothing_leaves_its_log_in_memory(cancelled: bool)
         disk.faults.slow_factor = 100.0
         flushing = asyncio.create_task(store.flush())
         await asyncio.sleep(0.001)
-        store.offer(*framed([log.write(1)]))  # while the layer is on its way to the disk
+        store.offer(*framed([log.write(1)]))  # while the layer is being written
         if cancelled:
             flushing.cancel()
         disk.faults.broken = not cancelled
@@ -256,7 +256,7 @@ steps = st.one_of(
 
 
 class Driven:
-    """A segment driven through its life, and the log it was given."""
+    """A segment under random operations, with the model of its log."""
 
     def __init__(self, disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         self.disk, self.log, self.store = disk, log, store
@@ -293,7 +293,7 @@ class Driven:
             await _carry_out(store, wanted, self.log)
 
     async def _reload(self) -> None:
-        """The process dies; the manifest is read back, and the hot log gives back every frame."""
+        """Simulate a crash: read the manifest back, and replay every frame from the hot log."""
         self.disk = self.disk.kill()
         self.store = await SegmentStore.load(self.disk, NODE, FOLDER)
         for record in self.log.records:
@@ -309,7 +309,7 @@ class Driven:
                     assert read(store, page, lsn, LSN_ZERO) == log.page_at(page, lsn)
 
     def check_frames(self) -> None:
-        """A peer that asks again and again gets everything, wherever it stands above our log's start."""
+        """Check that a peer gets all log through repeated requests, from any position above our log's start."""
         store, log = self.store, self.log
         peer_at = [each.lsn for each in log.chain if each.lsn >= store.layers.log_start]
         for scl in [LSN_ZERO] * (store.layers.log_start == 0) + peer_at:
@@ -401,7 +401,7 @@ def test_a_segment_that_is_behind_or_has_let_go_says_so() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1)]))
         with pytest.raises(NotYetComplete, match="complete to 0 of 1"):
-            read(store, 1, 1, Lsn(1))  # taken, not yet synced
+            read(store, 1, 1, Lsn(1))  # accepted, but not yet synced
         _synced(store)
         assert read(store, 1, 1, Lsn(1)) == log.page_at(1, 1)
         store.layers.retained_from = Lsn(1)
@@ -436,7 +436,7 @@ def test_a_gap_shows_in_the_state() -> None:
 def test_damaged_layers_are_replaced_by_a_peers(
     flushed: int, after: int, more: int, timeline: str, data: st.DataObject
 ) -> None:
-    """What was acknowledged and counts is there again, and the SCL is not lower than that."""
+    """All valid acknowledged log is restored, and the SCL is not lower than that."""
 
     async def work(disk: SimDisk, log: GroupLog, ours: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
@@ -625,7 +625,7 @@ def test_a_peers_layers_that_end_in_annulled_log_leave_the_chain_whole() -> None
 
 @pytest.mark.parametrize("doing", ["flush", "adopt"])
 def test_nothing_is_told_to_be_durable_before_the_manifest_names_its_layers(doing: str) -> None:
-    """At every moment, what was told is what a power cut would leave."""
+    """At any time, a power cut would leave everything that was reported as durable."""
 
     async def work(disk: SimDisk, log: GroupLog, source: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
@@ -653,7 +653,7 @@ def test_nothing_is_told_to_be_durable_before_the_manifest_names_its_layers(doin
 
 
 def test_log_of_a_new_timeline_is_taken_once_the_manifest_has_it() -> None:
-    """Otherwise a power cut would leave log of a timeline that the segment knows nothing of."""
+    """Otherwise a power cut would leave log of a timeline that the segment does not know."""
 
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1), log.write(2)]))
@@ -740,7 +740,7 @@ def test_a_tail_that_counts_again_and_comes_in_parts_is_read_and_reported() -> N
         for part in (records[:2], records[2:]):
             store.offer(*framed(part))
             await store.flush()
-        # An opening that gets no further than to this segment annuls 6 to 10; to the next one they count.
+        # A recovery that reaches only this segment annuls 6 to 10. For the next recovery they are valid.
         await store.install(first.annul(Epoch(2), Lsn(5), Lsn(100)), LSN_ZERO)
         assert store.chain.scl == 5
         await store.install(first.annul(Epoch(3), Lsn(10), Lsn(110)), LSN_ZERO)
@@ -756,7 +756,7 @@ def test_a_tail_that_counts_again_and_comes_in_parts_is_read_and_reported() -> N
     with_store(work)
 
 
-# Members that change
+# Membership changes
 
 
 def test_a_newer_membership_is_durable_when_it_is_told_and_an_older_one_is_refused() -> None:
@@ -860,7 +860,7 @@ def test_a_reader_is_not_served_in_a_timeline_older_than_its_own() -> None:
         log.truncate(0)
         await store.install(log.timeline, LSN_ZERO)
         store.check_timeline(Epoch(2))
-        store.check_timeline(Epoch(1))  # one that is newer counts nothing that is annulled
+        store.check_timeline(Epoch(1))  # a newer timeline includes no annulled record
 
     with_store(work)
 
@@ -880,8 +880,11 @@ def test_a_segment_that_is_erased_leaves_nothing_behind() -> None:
 def test_layers_are_read_once_for_repeated_reports_of_a_long_tail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A large transaction stopped half way: no VDL covers any of it. Who opens the volume waits five seconds for each
-    promise, and asks again: it must not take as long each time."""
+    """A large transaction has stopped halfway, so no VDL covers any of it.
+
+    Recovery waits five seconds for each promise and then retries, and a retry must be faster than the first
+    request.
+    """
     read, reads, ours = SimFile.read, 0, None
 
     def counted(file: SimFile, offset: int, size: int) -> bytes:
@@ -899,7 +902,7 @@ def test_layers_are_read_once_for_repeated_reports_of_a_long_tail(
         monkeypatch.setattr(SimFile, "read", counted)
         preparing = asyncio.create_task(store.prepare_report())
         await asyncio.sleep(0)
-        preparing.cancel()  # nobody waited so long
+        preparing.cancel()  # the caller has timed out
         await asyncio.gather(preparing, return_exceptions=True)
         of_one_layer = reads
         await store.prepare_report()
@@ -908,7 +911,7 @@ def test_layers_are_read_once_for_repeated_reports_of_a_long_tail(
             told = store.report()
             assert (told.runs, told.chain_base) == ([(1, 50)], LSN_ZERO)
         assert reads == 5 * of_one_layer
-        # What comes after it is told as well.
+        # Later log is reported too.
         store.offer(*framed([log.write(1)]))
         await store.flush()
         assert store.report().runs == [(1, 51)]

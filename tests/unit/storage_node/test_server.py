@@ -1,4 +1,4 @@
-"""What a storage node answers on the network: who is acknowledged, who is confirmed, who is refused."""
+"""A storage node's RPCs: which callers are acknowledged, confirmed or rejected."""
 
 import asyncio
 import random
@@ -203,7 +203,7 @@ def test_what_comes_during_a_sync_is_taken_and_shares_the_next_one() -> None:
     _wired(work)
 
 
-# Beats
+# Heartbeats
 
 
 def test_a_heartbeat_is_answered_and_gives_a_lease() -> None:
@@ -449,7 +449,7 @@ def test_a_reader_of_a_newer_timeline_is_sent_elsewhere() -> None:
     _wired(work)
 
 
-# What the control plane asks
+# Requests of the control plane
 
 
 def _set_membership(words: str, epoch: int, promised: int = 0) -> pb.SetMembershipRequest:

@@ -1,4 +1,4 @@
-"""A fork and its source stay on the same files through compaction, and never take an image of another history."""
+"""A fork and its source keep sharing files through compaction, and never use an image of another history."""
 
 import pytest
 from hypothesis import given, settings

@@ -1,4 +1,6 @@
-"""Any story of one segment whose tail is annulled by an opening that breaks off, and counts again to the next one."""
+"""Random scenarios in which an interrupted recovery annuls a segment's tail, and the next recovery makes it
+valid again.
+"""
 
 import random
 from collections.abc import Sequence
@@ -21,6 +23,8 @@ _PAGES = 3
 
 
 class _Story:
+    """One random scenario: a segment, and the model of its log."""
+
     def __init__(self, rng: random.Random, disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         self._rng = rng
         self._disk = disk
@@ -36,7 +40,7 @@ class _Story:
         old, end = log.timeline, log.lsn
         known = max(self._store.chain.known_vdl, new[0].group_prev_lsn)
         vdls = [known, *(record.lsn for record in new)]
-        if rng.random() < 0.8:  # an opening that reaches nobody else
+        if rng.random() < 0.8:  # a recovery that reaches no other segment
             self._epoch += 1
             timeline = old.annul(Epoch(self._epoch), Lsn(rng.choice(vdls)), Lsn(end + 5))
             await self._store.install(timeline, LSN_ZERO)
@@ -61,7 +65,7 @@ class _Story:
         return [record for record in self._log.chain if record.lsn > self._store.chain.scl]
 
     async def _take(self, records: Sequence[RedoRecord]) -> None:
-        """They come in parts, with work of the background in between."""
+        """Deliver the records in parts, with background work in between."""
         while records:
             count = self._rng.randint(1, 4)
             self._store.offer(*framed(records[:count], epoch=self._epoch))
@@ -85,7 +89,7 @@ class _Story:
                 await layer_changes.finish(self._store, wanted, image)
 
     def _judge(self) -> None:
-        """What counts is there, and read as it was; and it is what an opening hears of."""
+        """Check that all valid log is present, reads correctly, and is reported to a recovery."""
         store, log = self._store, self._log
         scl = store.chain.scl
         counted = [record.lsn for record in log.chain if record.lsn <= scl]

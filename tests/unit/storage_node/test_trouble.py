@@ -1,4 +1,6 @@
-"""A node whose process, and not its disk, is short of something: what it cannot do it does not claim to have done."""
+"""A node whose process runs out of a resource, although its disk is fine, never claims work that it could not
+do.
+"""
 
 import asyncio
 import errno
@@ -25,7 +27,7 @@ _ONE = Epoch(1)
 
 
 class _Babbler:
-    """Peers whose answers nobody understands."""
+    """A transport whose peers send undecodable responses."""
 
     async def call(self, *_: object, **__: object) -> bytes:
         return b"\xff\xff"
@@ -37,6 +39,8 @@ def _node(folder: Path) -> tuple[RealDisk, StorageNode]:
 
 
 class _World:
+    """A storage node on a real disk, with the model of its log."""
+
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.disk, self.node = _node(folder)
@@ -55,7 +59,7 @@ class _World:
         await self.node.host.sync_segments(await self.node.append(VOLUME, _ONE, frames, Lsn(0), Lsn(0)))
 
     async def anew(self) -> SegmentStore:
-        """As the next process finds it."""
+        """Reopen the node, as the next process would."""
         await self.node.stop()
         _, self.node = _node(self.folder)
         await self.node.open()
@@ -154,7 +158,7 @@ async def test_layers_that_cannot_be_opened_for_want_of_files_are_not_taken_for_
 
 
 async def test_the_log_is_read_back_from_the_medium(world: _World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What the kernel could not write it shows all the same, until it is told to forget it."""
+    """The page cache still shows data that the kernel could not write, until it is told to drop it."""
     await world.append()
     forgotten: set[int] = set()
     forget = RealFile.forget

@@ -1,4 +1,4 @@
-"""The rule of a group whose segments are replaced, against every product of choices that it stands for."""
+"""The quorum rule of a group during replacements, against every combination of members that it represents."""
 
 from itertools import product
 
@@ -12,7 +12,7 @@ from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM, group_complete_lsn
 from volume.quorum_set import Member, QuorumSet, membership_problem
 
 _SLOTS = ("a", "a+A", "+A")
-"""What may hold a slot: the one who votes, with its replacement beside it, or the replacement alone."""
+"""The possible holders of a slot: the voter, the voter with its replacement, or the replacement alone."""
 
 
 @st.composite
@@ -28,7 +28,7 @@ nodes = st.sets(st.sampled_from("abcdefABCDEF"))
 
 
 def _choices(quorum: QuorumSet) -> list[tuple[Member | None, ...]]:
-    """All ways to take one member of each slot; a slot without a vote is one that nobody can answer for."""
+    """Return all ways to choose one member per slot. A slot without a voter never responds."""
     slots: list[list[Member | None]] = []
     for slot in range(COPIES):
         own = [member for member in quorum.members if member.slot == slot]
@@ -38,7 +38,7 @@ def _choices(quorum: QuorumSet) -> list[tuple[Member | None, ...]]:
 
 @given(quorum_sets(), lsns)
 def test_the_complete_lsn_is_that_of_the_worst_choice(quorum: QuorumSet, scl: dict[str, Lsn]) -> None:
-    """Written is what is written to 4/6 of ABCDEF and to 4/6 of ABCDEG, whatever else is being replaced."""
+    """A record is written once it is on 4/6 of ABCDEF and on 4/6 of ABCDEG, whatever else is being replaced."""
     by_hand = min(
         group_complete_lsn(scl.get(each.node, LSN_ZERO) if each is not None else LSN_ZERO for each in choice)
         for choice in _choices(quorum)
@@ -61,7 +61,7 @@ def test_a_slot_counts_when_it_does_in_every_choice(quorum: QuorumSet, done: set
 def test_three_votes_know_everything_that_four_slots_have(
     quorum: QuorumSet, wrote: set[str], data: st.DataObject
 ) -> None:
-    """Recovery hears of all that was acknowledged, and nothing is acknowledged past three promises."""
+    """Recovery learns of all acknowledged log, and nothing is acknowledged after three promises."""
     written = quorum.slots_where(lambda member: member.node in wrote)
     if len(written) < WRITE_QUORUM or len(quorum.voters) < READ_QUORUM:
         return

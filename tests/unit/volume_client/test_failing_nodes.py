@@ -1,4 +1,4 @@
-"""What an instance makes of storage nodes that are gone, refuse, or answer nonsense."""
+"""How an instance handles storage nodes that are down, reject requests, or send invalid responses."""
 
 import asyncio
 import gc
@@ -84,7 +84,7 @@ def test_a_view_whose_pages_are_gone_says_so_while_the_control_plane_is_unreacha
 
 
 def test_requests_that_wait_to_be_sent_when_their_stream_breaks_fail_quietly() -> None:
-    """`run` fails if an exception is left that nobody has looked at."""
+    """`run` fails if an exception was never retrieved."""
 
     async def main() -> None:
         reader = NodeStream(
@@ -101,7 +101,7 @@ def test_requests_that_wait_to_be_sent_when_their_stream_breaks_fail_quietly() -
 
 
 def test_an_opening_that_several_segments_refuse_fails_quietly() -> None:
-    """`run` fails if an exception is left that nobody has looked at."""
+    """`run` fails if an exception was never retrieved."""
 
     async def refuse(_: GroupId, member: Member) -> None:
         raise StaleEpoch(f"promise to {member.node}: a newer writer is here")

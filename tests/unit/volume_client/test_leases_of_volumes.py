@@ -1,4 +1,4 @@
-"""Which writer may answer, and until when."""
+"""Which writer may respond to clients, and until when."""
 
 import asyncio
 

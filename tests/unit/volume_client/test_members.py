@@ -1,4 +1,4 @@
-"""A writer while the members of its groups change."""
+"""A writer during membership changes of its groups."""
 
 import asyncio
 import random
@@ -252,7 +252,7 @@ def test_a_volume_is_opened_with_a_replacement_that_has_no_vote() -> None:
         assert third.vdl == again.vdl
         world.network.kill("g")
         await world.nodes.pop("g").stop()
-        with pytest.raises(QuorumLost):  # F alone is no slot: three are left
+        with pytest.raises(QuorumLost):  # F alone does not count as a slot, so three remain
             await world.open("w4")
         for each in (again, third):
             await each.close()
@@ -263,6 +263,8 @@ def test_a_volume_is_opened_with_a_replacement_that_has_no_vote() -> None:
 def test_an_opening_whose_members_change_meanwhile_is_begun_again() -> None:
     async def story(world: World) -> None:
         class Overtaken(VolumeControl):
+            """A control client whose response is outdated by a membership change."""
+
             async def open_volume(self) -> VolumeLayout:
                 layout = await super().open_volume()
                 await world.begin(5, "g")
@@ -351,7 +353,7 @@ def test_a_node_that_hangs_while_it_is_behind_does_not_hold_up_an_opening(
         await asyncio.sleep(0.2)
         world.network.heal("e")
         world.network.heal("f")
-        world.cut("w2", "d")  # it has told that it is behind
+        world.cut("w2", "d")  # it has reported that it is behind
         assert (await opened).vdl == volume.last_lsn
         assert SimClock().monotonic() - began_s < 3
         await volume.close()
@@ -391,7 +393,7 @@ def test_a_node_that_joins_while_it_leaves_a_group_does_not_end_the_writer() -> 
         await world.begin(4, "g")
         await world.tell(*"abcdfg")
         await soon(lambda: scl(volume).get("g") == volume.vdl)
-        # E is back, and hears nothing of its peers and the control plane yet.
+        # E is back, but cannot reach its peers or the control plane yet.
         for other in (*"abcdfg", "control"):
             world.cut("e", other)
         world.disks["e"] = world.disks["e"].durable_copy()
@@ -420,7 +422,7 @@ def test_answers_of_a_dropped_segment_do_not_count_for_its_successor() -> None:
         await world.tell()
         await soon(lambda: scl(volume).get("g") == volume.vdl)
         for other in (*"abcdef", "control"):
-            world.cut("g", other)  # it hears of no members any more
+            world.cut("g", other)  # it receives no more membership changes
         world.cut("w", *"bdef")
         lsn = commit(volume)
         await soon(lambda: scl(volume)["g"] == lsn)

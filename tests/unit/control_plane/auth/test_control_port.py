@@ -1,4 +1,6 @@
-"""The control port with TLS: strangers take no room from members, and a relayed caller keeps its address and its rights."""
+"""The control port with TLS: unauthenticated clients do not displace members, and a relayed caller keeps its
+address and role.
+"""
 
 import asyncio
 import time
@@ -35,7 +37,7 @@ FAR = "127.0.0.7"
 
 
 class Leader(World):
-    """m1 leads, m2 has a control plane too, and m3 has none."""
+    """Three machines: m1 leads, m2 has a standby control plane, and m3 has none."""
 
     async def start(self):
         self.port, self.tls = Port(self.folder, None), self.machine("m1")
@@ -56,7 +58,7 @@ class Leader(World):
         return address
 
     async def from_afar(self, address):
-        """An address whose connections reach `address` from the host FAR."""
+        """Return an address whose connections reach `address` from the host FAR."""
         loop = asyncio.get_running_loop()
 
         async def join(near):
@@ -73,7 +75,7 @@ class Leader(World):
         return f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
     async def guest(self, address, token="wrong", host=FAR):
-        """A connection that has said hello. The task ends with it."""
+        """Open a connection that has sent its hello. The task completes when the connection closes."""
         options = {"ssl": new_context(None), "local_addr": (host, 0)}
         reader, writer = await asyncio.open_connection(*host_and_port(address), **options)
         self.stack.callback(writer.transport.abort)
@@ -109,7 +111,7 @@ async def test_the_log_has_the_address_of_a_caller_whom_a_control_plane_passes_o
     assert await leader.lines() == [
         ("jane", FAR, "done"),
         ("machine m3", FAR, "done"),
-        ("jane", "127.0.0.1", "done"),  # m3 is not believed
+        ("jane", "127.0.0.1", "done"),  # m3 is not trusted as a relay
     ]
 
 
@@ -158,7 +160,7 @@ async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_p
 async def test_an_unauthenticated_client_stays_only_a_short_time(leader, monkeypatch):
     monkeypatch.setattr(pending_connections, "PENDING_S_MAX", 0.2)
     async with asyncio.timeout(20):
-        with suppress(ConnectionError, EOFError):  # on a busy machine, its time is over before the welcome
+        with suppress(ConnectionError, EOFError):  # on a busy machine, it times out before the welcome
             await (await leader.guest(leader.address))
     (line,) = await leader.port.audit.lines()
     assert line.address == FAR and "no certificate or valid token in time" in line.reason

@@ -1,4 +1,6 @@
-"""From a cluster without certificates to one that refuses plain connections, and how certificates stay current."""
+"""The migration from a deployment without certificates to one that rejects plain connections, and certificate
+renewal.
+"""
 
 import asyncio
 import ssl
@@ -39,6 +41,8 @@ from volume.errors import InvalidRequest, MachineRemoved, NotTrusted
 
 
 class Cluster:
+    """A control plane and storage nodes with their TLS directories."""
+
     def __init__(self, folder, stack):
         self.folder, self.stack = folder, stack
         self.metadata = Metadata(SqliteStore(folder / "metadata.db"))

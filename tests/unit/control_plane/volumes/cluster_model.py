@@ -1,8 +1,8 @@
-"""A cluster small enough to be believed: machines that hold segments, writers, and the real Repairs over them.
+"""A minimal model of a cluster, with machines, segments and writers, on which the real RepairController runs.
 
-Of a segment's log only its length and its timeline are kept, and a timeline is where each opening has cut. The
-metadata store and the writers' frontier are the real ones. Whatever is asked over the network may be lost, or be
-done without an answer, or be done again later; `rng` decides.
+The model keeps only the length and the timeline of a segment's log. A timeline records where each recovery
+has truncated the log. The metadata store and the writers' durable frontier are real. `rng` decides whether a
+request is lost, takes effect without a response, or takes effect later.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ ROUND_S: Final = 0.5
 
 @dataclass(eq=False)
 class Segment:
-    """As a node keeps it (storage_node/segment_store.py)."""
+    """The model of a segment on a node (storage_node/segment_store.py)."""
 
     node: NodeId
     slot: int
@@ -69,19 +69,21 @@ class Segment:
 
 @dataclass(eq=False)
 class Machine:
+    """The model of a storage node, with its segments and faults."""
+
     node: Node
     up: bool = True
     full: bool = False
-    """No segment can be made there."""
+    """No segment can be created on it."""
     cramped: bool = False
-    """One can be made there, and has no room for a peer's layers."""
+    """A segment can be created on it, but has no space for a peer's layers."""
     keeps_lease: bool = True
-    """Older releases do not."""
+    """False for older releases."""
     lease_until_s: float = 0.0
-    """Of the leases that it has taken over."""
+    """When the leases that it has taken over expire."""
     segments: dict[GroupId, Segment] = field(default_factory=dict)
     seen: tuple[NodeReport, float] | None = None
-    """What the control plane heard of it last."""
+    """The control plane's last report from it."""
 
     def create(self, group: GroupId, slot: int, members: QuorumSet) -> None:
         known = self.segments.get(group)
@@ -97,7 +99,7 @@ class Machine:
             known.join(members, 0)
 
     def wipe(self) -> None:
-        """It has another disk."""
+        """Replace its disk."""
         self.segments.clear()
 
     def drop(self, group: GroupId, epoch: int) -> None:
@@ -136,6 +138,8 @@ def _report(group: GroupId, segment: Segment) -> SegmentReport:
 
 
 class Writer:
+    """The model of a writer of one group."""
+
     def __init__(self, group: GroupId, epoch: int, members: QuorumSet, vdl: int) -> None:
         self.group = group
         self.epoch = epoch
@@ -154,12 +158,12 @@ class Writer:
 
 
 class Log:
-    """One group's log: where each opening has cut it, and what was promised to clients."""
+    """One group's log: where each recovery has truncated it, and what was acknowledged to clients."""
 
     def __init__(self) -> None:
         self.granted = 0
         self.opened = 0
-        """The newest epoch whose writer got through with its opening."""
+        """The newest epoch whose writer has completed recovery."""
         self.acknowledged = 0
         self.writers: list[Writer] = []
         self.cut_at = {0: 0}
@@ -169,18 +173,18 @@ class Log:
         self._parent[epoch], self.cut_at[epoch] = parent, vdl
 
     def _line(self, timeline: int) -> list[int]:
-        """From this timeline back to the first."""
+        """Return the ancestry of this timeline, back to the first."""
         found = [timeline]
         while found[-1]:
             found.append(self._parent[found[-1]])
         return found
 
     def counted(self, scl: int, timeline: int, in_timeline: int) -> int:
-        """How much of a log of that timeline and length counts in another one."""
+        """Return how much of a log with this timeline and length is valid in another timeline."""
         other = self._line(in_timeline)
         own = self._line(timeline)
         if in_timeline in own:
-            return scl  # ours is the newer one: it has cut before us
+            return scl  # our timeline is newer, so it already includes the truncation
         common = next(each for each in own if each in other)
         mine = own[: own.index(common)]
         theirs = other[: other.index(common)]
@@ -188,7 +192,10 @@ class Log:
 
 
 class Opening:
-    """A writer between its promises and its timeline: everything may happen meanwhile."""
+    """A recovery that has its promises, but has not installed its timeline.
+
+    Anything may happen in between.
+    """
 
     def __init__(self, group: GroupId, epoch: int, members: QuorumSet) -> None:
         self.group = group
@@ -199,7 +206,7 @@ class Opening:
 
 
 class Cluster:
-    """Stands for the storage nodes, the network, the clock and the observer at the same time."""
+    """The model. It acts as the storage nodes, the network, the clock and the node poller at once."""
 
     def __init__(self, zones: Mapping[str, str], groups: int, rng: random.Random) -> None:
         self.now_s = 100.0
@@ -209,23 +216,23 @@ class Cluster:
         self.metadata = Metadata(SqliteStore(Path(":memory:")))
         self.repairs: RepairController
         self.second: RepairController | None = None
-        """Another control plane that believes to be the only one."""
+        """A second control plane that believes it is the only one."""
         self.unreliable = 0.0
-        """The chance that a request is lost, and that its answer is."""
+        """The chance that a request is lost, and also that its response is."""
         self.skipped = 0.0
-        """The chance that a step of a plan is not carried out."""
+        """The chance that a planned step is skipped."""
         self.hidden_from_control: set[NodeId] = set()
         self.hidden_from: dict[int, set[NodeId]] = {}
-        """By the epoch of a writer: nodes that it does not reach."""
+        """By a writer's epoch: the nodes that it cannot reach."""
         self._refusals = NodesOutOfSpace()
         self.openings: list[Opening] = []
         self.unheard: Collection[str] = ()
         self.late: list[tuple[str, Any]] = []
         self.steps: list[Step] = []
-        """All that were ever planned."""
+        """All steps that were ever planned."""
 
     async def start(self, unheard: Collection[str] = ()) -> None:
-        """`unheard`: nodes that make their segments, and the control plane does not hear of it."""
+        """The nodes in `unheard` create their segments, but their responses are lost."""
         await self.metadata.change(rules.put_nodes, [machine.node for machine in self.machines.values()], [])
         await self.metadata.change(rules.create_volume, "main", 1 << 20)
         load: dict[NodeId, int] = {}
@@ -242,7 +249,7 @@ class Cluster:
         for group in self.logs:
             await self.open(group)
 
-    # The control plane and what it asks
+    # The control plane and its requests
 
     def restart_control(self) -> None:
         for machine in self.machines.values():
@@ -312,7 +319,7 @@ class Cluster:
         self._answers(node)
 
     async def create_missing(self) -> None:
-        """What control_plane/volumes/controller.py does with the plan."""
+        """Apply the plan as control_plane/volumes/controller.py does."""
         for wanted in plan_segments((await self.metadata.state()).volumes(), self.answering()):
             group, member = wanted.group, wanted.member
             request = ("create", (member.node, group.id, member.slot, self.members_of(group)))
@@ -327,7 +334,7 @@ class Cluster:
             await self.metadata.change(rules.mark_created, "main", group.id, member.slot, member.node)
 
     def deliver_a_late_one(self) -> None:
-        """A request that somebody gave up long ago arrives."""
+        """Deliver a request that timed out long ago."""
         if not self.late:
             return
         kind, about = self.late.pop(self.rng.randrange(len(self.late)))
@@ -347,14 +354,14 @@ class Cluster:
             return
 
     async def round(self, seconds: float = ROUND_S) -> None:
-        """What the supervisor does; some of it is not done."""
+        """Run one round of the storage controller, with some steps skipped."""
         self.now_s += seconds
         self.look()
         await self.create_missing()
         await self.repairs.act()
 
     async def two_at_once(self) -> None:
-        """Another control plane, which has seen nothing yet, acts on the same metadata between our steps."""
+        """Let a second control plane, which has no reports yet, act on the same metadata concurrently."""
         self.look()
         self.second = self.second or self._repairs()
         await asyncio.gather(self.repairs.act(), self.second.act())
@@ -364,11 +371,11 @@ class Cluster:
         return RepairController(self.metadata, itself, itself, itself, TIMEOUTS, lambda *_: False)
 
     def refusing(self) -> frozenset[NodeId]:
-        """What control_plane/probes/node_poller.py says."""
+        """Mirror control_plane/probes/node_poller.py."""
         return self._refusals.current(self.now_s)
 
     def planned(self, volumes: Any, facts: RepairInputs, patience: RepairTimeouts) -> list[Step]:
-        """In place of `plan_membership`: the plan is looked at, and its steps come in any order, if they come."""
+        """Replace `plan_membership`: check the plan, shuffle its steps, and skip some."""
         volumes = list(volumes)
         steps = plan_membership(volumes, facts, patience)
         self.steps += steps
@@ -418,13 +425,13 @@ class Cluster:
         return segment if segment is not None and not segment.failed else None
 
     async def add(self, name: str, az: str) -> None:
-        """The operator adds a storage node."""
+        """Add a storage node, as an operator does."""
         node = Node(NodeId(name), az, f"{name}:1")
         self.machines[node.id] = Machine(node)
         await self.metadata.change(rules.put_nodes, [node], [])
 
     async def can_spare(self, node: NodeId) -> bool:
-        """Are three left of each group that vote, without this one?"""
+        """Does each group keep three voters without this node?"""
         return all(
             sum(
                 voter.node != node and (s := self.segment(voter.node, group.id)) is not None and not s.failed
@@ -435,7 +442,7 @@ class Cluster:
         )
 
     def gossip(self, chance: float = 1.0) -> None:
-        """Each segment takes what one of its peers has."""
+        """Let each segment catch up from one of its peers."""
         for machine in self.machines.values():
             for group in list(machine.segments):
                 own = self.reach(machine.node.id, group)
@@ -471,7 +478,7 @@ class Cluster:
             self.go_on_opening(opening)
 
     async def begin_opening(self, group: GroupId) -> Opening | None:
-        """An epoch, promises, and where the log ends (volume_client/opening.py)."""
+        """Get an epoch and promises, and find the end of the log (volume_client/opening.py)."""
         log = self.logs[group]
         log.granted += 1
         opening = Opening(group, log.granted, self.members_of((await self.groups())[group]))
@@ -494,7 +501,10 @@ class Cluster:
         return opening
 
     def go_on_opening(self, opening: Opening) -> None:
-        """The timeline at four, and the log complete there. Broken off, it leaves what it has installed."""
+        """Install the timeline on four segments, and complete the log there.
+
+        An interrupted recovery leaves what it has installed.
+        """
         log, group = self.logs[opening.group], opening.group
         installed = {}
         for segment in self._asked(opening):
@@ -520,11 +530,11 @@ class Cluster:
         log.writers.append(writer)
 
     def reach_from(self, epoch: int, node: str, group: GroupId) -> Segment | None:
-        """What a writer reaches."""
+        """Return the segment, if the writer can reach it."""
         return None if node in self.hidden_from.get(epoch, ()) else self.reach(node, group)
 
     def _asked(self, opening: Opening) -> Iterator[Segment]:
-        """Those that the opening gets through to; none refuses it."""
+        """Yield the segments that the recovery reaches and that do not reject it."""
         for member in opening.members.members:
             segment = self.reach_from(opening.epoch, member.node, opening.group)
             if segment is None or segment.state == "removed" or self._loses():
@@ -533,7 +543,7 @@ class Cluster:
                 yield segment
 
     def _is_current(self, opening: Opening) -> bool:
-        """Nobody whom it asked knows newer members, or a newer writer: it would have been told."""
+        """Does no reachable segment know a newer membership or a newer writer? It would have said so."""
         for member in opening.members.members:
             segment = self.reach_from(opening.epoch, member.node, opening.group)
             if segment is not None and (
@@ -543,7 +553,7 @@ class Cluster:
         return True
 
     def write(self, writer: Writer) -> None:
-        """One more record, and what is not acknowledged of those before."""
+        """Send one more record, together with the earlier unacknowledged ones."""
         if writer.fenced:
             return
         log = self.logs[writer.group]
@@ -573,11 +583,11 @@ class Cluster:
         if segment.timeline < writer.epoch:
             self._adopt(segment, writer.group, writer.epoch)
         if segment.scl >= retained_from:
-            segment.scl = writer.last  # it is sent all that no quorum had
+            segment.scl = writer.last  # it receives all log that no quorum had
         if not self._loses():
             writer.frontier.on_acknowledged(writer.group, node, Lsn(segment.scl))
 
-    # What always holds
+    # Invariants
 
     async def check(self) -> None:
         for group in await self.groups():
@@ -596,7 +606,9 @@ class Cluster:
                 )
 
     async def is_well(self) -> bool:
-        """Six of each group vote, know it, and have everything; each in the timeline of the newest writer."""
+        """Does each group have six complete voters that know the membership and are in the newest writer's
+        timeline?
+        """
         for group in await self.groups():
             log = self.logs[group.id]
             if group.replacements or len(group.voters) < 6:
@@ -610,7 +622,7 @@ class Cluster:
         return True
 
     async def until_well(self, rounds: int = 200) -> None:
-        """Everything works from now on."""
+        """End all faults, and wait until the cluster is healthy."""
         self.unreliable = self.skipped = 0.0
         self.hidden_from, self.hidden_from_control = {}, set()
         for _ in range(rounds):
@@ -628,11 +640,11 @@ class Cluster:
         raise AssertionError(f"not well after {rounds} rounds: {await self.describe()}, {last}")
 
     async def _is_crowded(self) -> bool:
-        """Are more than two of a group in a zone, though another zone has room?"""
+        """Does a zone have more than two of a group's segments, although another zone has room?"""
         return any(count > 2 for zones in await self.zones() for count in zones.values())
 
     async def zones(self) -> list[dict[str, int]]:
-        """By group: how many vote in each zone."""
+        """Return each group's number of voters by zone."""
         found = []
         for group in await self.groups():
             azs = [self.machines[voter.node].node.az for voter in group.voters]
@@ -640,7 +652,7 @@ class Cluster:
         return found
 
     async def describe(self) -> list[str]:
-        """As in tests/unit/volume/quorum_model.py."""
+        """Use the notation of tests/unit/volume/quorum_model.py."""
         found = []
         for group in await self.groups():
             slots = []

@@ -1,4 +1,6 @@
-"""A volume that begins as another one is, or was: real storage nodes and a real control plane, in made-up time."""
+"""Forks of a volume's current or earlier state, on real storage nodes and a real control plane in virtual
+time.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -33,7 +35,7 @@ async def _write(volume: Volume, text: str) -> Lsn:
 
 
 async def _write_some(volume: Volume, commits: int = 30) -> dict[Lsn, bytes]:
-    """What page 1 was after each commit."""
+    """Return the content of page 1 after each commit."""
     return {await _write(volume, f"commit {count}"): page(f"commit {count}") for count in range(commits)}
 
 
@@ -44,7 +46,7 @@ async def _flush(world: World) -> None:
 
 
 async def _supervise(world: World, seconds: float) -> None:
-    """What the control plane does in the background."""
+    """Run the control plane's background work."""
     repairs = RepairController(
         world.metadata,
         world.rpc_clients,
@@ -319,7 +321,9 @@ def test_a_fork_that_nobody_completes_is_given_up_and_its_source_may_forget() ->
 
 @asynccontextmanager
 async def _clusters(world: World) -> AsyncIterator[tuple[Clusters, list[str]]]:
-    """Those of a control plane that runs, and the name of each one whose Failover was started."""
+    """Return the clusters of a running control plane, and the name of each whose failover controller was
+    started.
+    """
     started: list[str] = []
 
     def begin(*context: Any) -> FailoverController:
@@ -371,7 +375,9 @@ def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
             await world.clusters.create("main", "dev", None)
         assert len((await world.metadata.state()).volumes()) == 1
 
-        async with world.clusters._machines.placing:  # the control plane ends between fork and instance
+        async with (
+            world.clusters._machines.placing
+        ):  # the control plane stops between the fork and the instance
             creating = asyncio.create_task(world.clusters.create("main", "dev", None))
             await asyncio.sleep(5)
             creating.cancel()
@@ -383,7 +389,9 @@ def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
 
 
 def test_a_backtrack_that_fails_leaves_no_fork() -> None:
-    """Here, the second one in a second: the names of the volumes that a cluster has left contain the second."""
+    """Here, it is the second backtrack within one second: the name of a cluster's earlier volume contains the
+    second.
+    """
 
     async def scene(world: World) -> None:
         source = await world.open("w1")

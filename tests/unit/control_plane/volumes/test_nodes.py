@@ -1,4 +1,4 @@
-"""Storage nodes join, move, are drained and scrubbed, and what is told of how well they are."""
+"""Storage nodes join, move, are drained and scrubbed, and report their health."""
 
 import json
 import random
@@ -30,7 +30,9 @@ SIX = tuple(SlotHolder(slot, node.id) for slot, node in enumerate(NODES))
 
 
 class NodeAgents:
-    """s2 does not answer; of the others each has been asked so often. At h:7 is one that is no member yet."""
+    """Scripted RPC clients that count their calls. s2 is unreachable, and the node at h:7 is not a member
+    yet.
+    """
 
     def __init__(self) -> None:
         self.started: dict[str, int] = {}
@@ -57,7 +59,9 @@ class NodeAgents:
 
 
 class LeftOver:
-    """The processes of a local cluster: s7 stays there, as if the control plane always died too early."""
+    """The processes of a loopback deployment in which s7 remains, as if the control plane always died too
+    early.
+    """
 
     def __init__(self) -> None:
         self.removed: list[str] = []
@@ -203,6 +207,8 @@ async def test_a_scrub_of_some_nodes_leaves_the_others_alone(store: Metadata) ->
 
 
 class ScriptedObserver:
+    """A node poller that returns scripted health states."""
+
     def __init__(self) -> None:
         self.now: Mapping[str, NodeHealth] = {}
 

@@ -21,7 +21,7 @@ _CONTENT = random.Random(1).randbytes(2 * MIB + 100)
 
 
 def _read(path: Path, advice: int) -> bytes:
-    """With POSIX_FADV_RANDOM the kernel asks for each block by itself, as it does for reads by key."""
+    """With POSIX_FADV_RANDOM the kernel requests each block separately, as it does for reads by key."""
     with path.open("rb", buffering=0) as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         os.posix_fadvise(file.fileno(), 0, 0, advice)

@@ -1,4 +1,4 @@
-"""The life of a writer, with a simulated PostgreSQL and in made-up time."""
+"""The writer role, with a simulated PostgreSQL in virtual time."""
 
 import asyncio
 from pathlib import Path
@@ -63,7 +63,7 @@ def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
     starts: list[float] = []
 
     class TooLarge(LogServer):
-        """The kernel kills it whenever it starts, because memory is short."""
+        """An engine that the kernel kills at every start, because memory is short."""
 
         async def ready(self) -> None:
             starts.append(SimClock().monotonic())

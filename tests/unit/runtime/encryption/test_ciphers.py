@@ -1,4 +1,4 @@
-"""The ciphers: nothing readable is stored, no nonce comes twice, and damage reads as wrong bytes."""
+"""The ciphers store nothing readable and never reuse a nonce, and corruption reads as wrong bytes."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""Calls over a stream: each gets its own answer, and none waits for ever."""
+"""Calls over a stream: each gets its own response, and none waits for ever."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -16,7 +16,9 @@ _LIMIT_S = 5.0
 
 
 class _Answers:
-    """`echo` answers at once, `wait` when it may, and `refuse` never."""
+    """Handlers for the tests: `echo` responds at once, `wait` when it is released, and `refuse` with an
+    error.
+    """
 
     def __init__(self) -> None:
         self.go = asyncio.Event()

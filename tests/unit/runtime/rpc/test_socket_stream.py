@@ -1,4 +1,4 @@
-"""Streams over loopback: ordered, bounded, checked, and over when the other end is."""
+"""Streams over loopback are ordered, bounded and checked, and close when the other end does."""
 
 import asyncio
 import struct
@@ -226,7 +226,7 @@ async def test_hostile_bytes_end_their_own_connection_and_no_other(
 
 @pytest.mark.parametrize("head", [struct.pack("<IB", MESSAGE_BYTES_MAX + 1, 0), struct.pack("<IB", 0, 9)])
 async def test_a_head_that_is_none_ends_the_connection_at_once(head: bytes) -> None:
-    """Long before anything is silent, and before a byte of what it announces is kept."""
+    """It closes long before the silence timeout, and before any of the announced bytes is buffered."""
     async with _served() as server:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(_HELLO + head)

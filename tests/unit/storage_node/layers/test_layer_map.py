@@ -1,4 +1,4 @@
-"""Pages found in layers, whatever was flushed, compacted and annulled: as the naive replay has them."""
+"""Pages read from layers equal a naive replay of the log, after any flushes, compactions and truncations."""
 
 import asyncio
 import errno
@@ -31,7 +31,10 @@ PAGES = range(1, 6)
 
 
 class Layered:
-    """A log and its layers: records wait in memory, are flushed, and layers compacted, as the node does it."""
+    """A log with its layers.
+
+    As on a node, records wait in memory and are flushed, and layers are compacted.
+    """
 
     def __init__(self) -> None:
         self.log = GroupLog()
@@ -41,10 +44,10 @@ class Layered:
         self.flushed = LSN_ZERO
         self.in_deltas: list[RedoRecord] = []
         self.vdl = LSN_ZERO
-        """Keep out of the case of test_an_image_that_ends_at_an_annulled_lsn_is_no_loss."""
+        """Avoids the case of test_an_image_that_ends_at_an_annulled_lsn_is_no_loss."""
         self.pins: frozenset[Lsn] = frozenset()
         self.formats = cycle([BLOCKS_FORMAT, BLOCKS_FORMAT, PAGES_FORMAT])
-        """A member of an older release comes and goes."""
+        """Changes as a member of an older release joins and leaves."""
 
     def _counts(self, wanted: Plan) -> bool:
         return self.log.timeline.counts(wanted.lsn_to)
@@ -70,7 +73,7 @@ class Layered:
         self.memory = [each for each in self.memory if self.log.timeline.counts(each.lsn)]
 
     def durable(self, back: int) -> None:
-        """The VDL moves to one of the last records."""
+        """Advance the VDL to one of the last records."""
         lsns = [each.lsn for each in self.log.chain]
         if lsns:
             self.vdl = max(self.vdl, lsns[max(0, len(lsns) - 1 - back)])
@@ -79,13 +82,13 @@ class Layered:
         return self.map.deltas.counted_end(info, self.log.timeline)
 
     def pin(self, lsn: int) -> None:
-        """Somebody reads there from now on, if that can still be read, and nobody at the earlier pins any more."""
+        """Pin this LSN if it is still readable, and release the earlier pins."""
         lsn = Lsn(min(lsn, self.vdl))
         counts = self.log.timeline.counts(lsn) and self.map.retains(lsn)
         self.pins = frozenset([*sorted(self.pins)[-1:], lsn]) if counts else frozenset()
 
     async def compact(self, floor: int) -> Plan | None:
-        """One step of what is worth doing, for readers at or above the floor."""
+        """Run one compaction step, for readers at or above the floor."""
         kept = RetainedHistory(Lsn(min(floor, self.vdl)), self.pins)
         wanted = plan(self.map.layers, self._counted_end, self.vdl, kept)
         if wanted is None:
@@ -127,13 +130,13 @@ class Layered:
         return found
 
     def check(self) -> None:
-        """Every page at every LSN that a reader may ask for."""
+        """Check every page at every LSN that a reader may request."""
         for lsn in (*self.map.kept_points, *range(self.map.retained_from, self.log.lsn + 1)):
             if self.log.timeline.counts(Lsn(lsn)):
                 for page, in_blocks in zip(PAGES, self.read_together(lsn), strict=True):
                     found, expected = self.read(page, lsn), self.log.page_at(page, lsn)
                     assert in_blocks == found
-                    if expected[1] == ZERO_PAGE:  # layers may have forgotten that it ever was another one
+                    if expected[1] == ZERO_PAGE:  # layers may have dropped its earlier content
                         found = expected[0], found[1]
                     assert found == expected, f"page {page} at {lsn}"
 
@@ -200,7 +203,7 @@ def test_log_and_ends_agree_with_the_list_of_records(played: list[tuple[str, int
     def judge(layered: Layered) -> None:
         layers, timeline = layered.map, layered.log.timeline
         flushed = layered.in_deltas
-        # What is annulled may be gone, and its layer with it.
+        # Annulled records may be gone, together with their layer.
         counted_end = max((each.lsn for each in flushed if timeline.counts(each.lsn)), default=0)
         assert counted_end <= layers.complete_lsn <= max((each.lsn for each in flushed), default=0)
         start = layers.log_start
@@ -509,7 +512,7 @@ def test_of_a_page_that_changes_all_the_time_one_record_is_read(monkeypatch: pyt
 
 
 def test_damage_below_is_no_reason_to_lose_what_is_flushed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next read of the page finds the damage."""
+    """The next read of the page detects the corruption."""
     monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 2)
 
     async def work(layered: Layered) -> None:

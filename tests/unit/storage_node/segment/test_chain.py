@@ -1,4 +1,6 @@
-"""A segment's chain against a set of LSNs: whatever arrives, in whatever order, it ends at the first gap."""
+"""A segment's chain against a set of LSNs: whatever arrives in whichever order, the chain ends at the first
+gap.
+"""
 
 from itertools import pairwise
 from typing import Any
@@ -21,7 +23,7 @@ epochs = st.lists(st.tuples(gaps, st.integers(0, 12)), min_size=1, max_size=3)
 
 
 def _log(epochs: list[tuple[list[int], int]]) -> tuple[GroupLog, list[Timeline]]:
-    """A log written by one writer after the other; each later one annuls the last few LSNs."""
+    """Generate a log of successive writers, each of which annuls the last few LSNs."""
     log = GroupLog()
     timelines = []
     for index, (gaps, lost) in enumerate(epochs):
@@ -34,7 +36,7 @@ def _log(epochs: list[tuple[list[int], int]]) -> tuple[GroupLog, list[Timeline]]
 
 
 def _counted_before(log: GroupLog, lost: int) -> int:
-    """A VDL to cut at: VDLs never lie where nothing counts."""
+    """Return a VDL at which to truncate. A VDL is never an annulled LSN."""
     counted = [0, *(record.lsn for record in log.chain)]
     return counted[max(0, len(counted) - 1 - lost)]
 
@@ -49,7 +51,9 @@ def _scl_by_hand(received: list[RedoRecord], timeline: Timeline) -> Lsn:
 
 @st.composite
 def deliveries(draw: st.DrawFn) -> tuple[list[Timeline], list[Any]]:
-    """Frames of several cuttings of one log, shuffled, some lost, some repeated; timelines between them."""
+    """Generate frames from several splits of one log: shuffled, some lost, some duplicated, with timelines in
+    between.
+    """
     log, timelines = _log(draw(epochs))
     frames: list[Any] = []
     for _ in range(draw(st.integers(1, 3))):
@@ -57,7 +61,7 @@ def deliveries(draw: st.DrawFn) -> tuple[list[Timeline], list[Any]]:
             mine = [each for each in log.records if log.epoch_of[each.lsn] == timeline.epoch]
             for run in cut(mine, draw(st.lists(st.integers(0, 30), max_size=6))):
                 frames.append((run, timeline.epoch))
-        # A peer cuts by its layers, across epochs, and seals in the newest one.
+        # A peer splits at its layer boundaries, across epochs, and seals frames in the newest epoch.
         for run in cut(log.chain, draw(st.lists(st.integers(0, 30), max_size=6))):
             frames.append((run, log.timeline.epoch))
     arriving = draw(st.permutations([frame for frame in frames if draw(st.integers(0, 5))]))
@@ -264,10 +268,10 @@ def test_a_report_agrees_with_sets(
     log, _ = _log(epochs)
     counted = [LSN_ZERO, *(record.lsn for record in log.chain)]
     scl = counted[min(reach, len(counted) - 1)]
-    # Known VDLs are LSNs that count, of any group.
+    # Known VDLs are valid LSNs of any group.
     places = [lsn for lsn in range(log.lsn + 3) if log.timeline.counts(Lsn(lsn))]
     vdl = Lsn(places[vdl_at % len(places)])
-    # Layers keep what was annulled later; above the gap some frames are held.
+    # Layers keep records that were annulled later. Some frames are buffered above the gap.
     held = [each for each in log.records if each.lsn <= scl or data.draw(st.booleans())]
     twice = sorted([*map(key_of, held), *(key_of(each) for each in held if data.draw(st.booleans()))])
     found = report([run for key in twice for run in key_runs([key])], scl, vdl)

@@ -1,4 +1,4 @@
-"""Bulk work waits a moment for nodes that are slow, and no longer."""
+"""Bulk work waits for slow nodes, but only briefly."""
 
 import asyncio
 from dataclasses import dataclass
@@ -11,6 +11,8 @@ from volume_client.writing.bulk_pace import BulkThrottle
 
 @dataclass
 class Node:
+    """A stub for the connection to a storage node."""
+
     connected: bool = True
     queued_bytes: int = 0
 
