@@ -21,13 +21,13 @@ def _orders(**ports: int) -> pb.ReportReply:
     return assignment
 
 
-def test_the_first_answer_moves_all_but_the_api_off_loopback() -> None:
+def test_the_first_assignment_moves_all_but_the_api_off_loopback() -> None:
     after = with_assignment(FOUNDING, _orders(control=5450, s1=5451, api=5457))
     assert [each.address for each in after.processes] == ["10.0.0.1:5450", "10.0.0.1:5451", "127.0.0.1:5457"]
     assert after.machine.stage is Stage.MEMBER and "control" not in processes_to_stop(FOUNDING, after)
 
 
-def test_only_what_goes_stops_or_moves_is_ended() -> None:
+def test_only_removed_stopped_or_moved_processes_are_stopped() -> None:
     before = with_assignment(FOUNDING, _orders(s1=5451, s2=5452, s3=5453, s4=5454, db1=5482))
     assignment = _orders(s1=5451, s2=5490, s4=5454, db1=5482)
     assignment.process[2].wanted, assignment.process[3].wanted = "killed", "stopped"

@@ -91,7 +91,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     await world.until(lambda: all(facts.pid is None for facts in world.local.facts()))
 
 
-async def test_what_is_wanted_and_missing_is_started_in_a_session_of_its_own(world: World) -> None:
+async def test_a_missing_process_is_started_in_its_own_session(world: World) -> None:
     world.local.step()
     assert [facts.id for facts in world.local.facts() if facts.pid] == ["s1", "s2", "w1"]
     assert os.getsid(world.pid("s1")) == world.pid("s1")
@@ -100,7 +100,7 @@ async def test_what_is_wanted_and_missing_is_started_in_a_session_of_its_own(wor
     assert world.pid("s1") == before
 
 
-async def test_after_a_restart_the_living_are_taken_over(world: World) -> None:
+async def test_running_processes_are_adopted_after_a_restart(world: World) -> None:
     world.local.step()
     before = {facts.id: facts.pid for facts in world.local.facts()}
     world.local = world.control_plane()
@@ -137,7 +137,7 @@ async def test_a_pid_of_a_program_whose_name_is_no_text_is_not_ours(world: World
 
 
 @pytest.mark.parametrize("adopted", [False, True])
-async def test_a_crashed_process_is_started_again_at_once(world: World, adopted: bool) -> None:
+async def test_a_crashed_process_is_restarted_at_once(world: World, adopted: bool) -> None:
     world.local.step()
     if adopted:
         children = world.local  # we must reap them, because no init does it here
@@ -170,7 +170,7 @@ async def test_a_process_that_cannot_be_started_holds_up_no_other(world: World) 
     await world.until(lambda: world.local.step() or world.facts("s1").pid is not None)
 
 
-async def test_a_process_whose_pid_file_cannot_be_written_is_none(world: World) -> None:
+async def test_a_process_whose_pid_file_cannot_be_written_does_not_count_as_started(world: World) -> None:
     in_its_way = world.folder.pid_file("s1").with_suffix(".new")
     in_its_way.mkdir()
     await world.until(lambda: world.local.step() or world.facts("s1").crashes >= 2)
@@ -197,7 +197,7 @@ async def test_a_process_is_found_where_its_pid_file_cannot_be_written(world: Wo
     assert found is not None and found.pid == world.pid("s1")
 
 
-async def test_where_another_of_its_name_runs_already_that_one_is_watched(world: World) -> None:
+async def test_a_running_process_of_the_same_name_is_adopted(world: World) -> None:
     """`sixfold start` and the control plane have both started it, and one of the two found its ports taken."""
     command = world._command(world.folder, SPEC, SPEC.process("s1"))
     other = pids.start(world.folder, "s1", command)
@@ -235,7 +235,7 @@ async def test_a_zone_is_paused_and_continues(world: World) -> None:
     assert world.pid("s1") == before
 
 
-async def test_what_is_not_there_cannot_be_paused(world: World) -> None:
+async def test_a_process_that_is_not_running_cannot_be_frozen(world: World) -> None:
     await world.local.set_wanted("s1", DesiredState.KILLED)
     with pytest.raises(InvalidRequest):
         await world.local.set_wanted("s1", DesiredState.PAUSED)
@@ -244,7 +244,7 @@ async def test_what_is_not_there_cannot_be_paused(world: World) -> None:
             await world.local.set_wanted(nobody, DesiredState.KILLED)
 
 
-async def test_a_request_that_cannot_be_written_down_is_refused_with_the_reason(world: World) -> None:
+async def test_a_request_that_cannot_be_stored_is_refused_with_the_reason(world: World) -> None:
     world.local.step()
     before = world.pid("s1")
     world.folder.spec_file.with_suffix(".new").mkdir()  # has the effect of a full disk
@@ -253,14 +253,14 @@ async def test_a_request_that_cannot_be_written_down_is_refused_with_the_reason(
     assert world.pid("s1") == before
 
 
-async def test_what_the_command_line_wrote_is_done_too(world: World) -> None:
+async def test_changes_from_the_command_line_are_applied_too(world: World) -> None:
     world.local.step()
     world.folder.change(lambda spec: spec.with_wanted({"s2"}, DesiredState.KILLED))
     world.local.step()
     await world.until(lambda: world.facts("s2").pid is None)
 
 
-async def test_all_end_instances_first_and_none_starts_again(world: World) -> None:
+async def test_a_shutdown_stops_instances_first_and_restarts_nothing(world: World) -> None:
     world.local.step()
     await world.local.set_wanted("s2", DesiredState.PAUSED)
     await world.local.stop_all()
@@ -297,7 +297,9 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
     assert all(facts.pid is None for facts in world.local.facts())
 
 
-async def test_a_process_deaf_to_sigterm_is_killed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_process_that_ignores_sigterm_is_killed(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("launcher.local_processes.END_S_MAX", 0.05)
     world.programs["s1"] = STUBBORN
     world.local.step()
@@ -373,7 +375,7 @@ class _Idle:
         return frozenset()
 
 
-async def test_a_storage_node_is_removed_for_good(world: World) -> None:
+async def test_a_storage_node_is_removed_permanently(world: World) -> None:
     world.local.step()
     world.folder.data_dir("s1").mkdir(exist_ok=True)
     (world.folder.data_dir("s1") / "file").write_text("x")

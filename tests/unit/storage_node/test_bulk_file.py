@@ -147,7 +147,7 @@ def test_a_crash_at_any_moment_of_the_flush_loses_nothing(seed: int) -> None:
     _with_node(work, seed)
 
 
-def test_a_torn_end_is_no_damage() -> None:
+def test_a_torn_end_is_not_corruption() -> None:
     async def work(loaded: LoadedNode) -> None:
         await loaded.write(range(1, 20))
         _, frame = framed(loaded.log.records)
@@ -227,7 +227,7 @@ def test_a_member_of_an_older_release_gets_no_layer_that_it_cannot_read() -> Non
 
 
 @pytest.mark.parametrize("in_layer", [False, True])
-def test_a_scrub_finds_damage_in_bytes_that_no_read_needs(in_layer: bool) -> None:
+def test_a_scrub_finds_corruption_in_bytes_that_no_read_needs(in_layer: bool) -> None:
     async def work(loaded: LoadedNode) -> None:
         await loaded.write(range(1, 20))
         loaded.disk._names["hot/00000001.bulk.log"].data[30] ^= 1

@@ -23,14 +23,14 @@ from tests.unit.storage_node.single_node import append_pages, with_node
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_after_a_millisecond_of_work_it_rests(
+def test_compaction_sleeps_after_a_millisecond_of_work(
     why: str, log_came: bool, pages_read: int, is_behind: bool, rest_ms: int
 ) -> None:
     rest_s = sleep_after(0.001, log_came=log_came, pages_read=pages_read, is_behind=is_behind)
     assert rest_s == pytest.approx(rest_ms / 1000)
 
 
-def test_it_stands_still_while_an_instance_opens_the_volume() -> None:
+def test_compaction_waits_while_an_instance_opens_the_volume() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
             segment = await append_pages(node, log, [page], vdl=page)

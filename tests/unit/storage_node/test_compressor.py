@@ -135,7 +135,7 @@ def test_history_that_a_fork_of_the_past_reads_is_decompressed() -> None:
     with_source(work)
 
 
-def test_damage_is_not_hidden_under_a_new_checksum() -> None:
+def test_corruption_is_not_hidden_under_a_new_checksum() -> None:
     async def work(disk: SimDisk, source: Branch) -> None:
         await _with_history(source)
         layers = source.segment.layers

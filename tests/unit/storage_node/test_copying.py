@@ -68,7 +68,7 @@ def test_a_segment_that_lost_its_manifest_is_filled_in_its_own_place() -> None:
     with_seven(work)
 
 
-def test_a_peer_whose_layers_are_damaged_spreads_nothing() -> None:
+def test_a_peer_whose_layers_are_corrupt_spreads_nothing() -> None:
     async def work(seven: Seven) -> None:
         for name in "abcde":
             path = next(path for path in seven.disks[name].paths() if path.endswith(".layer"))
@@ -80,7 +80,7 @@ def test_a_peer_whose_layers_are_damaged_spreads_nothing() -> None:
     with_seven(work)
 
 
-def test_members_hear_of_newer_members_from_each_other() -> None:
+def test_members_learn_a_newer_membership_from_each_other() -> None:
     async def work(seven: Seven) -> None:
         await seven.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), FILLING)
         await seven.tell(FILLING, to="a")
@@ -194,7 +194,9 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
     with_seven(work)
 
 
-def test_portions_go_to_disk_while_more_comes_and_an_error_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_portions_are_written_while_more_arrive_and_an_error_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(copying, "_SYNC_AHEAD_BYTES", 100)
     monkeypatch.setattr(copying, "_SYNC_BYTES", 10)
 

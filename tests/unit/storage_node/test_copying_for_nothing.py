@@ -62,7 +62,7 @@ def _open_below(folder: Path) -> list[str]:
     return [path for path in found if path.startswith(str(folder))]
 
 
-async def test_a_copy_that_comes_to_nothing_keeps_no_file_open(tmp_path: Path) -> None:
+async def test_a_failed_copy_keeps_no_file_open(tmp_path: Path) -> None:
     seven = Seven()
     await seven.start()
     layers = seven.segment("a").layers
@@ -112,7 +112,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
     with_seven(work)
 
 
-def test_two_copies_at_a_time_share_the_room_that_there_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_concurrent_copies_share_the_free_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "LAYER_CHUNK_BYTES", 64)
 
     async def work(seven: Seven) -> None:

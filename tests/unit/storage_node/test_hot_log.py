@@ -59,7 +59,7 @@ def _written(frames: list[bytes], file_bytes: int = 1 << 20) -> SimDisk:
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=6), st.integers(0, 4), st.integers(0, 999))
-def test_what_synced_promised_survives_a_power_cut(batches: list[int], unsynced: int, seed: int) -> None:
+def test_synced_frames_survive_a_power_cut(batches: list[int], unsynced: int, seed: int) -> None:
     frames = _frames(sum(batches) + unsynced)
     promised = sum(batches)
 
@@ -109,7 +109,7 @@ def test_a_power_cut_may_take_the_head_of_a_file_that_was_never_synced() -> None
     assert _replayed(disk) == []
 
 
-def test_what_a_killed_process_wrote_is_promised_once_its_successor_has_synced() -> None:
+def test_the_writes_of_a_killed_process_are_durable_once_its_successor_has_synced() -> None:
     frames = _frames(3)
 
     async def first(disk: SimDisk, log: HotLog) -> None:
@@ -202,7 +202,7 @@ def test_a_head_that_a_crash_has_torn_does_not_keep_the_node_from_starting(writt
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_log_is_refused_that_is(why: str, at: int, value: int, refused: type[Exception]) -> None:
+def test_an_invalid_log_is_refused(why: str, at: int, value: int, refused: type[Exception]) -> None:
     def change(content: bytearray) -> None:
         content[at] ^= value or 0xFF
 
@@ -210,7 +210,7 @@ def test_a_log_is_refused_that_is(why: str, at: int, value: int, refused: type[E
         _replayed(_damaged(_frames(1), change))
 
 
-def test_a_damaged_head_costs_no_frame() -> None:
+def test_a_corrupt_head_costs_no_frame() -> None:
     def change(content: bytearray) -> None:
         content[0] ^= 0xFF
 
@@ -229,7 +229,7 @@ def test_a_bit_flipped_anywhere_in_the_head_costs_no_frame(at: int) -> None:
         assert _replayed(_damaged(frames, flip)) == frames
 
 
-def test_files_go_once_all_their_frames_are_in_layers() -> None:
+def test_files_are_deleted_once_all_their_frames_are_in_layers() -> None:
     frames = _frames(9)
 
     async def work(disk: SimDisk, log: HotLog) -> None:
@@ -279,7 +279,7 @@ def test_a_caller_that_gives_up_leaves_the_others_their_sync() -> None:
 
 
 @pytest.mark.parametrize(("why", "fault"), [("full", "full"), ("broken", "broken")])
-def test_a_log_whose_disk_failed_never_promises_again(why: str, fault: str) -> None:
+def test_no_sync_succeeds_after_the_disk_has_failed(why: str, fault: str) -> None:
     frames = _frames(3)
 
     async def work(disk: SimDisk, log: HotLog) -> None:
@@ -300,7 +300,7 @@ def test_a_log_whose_disk_failed_never_promises_again(why: str, fault: str) -> N
     assert _replayed(disk.durable_copy())[:1] == frames[:1]
 
 
-def test_everyone_who_waits_hears_of_a_sync_that_failed() -> None:
+def test_every_waiter_gets_the_error_of_a_failed_sync() -> None:
     async def work(disk: SimDisk, log: HotLog) -> None:
         _append(log, _frames(1))
         waiting = [asyncio.create_task(log.synced()) for _ in range(3)]
@@ -312,7 +312,7 @@ def test_everyone_who_waits_hears_of_a_sync_that_failed() -> None:
     _on_disk(work)
 
 
-def test_a_quick_disk_is_synced_on_the_spot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fast_disk_is_synced_inline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("runtime.disk.QUICK_SYNC_S", 60.0)  # any disk is quick
     frames = _frames(4)
 
@@ -332,7 +332,7 @@ def test_a_quick_disk_is_synced_on_the_spot(tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-async def test_zeros_ahead_are_no_damage_and_do_not_stay(tmp_path: Path, crashes: bool) -> None:
+async def test_zeros_ahead_are_not_corruption_and_do_not_stay(tmp_path: Path, crashes: bool) -> None:
     def sizes() -> list[int]:
         return [file.stat().st_size - _HEAD_BYTES for file in sorted(tmp_path.glob("hot/*"))]
 

@@ -56,9 +56,7 @@ _NONE = Epoch(0)
     ),
     st.integers(0, 999),
 )
-def test_what_was_acknowledged_is_there_after_a_power_cut(
-    batches: list[tuple[list[int], bool]], seed: int
-) -> None:
+def test_acknowledged_log_survives_a_power_cut(batches: list[tuple[list[int], bool]], seed: int) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = node.host.segment(VOLUME, GROUP)
         for pages, flush in batches:
@@ -167,7 +165,7 @@ def test_a_frame_of_another_volume_is_refused() -> None:
     with_node(work)
 
 
-def test_a_vdl_of_another_epoch_is_not_believed() -> None:
+def test_a_vdl_of_another_epoch_is_ignored() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await append_pages(node, log, [1, 1], vdl=1)
         await node.append(VOLUME, Epoch(2), [], Lsn(9), Lsn(9))
@@ -207,7 +205,7 @@ def test_creating_a_segment_again_changes_nothing_and_a_newer_membership_does() 
 # Creating and dropping segments
 
 
-def test_a_segment_is_created_to_stay() -> None:
+def test_a_created_segment_is_durable() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         membership = quorum_set("a b c d e f+n", epoch=4)
         await node.create_segment(VOLUME, SegmentId(GroupId(1), 5), membership)
@@ -244,7 +242,7 @@ def test_on_a_broken_disk_no_segment_is_made() -> None:
     with_node(work)
 
 
-def test_a_segment_that_is_no_member_any_more_is_dropped_for_good() -> None:
+def test_a_former_member_is_dropped_permanently() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
         await segment.flush()
@@ -346,7 +344,9 @@ def test_a_dropped_segment_is_empty_when_it_is_created_again() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: int, slot: int) -> None:
+def test_a_dropped_segment_cannot_return_in_an_old_membership(
+    why: str, words: str, epoch: int, slot: int
+) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
         if slot == 0:
@@ -365,7 +365,7 @@ def test_what_a_segment_was_it_can_never_be_again(why: str, words: str, epoch: i
     with_node(work)
 
 
-def test_a_segment_that_can_be_repaired_is_not_made_anew() -> None:
+def test_a_segment_that_can_be_repaired_is_not_recreated() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         segment = await append_pages(node, log, [1])
         segment.fail("a bit flipped", SegmentHealth.CORRUPT)
@@ -386,7 +386,7 @@ def test_a_segment_that_can_be_repaired_still_can_when_its_flush_is_refused() ->
     with_node(work)
 
 
-def test_a_node_opens_without_a_segment_whose_manifest_is_damaged_and_can_have_it_again() -> None:
+def test_a_node_opens_without_a_segment_whose_manifest_is_corrupt_and_can_have_it_again() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await append_pages(node, log, [1, 2])
         disk.flip_bit("segments/7-0/manifest")
@@ -404,7 +404,7 @@ def test_a_node_opens_without_a_segment_whose_manifest_is_damaged_and_can_have_i
 
 @pytest.mark.parametrize("late", ["a membership", "images", "a promise", "layers of a peer"])
 @pytest.mark.parametrize("again", [False, True])
-def test_work_that_was_under_way_writes_nothing_for_a_segment_that_was_dropped(
+def test_work_that_was_in_progress_writes_nothing_for_a_segment_that_was_dropped(
     late: str, again: bool
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
@@ -484,7 +484,7 @@ def test_an_image_that_cannot_be_finished_leaves_no_file(how: str, monkeypatch: 
     with_node(work)
 
 
-def test_on_a_disk_that_is_nearly_full_what_is_left_is_for_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_nearly_full_disk_keeps_its_free_space_for_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         for page in range(1, 5):
             segment = await append_pages(node, log, [page], vdl=page)
@@ -542,7 +542,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small_limits")
-def test_in_the_background_log_becomes_layers_and_the_hot_log_is_let_go() -> None:
+def test_the_background_flush_writes_layers_and_releases_the_hot_log() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         node.gossip.run = lambda: asyncio.sleep(0)  # type: ignore[method-assign]
         node.start()
@@ -634,7 +634,7 @@ def test_a_node_whose_memory_is_full_makes_the_writer_wait_and_then_says_so(
     with_node(work)
 
 
-def test_watchers_hear_of_log_that_peers_brought() -> None:
+def test_watchers_are_notified_of_log_from_peers() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         heard: list[Lsn] = []
         segment = node.host.segment(VOLUME, GROUP)
@@ -656,7 +656,7 @@ def _lease_left_s(node: StorageNode, epoch: int) -> float:
     return round(node.leases.left_s(VOLUME, Epoch(epoch)), 2)
 
 
-def test_a_newer_writer_hears_how_long_the_older_one_may_read() -> None:
+def test_a_newer_writer_learns_how_long_the_older_one_may_read() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await asyncio.sleep(10)
         node.leases.grant(VOLUME, EPOCH_ONE)
@@ -686,7 +686,7 @@ def test_a_short_lease_takes_nothing_from_a_longer_one() -> None:
     with_node(work)
 
 
-def test_a_node_that_was_started_anew_does_not_remember_its_leases_and_says_so() -> None:
+def test_a_restarted_node_reports_that_it_does_not_know_its_leases() -> None:
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await asyncio.sleep(10)
         again = new_node(disk.durable_copy())

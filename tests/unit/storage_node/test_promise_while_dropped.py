@@ -24,7 +24,7 @@ from volume.errors import SegmentFailed
 from volume.ids import LSN_ZERO, Epoch, SegmentId
 
 
-def test_a_segment_dropped_while_its_tail_is_read_tells_of_no_empty_one() -> None:
+def test_a_segment_dropped_while_its_tail_is_read_reports_no_empty_tail() -> None:
     async def main() -> None:
         rng, log = random.Random(1), GroupLog()
         disk: Disk = SimDisk(rng)

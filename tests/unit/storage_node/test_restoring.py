@@ -144,7 +144,7 @@ async def test_peers_give_what_they_have_fetched(group: RestoredGroup) -> None:
 
 
 @_restored
-async def test_a_damaged_layer_is_neither_served_nor_stored(group: RestoredGroup) -> None:
+async def test_a_corrupt_layer_is_neither_served_nor_stored(group: RestoredGroup) -> None:
     name = group.origin.recipe.layers[0].parts[0]
     sound = group.objects.stored[name]
     group.objects.stored[name] = sound[:40] + b"wrong" + sound[45:]

@@ -113,7 +113,7 @@ def _with_six(work: Callable[[Six], Awaitable[None]], seed: int = 1) -> None:
     run(main())
 
 
-def test_a_scrub_of_sound_disks_reads_everything_and_finds_nothing() -> None:
+def test_a_scrub_of_healthy_disks_reads_everything_and_finds_nothing() -> None:
     async def work(six: Six) -> None:
         report = await six.scrubbed("s1")
         stored = [*six.files("s1", ".layer"), *six.files("s1", ".log")]
@@ -128,7 +128,7 @@ def test_a_scrub_of_sound_disks_reads_everything_and_finds_nothing() -> None:
 
 @pytest.mark.parametrize("seed", seeds(12, by_default=4))
 @pytest.mark.parametrize("kind", [".layer", ".log", "manifest", "node"])
-def test_a_flipped_bit_is_found_told_and_repaired(kind: str, seed: int) -> None:
+def test_a_flipped_bit_is_detected_reported_and_repaired(kind: str, seed: int) -> None:
     async def work(six: Six) -> None:
         path = six.rng.choice(six.files("s1", kind))
         six.disks["s1"].flip_bit(path)
@@ -145,7 +145,7 @@ def test_a_flipped_bit_is_found_told_and_repaired(kind: str, seed: int) -> None:
     _with_six(work, seed)
 
 
-def test_a_damaged_layer_costs_the_segment_until_a_peers_layers_are_there() -> None:
+def test_a_corrupt_layer_costs_the_segment_until_a_peers_layers_are_there() -> None:
     async def work(six: Six) -> None:
         layer = six.files("s3", ".layer")[0]
         six.disks["s3"].flip_bit(layer)
@@ -157,7 +157,7 @@ def test_a_damaged_layer_costs_the_segment_until_a_peers_layers_are_there() -> N
     _with_six(work)
 
 
-def test_prometheus_hears_of_it() -> None:
+def test_corruption_appears_in_the_metrics() -> None:
     async def work(six: Six) -> None:
         registry = registry_of(six.nodes["s1"])
         assert registry.get_sample_value("sixfold_scrub_bytes_total") == 0
@@ -170,7 +170,7 @@ def test_prometheus_hears_of_it() -> None:
     _with_six(work)
 
 
-def test_a_damaged_log_file_goes_once_all_of_it_is_in_layers() -> None:
+def test_a_corrupt_log_file_goes_once_all_of_it_is_in_layers() -> None:
     async def work(six: Six) -> None:
         (damaged,) = six.files("s1", ".log")
         six.disks["s1"].flip_bit(damaged)
@@ -183,7 +183,7 @@ def test_a_damaged_log_file_goes_once_all_of_it_is_in_layers() -> None:
     _with_six(work)
 
 
-def test_a_layer_that_is_not_there_is_damage_as_well() -> None:
+def test_a_layer_that_is_not_there_is_corruption_as_well() -> None:
     async def work(six: Six) -> None:
         for layer in six.files("s1", ".layer"):
             six.disks["s1"].remove(layer)
@@ -194,7 +194,7 @@ def test_a_layer_that_is_not_there_is_damage_as_well() -> None:
     _with_six(work)
 
 
-def test_a_new_manifest_still_names_damaged_layers() -> None:
+def test_a_new_manifest_still_names_corrupt_layers() -> None:
     async def work(six: Six) -> None:
         six.disks["s1"].open(six.files("s1", ".layer")[0]).truncate(100)
         for name in _NAMES[1:]:
@@ -210,7 +210,7 @@ def test_a_new_manifest_still_names_damaged_layers() -> None:
     _with_six(work)
 
 
-def test_a_manifest_that_was_never_written_is_noticed() -> None:
+def test_a_manifest_that_was_never_written_is_detected() -> None:
     async def work(six: Six) -> None:
         (path,) = six.files("s1", "manifest")
         old = six.disks["s1"].read_all(path)
@@ -243,7 +243,7 @@ def test_scrubs_on_all_nodes_leave_the_group_its_quorum(monkeypatch: pytest.Monk
     _with_six(work)
 
 
-def test_damage_is_left_in_service_while_too_few_others_serve(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_is_left_in_service_while_too_few_others_serve(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "_NO_PROGRESS_S", 2.0)
 
     async def work(six: Six) -> None:
@@ -259,7 +259,7 @@ def test_damage_is_left_in_service_while_too_few_others_serve(monkeypatch: pytes
     _with_six(work)
 
 
-def test_a_segment_that_cannot_be_repaired_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_segment_that_cannot_be_repaired_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(six: Six) -> None:
         six.segment("s1").fail("hot log: [Errno 5] Input/output error")
         report = await six.scrubbed("s1")
@@ -272,7 +272,7 @@ def test_a_segment_that_cannot_be_repaired_is_told(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("seed", seeds(5, by_default=2))
-def test_nothing_that_is_being_written_is_taken_for_damage(
+def test_nothing_that_is_being_written_is_taken_for_corruption(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hot_log, "_FILE_BYTES", 3_000)
@@ -297,7 +297,7 @@ def test_nothing_that_is_being_written_is_taken_for_damage(
     _with_six(work, seed)
 
 
-def test_once_a_day_one_begins_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scrub_starts_automatically_once_a_day(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "EVERY_S", 10.0)
 
     async def work(six: Six) -> None:
@@ -307,7 +307,7 @@ def test_once_a_day_one_begins_by_itself(monkeypatch: pytest.MonkeyPatch) -> Non
     _with_six(work)
 
 
-def test_a_running_scrub_is_not_begun_again() -> None:
+def test_a_running_scrub_is_not_restarted() -> None:
     async def work(six: Six) -> None:
         node = six.nodes["s1"]
         node.scrub.start()
@@ -347,7 +347,7 @@ class TickingClock:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_it_rests_after_each_slice(why: str, slow: bool, served: bool, factor: int) -> None:
+async def test_a_scrub_sleeps_after_each_slice(why: str, slow: bool, served: bool, factor: int) -> None:
     clock = TickingClock()
     node = StorageNode(
         "s1", "az1", SimDisk(random.Random(1)), cast(Any, None), cast(Any, clock), random.Random(1)

@@ -70,7 +70,7 @@ def _synced(store: SegmentStore) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(1, 5), st.integers(0, 3), st.integers(0, 9), st.integers(0, 3))
-def test_a_manifest_comes_back_from_a_power_cut(writes: int, lost: int, vdl: int, promised_more: int) -> None:
+def test_a_manifest_survives_a_power_cut(writes: int, lost: int, vdl: int, promised_more: int) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         for page in range(1, writes + 1):
             store.offer(*framed([log.write(page)]))
@@ -137,7 +137,7 @@ def test_a_segment_whose_layer_is_gone_is_failed_and_says_which() -> None:
 
 @pytest.mark.parametrize("fault", ["full", "broken"])
 @pytest.mark.parametrize("step", ["promise", "install", "flush"])
-def test_a_disk_that_cannot_ends_the_segment(step: str, fault: str) -> None:
+def test_a_disk_error_fails_the_segment(step: str, fault: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1)]))
         _synced(store)
@@ -167,7 +167,7 @@ def test_a_disk_that_cannot_ends_the_segment(step: str, fault: str) -> None:
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_a_flush_that_comes_to_nothing_leaves_its_log_in_memory(cancelled: bool) -> None:
+def test_a_failed_flush_leaves_its_log_in_memory(cancelled: bool) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1), log.write(2)]))
         disk.faults.slow_factor = 100.0
@@ -192,7 +192,7 @@ def test_a_flush_that_comes_to_nothing_leaves_its_log_in_memory(cancelled: bool)
     with_store(work)
 
 
-def test_a_promise_is_durable_when_it_is_told_and_kept_after_that() -> None:
+def test_a_promise_is_durable_when_it_is_returned_and_kept_after_that() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         await store.promise(Epoch(4))
         loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
@@ -341,7 +341,7 @@ class Driven:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(steps, min_size=10, max_size=40))
-def test_whatever_a_segment_lives_through_it_reads_gossips_and_reports_the_log(
+def test_a_segment_reads_gossips_and_reports_its_log_after_any_operations(
     played: list[tuple[str, int, int]],
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
@@ -397,7 +397,7 @@ def test_pages_are_read_while_the_manifest_is_saved_after_a_flush(monkeypatch: p
     with_store(work)
 
 
-def test_a_segment_that_is_behind_or_has_let_go_says_so() -> None:
+def test_a_segment_that_is_behind_or_has_collected_the_lsn_says_so() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1)]))
         with pytest.raises(NotYetComplete, match="complete to 0 of 1"):
@@ -433,7 +433,7 @@ def test_a_gap_shows_in_the_state() -> None:
     st.sampled_from(("same", "newer", "cut")),
     st.data(),
 )
-def test_damaged_layers_are_replaced_by_a_peers(
+def test_corrupt_layers_are_replaced_by_a_peers(
     flushed: int, after: int, more: int, timeline: str, data: st.DataObject
 ) -> None:
     """All valid acknowledged log is restored, and the SCL is not lower than that."""
@@ -476,7 +476,7 @@ def test_damaged_layers_are_replaced_by_a_peers(
 
 @pytest.mark.parametrize("mended", [False, True])
 @pytest.mark.parametrize("why", ["its folder", "one of them"])
-def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
+def test_a_peers_layers_change_nothing_if_one_cannot_be_fetched(
     why: str, mended: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
@@ -523,7 +523,7 @@ def test_a_peers_layers_of_which_one_cannot_be_had_change_nothing(
     with_store(work)
 
 
-def test_a_disk_that_cannot_name_a_peers_layers_ends_the_segment() -> None:
+def test_a_failed_manifest_write_for_a_peers_layers_fails_the_segment() -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
         ours = await opened_store(other, log)
@@ -539,7 +539,7 @@ def test_a_disk_that_cannot_name_a_peers_layers_ends_the_segment() -> None:
 
 
 @pytest.mark.parametrize("fault", ["full", "broken"])
-def test_damage_is_not_repaired_once_the_disk_has_failed_as_well(fault: str) -> None:
+def test_corruption_is_not_repaired_once_the_disk_has_failed_as_well(fault: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, peer: SegmentStore) -> None:
         other = SimDisk(random.Random(2))
         ours = await opened_store(other, log)
@@ -624,7 +624,7 @@ def test_a_peers_layers_that_end_in_annulled_log_leave_the_chain_whole() -> None
 
 
 @pytest.mark.parametrize("doing", ["flush", "adopt"])
-def test_nothing_is_told_to_be_durable_before_the_manifest_names_its_layers(doing: str) -> None:
+def test_nothing_is_reported_durable_before_the_manifest_names_its_layers(doing: str) -> None:
     """At any time, a power cut would leave everything that was reported as durable."""
 
     async def work(disk: SimDisk, log: GroupLog, source: SegmentStore) -> None:
@@ -759,7 +759,7 @@ def test_a_tail_that_counts_again_and_comes_in_parts_is_read_and_reported() -> N
 # Membership changes
 
 
-def test_a_newer_membership_is_durable_when_it_is_told_and_an_older_one_is_refused() -> None:
+def test_a_newer_membership_is_durable_when_acknowledged_and_an_older_one_is_refused() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         newer = quorum_set("s1 s2 s3 s4 s5 s7", epoch=5)
         assert await store.join(newer, Epoch(0))
@@ -773,7 +773,7 @@ def test_a_newer_membership_is_durable_when_it_is_told_and_an_older_one_is_refus
     with_store(work)
 
 
-def test_with_a_membership_come_the_promises_of_the_group() -> None:
+def test_a_membership_carries_the_promises_of_the_group() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         assert not await store.join(MEMBERSHIP, Epoch(7)), "it is no newer membership"
         loaded = await SegmentStore.load(disk.durable_copy(), NODE, FOLDER)
@@ -786,7 +786,7 @@ def test_with_a_membership_come_the_promises_of_the_group() -> None:
     with_store(work)
 
 
-def test_a_disk_that_cannot_ends_the_segment_when_it_joins() -> None:
+def test_a_disk_error_during_a_membership_change_fails_the_segment() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         disk.faults.broken = True
         with pytest.raises(SegmentFailed, match="write manifest"):
@@ -822,7 +822,7 @@ def test_a_caller_with_an_older_membership_is_refused(epoch: int, known: bool) -
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_the_membership_says_what_a_segment_is(why: str, words: str, state: str) -> None:
+def test_the_membership_determines_a_segments_state(why: str, words: str, state: str) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         await store.join(quorum_set(words, epoch=4), Epoch(0))
         assert (store.state, store.group_slot.filling, store.group_slot.removed) == (
@@ -837,7 +837,7 @@ def test_the_membership_says_what_a_segment_is(why: str, words: str, state: str)
     with_store(work)
 
 
-def test_a_segment_that_is_removed_refuses_all_but_to_hear_of_it() -> None:
+def test_a_removed_segment_refuses_everything_but_membership_changes() -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
         store.offer(*framed([log.write(1)]))
         log.truncate(1)

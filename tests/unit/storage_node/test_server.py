@@ -78,7 +78,7 @@ def test_log_is_acknowledged() -> None:
     _wired(work)
 
 
-def test_a_writer_that_does_not_know_the_members_is_told_them_and_not_acknowledged() -> None:
+def test_a_writer_with_a_stale_membership_gets_the_new_one_and_no_acknowledgement() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         members = await wired.join("n b c d e f+g")
         await writer.hear()
@@ -114,7 +114,7 @@ def test_members_of_one_group_say_nothing_of_another() -> None:
     _wired(work)
 
 
-def test_a_writer_that_is_connected_hears_of_new_members_at_once() -> None:
+def test_a_connected_writer_gets_a_new_membership_at_once() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await writer.tell(pages=(1,))
         await writer.hear()
@@ -141,7 +141,7 @@ def test_log_sent_with_a_stale_membership_is_not_acknowledged() -> None:
     _wired(work)
 
 
-def test_of_a_segment_that_is_not_there_the_writer_hears_that_it_has_failed() -> None:
+def test_a_missing_segment_is_reported_to_the_writer_as_failed() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await writer.tell(pages=(1,), more=_in_group(GroupId(5)))
         reply = await writer.hear()
@@ -152,7 +152,7 @@ def test_of_a_segment_that_is_not_there_the_writer_hears_that_it_has_failed() ->
     _wired(work)
 
 
-def test_of_a_segment_that_is_removed_or_has_failed_as_well() -> None:
+def test_a_removed_or_failed_segment_is_reported_to_the_writer() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.join("g b c d e f")
         await writer.hear()
@@ -165,7 +165,7 @@ def test_of_a_segment_that_is_removed_or_has_failed_as_well() -> None:
     _wired(work)
 
 
-def test_a_writer_that_a_newer_one_has_fenced_hears_it() -> None:
+def test_a_fenced_writer_is_notified() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.segment.promise(Epoch(2))
         await writer.tell(pages=(1,))
@@ -187,7 +187,7 @@ def test_a_promise_during_the_sync_takes_the_acknowledgement_back() -> None:
     _wired(work)
 
 
-def test_what_comes_during_a_sync_is_taken_and_shares_the_next_one() -> None:
+def test_log_that_arrives_during_a_sync_is_accepted_and_shares_the_next_one() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         await writer.tell(pages=(1,))
@@ -331,7 +331,7 @@ def test_a_writer_that_opens_the_volume_must_know_the_members(method: str, knows
     ],
 )
 @pytest.mark.parametrize("method", ["Promise", "InstallTimeline"])
-def test_a_segment_that_is_not_the_one_meant_says_so(
+def test_a_request_for_another_slot_is_refused(
     method: str, slot: int, filling: bool, knows: int, why: str
 ) -> None:
     async def work(wired: Wired, writer: Writer) -> None:
@@ -352,7 +352,7 @@ def test_a_segment_that_is_not_the_one_meant_says_so(
     _wired(work)
 
 
-def test_a_replacement_promises_durably_and_tells_no_tail() -> None:
+def test_a_replacement_promises_durably_and_reports_no_tail() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1)])])
         await wired.join("a+n b c d e f")
@@ -365,7 +365,7 @@ def test_a_replacement_promises_durably_and_tells_no_tail() -> None:
     _wired(work)
 
 
-def test_a_member_that_votes_tells_its_tail() -> None:
+def test_a_voter_reports_its_tail() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1, cpl=True)])])
         reply = pb.PromiseReply.FromString(await wired.ask("Promise", _promise))
@@ -374,7 +374,7 @@ def test_a_member_that_votes_tells_its_tail() -> None:
     _wired(work)
 
 
-def test_a_promise_is_not_told_when_the_members_changed_meanwhile() -> None:
+def test_a_promise_is_not_returned_if_the_membership_changed_meanwhile() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         asking = asyncio.create_task(wired.ask("Promise", _promise))
@@ -386,7 +386,7 @@ def test_a_promise_is_not_told_when_the_members_changed_meanwhile() -> None:
     _wired(work)
 
 
-def test_a_new_writer_hears_how_long_the_older_one_may_read() -> None:
+def test_a_new_writer_learns_how_long_the_older_one_may_read() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await writer.tell(beat=77)
         await writer.hear()
@@ -470,7 +470,7 @@ def test_a_segment_takes_over_a_lease_that_others_have_granted() -> None:
     _wired(work)
 
 
-def test_a_segment_that_is_told_its_members_says_where_it_stands() -> None:
+def test_a_segment_that_gets_its_membership_reports_its_state() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1)])])
         for _ in range(2):
@@ -520,7 +520,7 @@ def test_a_segment_that_has_failed_or_is_not_there_learns_nothing() -> None:
     _wired(work)
 
 
-def test_a_removed_member_is_told_and_then_drops_its_segment() -> None:
+def test_a_removed_member_is_notified_and_then_drops_its_segment() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         with pytest.raises(InvalidRequest):
             await wired.ask(
@@ -559,7 +559,7 @@ def test_only_a_member_is_created() -> None:
     _wired(work)
 
 
-def test_the_status_tells_who_is_filled_and_by_which_members() -> None:
+def test_the_status_shows_filling_segments_and_their_membership() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.join("a+n b c d e f")
         await wired.join("a b c d e f", SECOND_GROUP)
@@ -581,7 +581,7 @@ def _gossip_ask(membership: int) -> pb.GossipRequest:
     )
 
 
-def test_a_peer_that_knows_older_members_is_told_them() -> None:
+def test_a_peer_with_an_older_membership_gets_the_new_one() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         members = await wired.join("n b c d e f+g")
         for knows, told in ((1, [_as_told(members)]), (2, []), (3, [])):
@@ -592,7 +592,7 @@ def test_a_peer_that_knows_older_members_is_told_them() -> None:
     _wired(work)
 
 
-def test_a_segment_that_is_removed_tells_its_peers_nothing() -> None:
+def test_a_removed_segment_sends_its_peers_nothing() -> None:
     async def work(wired: Wired, writer: Writer) -> None:
         await wired.join("g b c d e f")
         assert not pb.GossipReply.FromString(await wired.ask("Gossip", _gossip_ask(1))).answer
@@ -659,7 +659,7 @@ def test_log_of_all_segments_together_must_fit_a_reply(
     _wired(work)
 
 
-def test_a_node_that_was_away_catches_up_at_once_in_however_many_segments(
+def test_a_node_that_was_down_catches_up_at_once_in_all_its_segments(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(gossip, "GOSSIP_REPLY_BYTES_MAX", 1)

@@ -104,7 +104,7 @@ class _Story:
 
 
 @pytest.mark.parametrize("seed", seeds(200, by_default=50))
-def test_what_counts_is_read_and_reported_whatever_was_annulled_meanwhile(seed: int) -> None:
+def test_valid_log_is_read_and_reported_whatever_was_annulled_meanwhile(seed: int) -> None:
     async def main() -> None:
         disk, log = SimDisk(random.Random(1)), GroupLog()
         story = _Story(random.Random(seed), disk, log, await opened_store(disk, log))

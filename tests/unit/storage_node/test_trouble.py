@@ -78,7 +78,7 @@ def _no_thread(*_: object) -> None:
     raise RuntimeError("can't start new thread")
 
 
-async def test_a_sync_that_could_not_be_begun_acknowledges_nothing(
+async def test_a_sync_that_could_not_be_started_acknowledges_nothing(
     world: _World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.append()
@@ -109,7 +109,7 @@ async def test_a_promise_that_could_not_be_saved_is_never_given(
     assert (await world.anew()).chain.promised == _ONE
 
 
-async def test_without_a_file_to_begin_the_log_continues_in_the_last_one(
+async def test_the_log_continues_in_its_last_file_if_no_new_one_can_be_opened(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hot_log, "_FILE_BYTES", 64)
@@ -136,7 +136,7 @@ async def test_without_a_file_to_begin_the_log_continues_in_the_last_one(
     log.close()
 
 
-async def test_layers_that_cannot_be_opened_for_want_of_files_are_not_taken_for_damaged(
+async def test_layers_that_cannot_be_opened_for_lack_of_descriptors_do_not_count_as_corrupt(
     world: _World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.append()
@@ -173,7 +173,7 @@ async def test_the_log_is_read_back_from_the_medium(world: _World, monkeypatch: 
     assert forgotten >= set(range(size))
 
 
-async def test_a_node_part_of_which_has_died_starts_anew(
+async def test_a_node_restarts_if_one_of_its_tasks_has_died(
     world: _World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def broken() -> None:
@@ -186,6 +186,6 @@ async def test_a_node_part_of_which_has_died_starts_anew(
     assert "ZeroDivisionError: a fault of ours" in world.node.restarts_because
 
 
-async def test_a_peer_that_answers_nonsense_counts_as_absent(world: _World) -> None:
+async def test_a_peer_with_invalid_responses_counts_as_unreachable(world: _World) -> None:
     await world.node.gossip._exchange_with("b", "nowhere:1")
     assert await world.node.gossip.copier.count_serving_copies(world.segment) == 0

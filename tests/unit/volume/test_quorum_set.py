@@ -80,7 +80,7 @@ def test_the_lsn_of_a_slot_is_what_all_its_members_have(quorum: QuorumSet, scl: 
 
 
 @given(quorum_sets())
-def test_what_may_be_is_no_problem(quorum: QuorumSet) -> None:
+def test_valid_memberships_are_accepted(quorum: QuorumSet) -> None:
     assert membership_problem(quorum.members) == ""
     assert [voter.slot for voter in quorum.voters] == sorted(
         {m.slot for m in quorum.members if not m.filling}
@@ -104,13 +104,13 @@ def test_what_may_be_is_no_problem(quorum: QuorumSet) -> None:
         ("a b c d e +g+h", "a slot has two members that fill"),
     ],
 )
-def test_what_is_no_group(words: str, problem: str) -> None:
+def test_invalid_groups(words: str, problem: str) -> None:
     assert membership_problem(members(words)) == problem
     with pytest.raises(AssertionError):
         quorum_set(words)
 
 
-def test_two_that_vote_in_a_slot_are_no_group() -> None:
+def test_two_voters_in_one_slot_are_invalid() -> None:
     assert membership_problem((*members("a b c d e f"), Member(5, "g", "g:1", "az3"))) == (
         "a slot has two members that vote"
     )

@@ -47,7 +47,7 @@ def test_a_node_that_is_gone_is_asked_last() -> None:
     in_world(story)
 
 
-def test_a_node_that_answers_nonsense_does_not_end_the_writer() -> None:
+def test_a_node_with_invalid_responses_does_not_stop_the_writer() -> None:
     async def answer_nonsense(stream: Stream) -> None:
         await stream.receive()
         await stream.send(b"\xff")
@@ -65,7 +65,7 @@ def test_a_node_that_answers_nonsense_does_not_end_the_writer() -> None:
     in_world(story)
 
 
-def test_a_view_whose_pages_are_gone_says_so_while_the_control_plane_is_unreachable() -> None:
+def test_a_read_snapshot_whose_pages_are_gone_says_so_while_the_control_plane_is_unreachable() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({ONE: page("then")}))
@@ -100,7 +100,7 @@ def test_requests_that_wait_to_be_sent_when_their_stream_breaks_fail_quietly() -
     run(main())
 
 
-def test_an_opening_that_several_segments_refuse_fails_quietly() -> None:
+def test_a_recovery_that_several_segments_refuse_fails_quietly() -> None:
     """`run` fails if an exception was never retrieved."""
 
     async def refuse(_: GroupId, member: Member) -> None:
@@ -114,7 +114,7 @@ def test_an_opening_that_several_segments_refuse_fails_quietly() -> None:
     run(main())
 
 
-def test_reads_by_key_are_hedged_when_nodes_are_silent() -> None:
+def test_reads_by_key_are_hedged_when_nodes_are_unreachable() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({PageNumber(number): page(f"{number}") for number in (1, 2, 3)}))

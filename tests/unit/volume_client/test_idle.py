@@ -28,7 +28,7 @@ def test_an_unused_read_stream_is_closed_and_the_next_read_opens_another():
     in_world(story)
 
 
-def test_nodes_rest_beside_an_idle_writer_and_gossip_as_soon_as_log_arrives():
+def test_nodes_are_idle_beside_an_idle_writer_and_gossip_as_soon_as_log_arrives():
     async def story(world: World):
         volume = await world.open("w")
         await world.commit(volume)

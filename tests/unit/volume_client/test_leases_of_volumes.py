@@ -12,7 +12,7 @@ from volume.errors import StaleEpoch
 from volume.limits import BUSY_HEARTBEAT_S, HEARTBEAT_S, LEASE_S, STALL_TOLERANCE_S
 
 
-def test_a_writer_that_is_cut_off_answers_no_more_and_continues_when_it_is_back() -> None:
+def test_a_partitioned_writer_stops_responding_and_continues_when_it_is_back() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await soon(lambda: holds(volume))
@@ -40,7 +40,9 @@ def test_a_writer_that_is_cut_off_answers_no_more_and_continues_when_it_is_back(
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_lease_holds_as_long_as_somebody_confirms_it(why: str, cut: list[str], lasts: bool) -> None:
+def test_a_lease_lasts_while_storage_or_the_control_plane_confirms_it(
+    why: str, cut: list[str], lasts: bool
+) -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await soon(lambda: holds(volume))
@@ -85,7 +87,7 @@ def test_members_that_have_not_confirmed_it_end_a_lease_at_once() -> None:
 
 
 @pytest.mark.parametrize("confirmed_by", ["storage", "control"])
-def test_a_newer_writer_is_alone_when_the_older_one_answers_no_more(confirmed_by: str) -> None:
+def test_a_newer_writer_is_alone_once_the_older_one_has_stopped_responding(confirmed_by: str) -> None:
     async def story(world: World) -> None:
         old = await world.open("w")
         await world.commit(old)
@@ -126,7 +128,7 @@ def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
     in_world(story)
 
 
-def test_where_the_older_writer_has_no_lease_nobody_waits() -> None:
+def test_a_new_writer_does_not_wait_if_the_older_one_has_no_lease() -> None:
     async def story(world: World) -> None:
         old = await world.open("w")
         await old.close()
@@ -139,7 +141,7 @@ def test_where_the_older_writer_has_no_lease_nobody_waits() -> None:
     in_world(story)
 
 
-def test_a_writer_that_asks_the_control_plane_hears_that_a_newer_one_is_granted() -> None:
+def test_a_writer_learns_of_a_newer_epoch_from_the_control_plane() -> None:
     async def story(world: World) -> None:
         old = await world.open("w")
         world.cut("w", *"abcdef")

@@ -42,7 +42,7 @@ from volume_client.control_client import VolumeControl, VolumeLayout
 from volume_client.opening import open_volume
 
 
-def test_a_writer_that_hears_of_a_replacement_writes_to_both() -> None:
+def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
@@ -158,7 +158,7 @@ def test_new_members_get_the_unacknowledged_log() -> None:
     in_world(story)
 
 
-def test_a_writer_that_missed_a_change_hears_from_all_what_they_have() -> None:
+def test_a_writer_that_missed_a_change_gets_the_scls_of_all_members() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
@@ -198,7 +198,7 @@ def test_a_replacement_that_was_given_up_does_not_stand_for_the_next_one_on_its_
     in_world(story)
 
 
-def test_what_was_known_of_the_members_before_is_forgotten() -> None:
+def test_the_scls_of_an_earlier_membership_are_forgotten() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         before = members(volume)
@@ -260,7 +260,7 @@ def test_a_volume_is_opened_with_a_replacement_that_has_no_vote() -> None:
     in_world(story)
 
 
-def test_an_opening_whose_members_change_meanwhile_is_begun_again() -> None:
+def test_a_recovery_restarts_if_the_membership_changes_meanwhile() -> None:
     async def story(world: World) -> None:
         class Overtaken(VolumeControl):
             """A control client whose response is outdated by a membership change."""
@@ -313,7 +313,7 @@ def test_pages_are_read_from_the_present_members() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
-def test_an_opening_waits_for_slots(
+def test_a_recovery_waits_for_slots(
     why: str, words: str, answer_after_s: dict[str, float], needed: int, counted: str | None
 ) -> None:
     async def ask(_: GroupId, member: quorum_set.Member) -> str:
@@ -332,7 +332,7 @@ def test_an_opening_waits_for_slots(
     run(main())
 
 
-def test_a_node_that_hangs_while_it_is_behind_does_not_hold_up_an_opening(
+def test_a_node_that_hangs_while_it_is_behind_does_not_hold_up_a_recovery(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(opening, "_COMPLETION_POLL_S", 0.5)
@@ -447,7 +447,7 @@ def test_answers_of_a_dropped_segment_do_not_count_for_its_successor() -> None:
 
 
 @pytest.mark.parametrize("slots", [range(5), [0, 1, 2, 3, 4, 4], range(7)])
-def test_members_that_are_no_group_are_refused(slots: list[int]) -> None:
+def test_an_invalid_membership_is_refused(slots: list[int]) -> None:
     told = [
         storage_pb2.Member(slot=slot, node=f"n{i}", address="n:1", az="az1") for i, slot in enumerate(slots)
     ]
@@ -468,7 +468,7 @@ def test_members_that_are_no_group_are_refused(slots: list[int]) -> None:
     run(main())
 
 
-def test_a_node_that_tells_members_that_are_no_group_is_not_believed() -> None:
+def test_an_invalid_membership_from_a_node_is_ignored() -> None:
     async def story(world: World) -> None:
         volume = await world.open("w")
         client = clients(volume)["a"]

@@ -103,7 +103,7 @@ async def leader(tmp_path):
         yield leader
 
 
-async def test_the_log_has_the_address_of_a_caller_whom_a_control_plane_passes_on(leader):
+async def test_the_audit_log_has_the_address_of_a_relayed_caller(leader):
     relayed = await leader.from_afar(await leader.standby("m2"))
     await leader.fail_over(relayed, token=leader.jane)
     await leader.fail_over(relayed, leader.machine("m3"))
@@ -115,7 +115,7 @@ async def test_the_log_has_the_address_of_a_caller_whom_a_control_plane_passes_o
     ]
 
 
-async def test_a_relayed_caller_has_none_of_the_relays_rights(leader):
+async def test_a_relayed_caller_does_not_get_the_relays_role(leader):
     relayed = await leader.from_afar(await leader.standby("m2"))
     with pytest.raises(NotTrusted, match="accepts only TLS"):
         await leader.fail_over(relayed)

@@ -135,7 +135,7 @@ async def test_secure_waits_for_every_process(cluster):
         await cluster.start_control(None)
 
 
-async def test_a_revoked_name_is_refused_for_good(cluster):
+async def test_a_revoked_name_is_refused_permanently(cluster):
     own = await cluster.found()
     lost = await cluster.certificate("lost", own)
     await cluster.ask(own, pb.RevokeRequest(name="lost"), pb.RevokeReply)

@@ -172,7 +172,7 @@ def test_a_volume_can_be_forked_as_far_back_as_its_window_reaches(monkeypatch: p
 
 
 @pytest.mark.parametrize("first", ["main", "copy"])
-def test_either_side_can_be_deleted_first_and_what_only_it_used_is_free(first: str) -> None:
+def test_source_or_fork_can_be_deleted_first_and_its_own_space_is_freed(first: str) -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write_some(source)
@@ -198,7 +198,7 @@ def test_either_side_can_be_deleted_first_and_what_only_it_used_is_free(first: s
     in_world(scene)
 
 
-def test_what_shares_layers_is_told_apart_from_what_is_its_own() -> None:
+def test_shared_layers_are_counted_apart_from_own_layers() -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write_some(source)
@@ -217,7 +217,7 @@ def test_what_shares_layers_is_told_apart_from_what_is_its_own() -> None:
     in_world(scene)
 
 
-def test_a_disk_that_is_lost_holds_what_forks_share_once_when_it_is_filled_again() -> None:
+def test_a_refilled_disk_stores_shared_layers_once() -> None:
     async def scene(world: World) -> None:
         await world.metadata.change(rules.remove_node, NodeId("g"))
         source = await world.open("w1")
@@ -276,7 +276,7 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
     in_world(scene)
 
 
-def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_repaired_for_all() -> None:
+def test_corruption_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_repaired_for_all() -> None:
     async def scene(world: World) -> None:
         await world.metadata.change(rules.remove_node, NodeId("g"))
         source = await world.open("w1")
@@ -296,7 +296,7 @@ def test_damage_in_a_shared_layer_counts_for_every_volume_that_has_it_and_is_rep
     in_world(scene)
 
 
-def test_a_fork_that_nobody_completes_is_given_up_and_its_source_may_forget() -> None:
+def test_an_abandoned_fork_is_deleted_and_its_source_may_collect_history() -> None:
     async def scene(world: World) -> None:
         source = await world.open("w1")
         await _write_some(source)

@@ -105,7 +105,7 @@ async def epochs(store: Metadata) -> list[int]:
     return [group.membership_epoch for group in (await store.state()).volume("main").groups]
 
 
-async def test_members_that_moved_are_told_to_the_others_as_a_new_membership(store: Metadata) -> None:
+async def test_members_that_moved_are_announced_as_a_new_membership(store: Metadata) -> None:
     await store.change(rules.put_nodes, NODES, [])
     await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
     assert await epochs(store) == [1, 1], "nobody has moved, and nobody's peer has"
@@ -135,7 +135,7 @@ async def test_a_node_joins(store: Metadata) -> None:
         ("s8", "az1", "h:8", "call h:8: nobody there"),
     ],
 )
-async def test_a_node_that_is_not_what_was_said_does_not_join(
+async def test_a_node_with_another_identity_does_not_join(
     store: Metadata, id: str, az: str, address: str, why: str
 ) -> None:
     with pytest.raises((InvalidRequest, PeerUnavailable), match=why):
@@ -162,7 +162,7 @@ async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
         await edge.drain(pb.DrainRequest(node="s99"))
 
 
-async def test_what_is_left_of_a_removal_is_done_when_it_is_asked_again(store: Metadata) -> None:
+async def test_a_retry_completes_an_interrupted_removal(store: Metadata) -> None:
     local = LeftOver()
     edge = server(store, None, local)
     await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
@@ -177,7 +177,7 @@ async def test_what_is_left_of_a_removal_is_done_when_it_is_asked_again(store: M
         await edge.remove_node(pb.RemoveNodeRequest(node="w1"))
 
 
-async def test_a_scrub_is_begun_on_all_nodes_and_the_silent_are_named(store: Metadata) -> None:
+async def test_a_scrub_starts_on_all_nodes_and_unreachable_ones_are_named(store: Metadata) -> None:
     rpc_clients = NodeAgents()
     reply = await server(store, rpc_clients).scrub(pb.ScrubRequest(start=True))
     found = json.loads(reply.json)
@@ -216,7 +216,7 @@ class ScriptedObserver:
         return self.now
 
 
-async def test_a_change_of_a_nodes_health_is_told_once() -> None:
+async def test_a_change_of_a_nodes_health_is_logged_once() -> None:
     observer, nothing = ScriptedObserver(), cast(Any, None)
     supervisor = StorageController(
         cast(NodePoller, observer), nothing, nothing, no_machines(), nothing, 1, RealClock(), random.Random(1)

@@ -59,7 +59,7 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
     return process
 
 
-def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
+def test_failed_starts_back_off(tmp_path: Path) -> None:
     starts: list[float] = []
 
     class TooLarge(LogServer):
@@ -79,7 +79,7 @@ def test_there_is_a_pause_between_starts_that_fail(tmp_path: Path) -> None:
     assert all(after - before >= 0.5 for before, after in zip(starts, starts[1:], strict=False))
 
 
-def test_the_watchdog_hears_of_each_longer_lease_at_once(tmp_path: Path) -> None:
+def test_the_watchdog_gets_each_lease_extension_at_once(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
         process, lease = _start(world, tmp_path, LogServer), LeaseFile(tmp_path / "lease")
         await asyncio.sleep(3.0)

@@ -95,7 +95,7 @@ def test_a_flipped_bit_makes_one_byte_wrong(tmp_path, offset) -> None:
         assert sum(a != b for a, b in zip(file.read(0, file.size), TEXT, strict=True)) == 1
 
 
-async def test_zeros_ahead_in_an_older_hot_log_are_no_damage(tmp_path) -> None:
+async def test_zeros_ahead_in_an_older_hot_log_are_not_corruption(tmp_path) -> None:
     model, log = GroupLog(), HotLog(EncryptedDisk(RealDisk(tmp_path), KEY), "n")
     frames = [framed([model.write(page)])[1] for page in (1, 2)]
     for frame in frames:
@@ -133,7 +133,7 @@ async def test_objects_keep_their_ranges_and_sizes(tmp_path) -> None:
     assert await objects.get("b") == bytes(len(TEXT))
 
 
-async def test_cached_pages_are_encrypted_anew_and_only_for_their_slot(tmp_path) -> None:
+async def test_cached_pages_are_reencrypted_and_only_for_their_slot(tmp_path) -> None:
     files, page = EncryptedCacheFiles(CacheDirectory(tmp_path), KEY), TEXT[:4096]
     await files.open()
     await files.write([(4096, 2 * page)])

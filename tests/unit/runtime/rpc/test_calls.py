@@ -73,7 +73,7 @@ async def test_each_call_gets_its_own_answer_whichever_is_ready_first() -> None:
     ("method", "expected"),
     [("refuse", StaleEpoch), ("fail", Internal), ("missing", InvalidRequest)],
 )
-async def test_the_caller_meets_the_error_of_the_method(method: str, expected: type[Exception]) -> None:
+async def test_the_caller_gets_the_error_of_the_method(method: str, expected: type[Exception]) -> None:
     async with _called() as (calls, _, _):
         with pytest.raises(expected):
             await calls.call(method, b"", _LIMIT_S)

@@ -170,7 +170,7 @@ async def test_a_bug_of_the_handler_breaks_its_stream_only() -> None:
         await _works(server)
 
 
-async def test_a_method_that_is_not_there() -> None:
+async def test_an_unknown_method() -> None:
     async with _served() as server:
         with pytest.raises(InvalidRequest, match="no method is called 'nothing'"):
             await _open(server, "nothing").receive()
@@ -225,7 +225,7 @@ async def test_hostile_bytes_end_their_own_connection_and_no_other(
 
 
 @pytest.mark.parametrize("head", [struct.pack("<IB", MESSAGE_BYTES_MAX + 1, 0), struct.pack("<IB", 0, 9)])
-async def test_a_head_that_is_none_ends_the_connection_at_once(head: bytes) -> None:
+async def test_an_invalid_header_closes_the_connection_at_once(head: bytes) -> None:
     """It closes long before the silence timeout, and before any of the announced bytes is buffered."""
     async with _served() as server:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
@@ -249,7 +249,7 @@ async def test_a_stream_arrives_whole_however_its_bytes_do() -> None:
         writer.close()
 
 
-async def test_silence_is_noticed_and_an_idle_stream_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silence_is_detected_and_an_idle_stream_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket_stream, "PING_S", 0.03)
     monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.12)
 
@@ -272,7 +272,7 @@ async def test_silence_is_noticed_and_an_idle_stream_is_not_silent(monkeypatch: 
     listener.close()
 
 
-async def test_who_is_not_read_for_long_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_is_not_read_for_long_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket_stream, "PING_S", 0.03)
     monkeypatch.setattr(socket_stream, "PEER_TIMEOUT_S", 0.12)
     monkeypatch.setattr(socket_stream, "_UNREAD_BYTES_MAX", 100_000)
@@ -291,7 +291,7 @@ async def test_who_is_not_read_for_long_is_not_silent(monkeypatch: pytest.Monkey
         assert await stream.receive() == b"all"
 
 
-async def test_an_end_that_only_receives_tells_that_it_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_end_that_only_receives_sends_pings(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other end's ping may wait behind megabytes that this end reads slowly."""
     monkeypatch.setattr(socket_stream, "PING_S", 0.05)
 

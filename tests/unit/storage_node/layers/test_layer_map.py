@@ -385,14 +385,14 @@ def _deltas(*ends: int) -> list[LayerInfo]:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_what_is_worth_doing(
+def test_which_compaction_is_chosen(
     why: str, layers: list[LayerInfo], vdl: int, floor: int, kind: str | None, inputs: int
 ) -> None:
     wanted = plan(tuple(layers), lambda info: info.lsn_to, Lsn(vdl), RetainedHistory(Lsn(floor)))
     assert (wanted.kind if wanted else None, len(wanted.inputs) if wanted else 0) == (kind, inputs)
 
 
-def test_layers_that_are_mostly_waste_are_written_anew() -> None:
+def test_layers_that_are_mostly_waste_are_rewritten() -> None:
     def layer(kind: str, lsn_from: int, lsn_to: int, pages: int, emptied: int = 0) -> LayerInfo:
         return replace(_info(kind, lsn_from, lsn_to), page_count=pages, emptied=emptied)
 
@@ -475,7 +475,7 @@ def test_a_page_never_written_is_zeros() -> None:
     _with_one_delta(work)
 
 
-def test_a_damaged_page_is_refused_and_the_others_are_served() -> None:
+def test_a_corrupt_page_is_refused_and_the_others_are_served() -> None:
     async def work(layered: Layered) -> None:
         path = f"segments/7-0/{layered.map.layers[0].name}"
         content = bytearray(layered.disk.read_all(path))
@@ -492,7 +492,7 @@ def test_a_damaged_page_is_refused_and_the_others_are_served() -> None:
     _with_one_delta(work)
 
 
-def test_of_a_page_that_changes_all_the_time_one_record_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_record_of_a_hot_page_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 10)
 
     async def main() -> None:
@@ -511,7 +511,7 @@ def test_of_a_page_that_changes_all_the_time_one_record_is_read(monkeypatch: pyt
     run(main())
 
 
-def test_damage_below_is_no_reason_to_lose_what_is_flushed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_in_an_older_layer_does_not_fail_a_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next read of the page detects the corruption."""
     monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 2)
 
@@ -622,7 +622,7 @@ def test_a_layer_that_is_held_and_not_retired_stays() -> None:
     _with_one_delta(work)
 
 
-def test_a_layer_that_nobody_copies_goes_at_once() -> None:
+def test_a_layer_that_no_peer_copies_is_deleted_at_once() -> None:
     async def work(layered: Layered) -> None:
         name = layered.map.layers[0].name
         layered.map.folder.hold([name])()

@@ -113,7 +113,7 @@ def test_the_chain_ends_at_the_first_gap_whatever_the_order(given_: Any, data: s
 
 
 @given(st.integers(1, 400))
-def test_what_is_held_for_a_gap_is_bounded(limit: int) -> None:
+def test_frames_buffered_after_a_gap_are_bounded(limit: int) -> None:
     log = GroupLog()
     for page in range(1, 12):
         log.write(page)
@@ -161,7 +161,7 @@ def test_the_next_frame_behind_a_gap_is_not_compared_with_all_that_wait(comes_tw
     assert _Counting.comparisons < 1000 * 100
 
 
-def test_room_that_held_frames_took_is_given_back() -> None:
+def test_the_memory_of_buffered_frames_is_released() -> None:
     log = GroupLog()
     for page in range(1, 41):
         log.write(page)
@@ -187,7 +187,7 @@ def test_room_that_held_frames_took_is_given_back() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_writer_is_let_in(
+def test_a_writer_is_admitted(
     why: str, promised: int, timeline: int, epoch: int, refused: type[Exception] | None
 ) -> None:
     chain = Chain(promised=Epoch(promised), timeline=Timeline(Epoch(timeline)))
@@ -211,7 +211,7 @@ def test_a_promise_is_kept(asked: list[int]) -> None:
         assert chain.promised == max(highest, epoch)
 
 
-def test_a_vdl_of_an_epoch_that_is_not_installed_is_not_believed() -> None:
+def test_a_vdl_of_an_epoch_that_is_not_installed_is_ignored() -> None:
     log = GroupLog()
     chain = Chain(timeline=log.timeline)
     with pytest.raises(StaleTimeline):

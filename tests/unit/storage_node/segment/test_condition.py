@@ -20,7 +20,7 @@ from volume.errors import CorruptPage
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
-def test_what_a_segment_may_become(
+def test_allowed_state_transitions(
     why: str, before: SegmentHealth, after: SegmentHealth, possible: bool
 ) -> None:
     assert Condition(before).may_become(after) is possible
@@ -47,5 +47,5 @@ def _raised_because_of(error: OSError) -> CorruptPage:
     ],
     ids=str,
 )
-def test_what_an_error_tells(error: Exception, health: SegmentHealth, of_the_disk: bool) -> None:
+def test_errors_are_classified(error: Exception, health: SegmentHealth, of_the_disk: bool) -> None:
     assert (health_after(error), is_disk_error(error)) == (health, of_the_disk)
