@@ -19,10 +19,6 @@ WRITER_ENDPOINT: Final = "~writer"
 GATEWAY_ENDPOINT: Final = "~gateway"
 """The gateway's own port, which every cluster with one writer has. It is not in the metadata."""
 
-GATEWAY_PORT: Final = 39
-GATEWAY_METRICS_PORT: Final = 38
-"""Both ports are offsets from the base port."""
-
 BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_ENDPOINT)
 CUSTOM_ENDPOINTS_MAX: Final = 8
 
