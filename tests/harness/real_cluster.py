@@ -31,7 +31,7 @@ _ROOT: Final = Path(__file__).parents[2]
 _SEGMENT_BYTES: Final = 10_240 * MIB
 _CONNECT_S: Final = 5
 _PORTS: Final = 42
-"""All that `sixfold up` takes lie in so many ports (sixfold/local/layout.py)."""
+"""All that `sixfold up` takes lie in so many ports (cluster/ports.py)."""
 
 
 class Cluster:
