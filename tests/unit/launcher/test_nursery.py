@@ -25,7 +25,7 @@ class World:
 
     def until_ready(self) -> None:
         while not self.fork_server.is_ready():
-            self.fork_server.hear(60.0)
+            self.fork_server.read_message(60.0)
 
     def run(self, *words: str) -> ForkedProcess:
         with self.output.open("ab") as output:
