@@ -179,7 +179,7 @@ class Endpoints:
         A relay does not parse the startup message, so a PostgreSQL client's first bytes trigger the resume.
         With MySQL the server sends first, so the connection itself does.
         """
-        proxy = self.gateways.gates.get(endpoint.cluster)
+        proxy = self.gateways.proxies.get(endpoint.cluster)
         if proxy is None or not proxy.route.may_pause:
             return
         if not proxy.route.paused:

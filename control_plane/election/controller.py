@@ -70,7 +70,7 @@ class EtcdMembershipController:
     async def act(self) -> None:
         state = await self._metadata.state()
         if self._leadership.etcd is not None:
-            await self._tend(self._leadership.etcd.client)
+            await self._reconcile_members(self._leadership.etcd.client)
         elif state.council.seats:
             await self._leadership.move_to_etcd(self._metadata)
         elif election_rules.is_due(state):
@@ -81,7 +81,7 @@ class EtcdMembershipController:
                 lambda state: election_rules.bootstrapped(state, made.certificate, made.key)
             )
 
-    async def _tend(self, etcd: "EtcdClient") -> None:
+    async def _reconcile_members(self, etcd: "EtcdClient") -> None:
         members = await etcd.members()
         state = await self._metadata.change(lambda state: election_rules.as_in_etcd(state, members))
         # The loss of etcd's leader restarts all leases. Keep it on another machine, so that our lease can
@@ -125,7 +125,7 @@ class EtcdMembershipController:
             if own is None or etcd_member.number not in (0, own.id):
                 raise VolumeBusy(f"cannot join etcd: the member {name} is being replaced")
             others = list(members)
-        reply = _certified(state, name, request.certificate_request, self._clock.now())
+        reply = _certificate_reply(state, name, request.certificate_request, self._clock.now())
         reply.MergeFrom(
             pb.TakeSeatReply(
                 number=etcd_member.number, url=etcd_member.url, other_urls=others, founds=not etcd
@@ -134,7 +134,7 @@ class EtcdMembershipController:
         return reply
 
 
-def _certified(state: State, name: str, request: str, now_s: float) -> pb.TakeSeatReply:
+def _certificate_reply(state: State, name: str, request: str, now_s: float) -> pb.TakeSeatReply:
     from runtime.tls import certificates
 
     machine, own_name = state.machine(name), f"{name}.etcd"

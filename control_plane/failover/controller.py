@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 events = get_logger("control.failover")
 
-_LOOK_SOON_S: Final = 0.05
+_FAST_POLL_S: Final = 0.05
 """The poll interval while clients wait for a writer."""
 
 _CHECKPOINT_S: Final = 15.0
@@ -68,22 +68,22 @@ class FailoverController:
         self._cluster = cluster
         self.trouble = ""
         """Why there is no writer, while nothing can be done about it."""
-        self._directory = directory
+        self._routing_table = directory
         self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._machines = machines
         self._clock = clock
-        self._news = Signal()
+        self._wakeup = Signal()
         self._in_doubt = False
         """Whether the new writer is waiting because an older one may still serve clients."""
         self._settled_in: State | None = None
         """The metadata of the last round, if that round has found a healthy, idle cluster and left nothing to do."""
         self._noted_history = VolumeId(0), 0
-        self._alone_in = 0
+        self._sole_writer_term = 0
         """The newest term in which no other instance can still serve clients as a writer."""
-        self.instance_watch: Final = InstanceWatch(rpc_clients, observer, clock, self._news.set)
+        self.instance_watch: Final = InstanceWatch(rpc_clients, observer, clock, self._wakeup.set)
         self._instance_health = InstanceHealth(self.instance_watch, machines, clock)
-        self._gap = SwitchoverHold(directory.gateways, clock, cluster)
+        self._switchover_hold = SwitchoverHold(directory.gateways, clock, cluster)
 
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
@@ -97,13 +97,13 @@ class FailoverController:
                     await self.act()
                 await self._until_round_is_due()
         finally:
-            self._gap.end()
+            self._switchover_hold.end()
             await self.instance_watch.close()
 
     async def _until_round_is_due(self) -> None:
         """A settled cluster needs no round while its metadata stay the same, and each instance repeats its answer in time."""
-        while not await self._news.wait(
-            _LOOK_SOON_S if self._in_doubt else until_tick(self.instance_watch.wait_s)
+        while not await self._wakeup.wait(
+            _FAST_POLL_S if self._in_doubt else until_tick(self.instance_watch.wait_s)
         ):
             if self._settled_in is not self._metadata.known or not self._instance_health.are_all_idle():
                 return
@@ -130,18 +130,18 @@ class FailoverController:
             case NoChange(why):
                 self.trouble = why
         if history:
-            await self._tell(history, instances, await self._metadata.state())
-            self._directory.update(
+            await self._send_assignments(history, instances, await self._metadata.state())
+            self._routing_table.update(
                 self._cluster, self._instance_health.targets(instances, history[0].writer, history[0].term)
             )
-            self._gap.note_writer(serves=self._writer_serves())
+            self._switchover_hold.note_writer(serves=self._writer_serves())
             await self._note_first_service(instances)
             if was_idle and self._has_nothing_to_do(history[0].term):
                 self._settled_in = state
 
     def _has_nothing_to_do(self, term: int) -> bool:
-        has_told_all = self._alone_in == term and self.instance_watch.tells_that_writer_serves
-        return has_told_all and not self.trouble and self._writer_serves()
+        has_sent_all = self._sole_writer_term == term and self.instance_watch.tells_that_writer_serves
+        return has_sent_all and not self.trouble and self._writer_serves()
 
     def _writer_serves(self) -> bool:
         """Does the writer serve clients?
@@ -150,7 +150,7 @@ class FailoverController:
         """
         state = self._metadata.known
         for newest in state.appointments(self._cluster)[:1]:
-            report = self._instance_health.answer_of(newest.writer)
+            report = self._instance_health.report_of(newest.writer)
             ordered = next((each.restarts for each in state.instances if each.id == newest.writer), 0)
             if report is not None and report.restarts >= ordered:
                 return self._instance_health.writes(newest.writer, newest.term)
@@ -160,16 +160,16 @@ class FailoverController:
     async def holding(self) -> AsyncIterator[None]:
         """Make the gateways hold their clients from before the block until a writer serves after it."""
         has_gateway = self._metadata.known.profile(self._cluster).capacity.has_gateway
-        has_clients = has_gateway or self._directory.gateways.sum_of(self._cluster).sessions > 0
+        has_clients = has_gateway or self._routing_table.gateways.sum_of(self._cluster).sessions > 0
         try:
-            async with self._gap.holding(wanted=has_clients and self._writer_serves()):
+            async with self._switchover_hold.holding(wanted=has_clients and self._writer_serves()):
                 yield
         finally:
-            self._news.set()
+            self._wakeup.set()
 
     async def _note_first_service(self, instances: Sequence[Instance]) -> None:
         for each in instances:
-            if each.is_new and (report := self._instance_health.answer_of(each.id)) and report.serves:
+            if each.is_new and (report := self._instance_health.report_of(each.id)) and report.serves:
                 await self._metadata.change(partial(change_instance, id=each.id, is_new=False))
 
     async def _candidates(self, instances: Sequence[Instance], writer: str) -> list[Candidate]:
@@ -178,7 +178,7 @@ class FailoverController:
         If its whole machine is unreachable, a writer with an overdue heartbeat is lost as well, so that the
         next writer recovers while the lease expires.
         """
-        self._instance_health.look()
+        self._instance_health.refresh()
         found = self._instance_health.candidates(instances)
         is_silent = any(each.id == writer and each.liveness is Liveness.SILENT for each in found)
         if not (
@@ -189,9 +189,9 @@ class FailoverController:
         ):
             return found
         lease_status = await check_writer_lease(writer, self._cluster, self._metadata, self._rpc_clients)
-        self._instance_health.look()  # a process that was exiting has exited by now, and the reason is known
+        self._instance_health.refresh()  # a process that was exiting has exited by now, and the reason is known
         return [
-            self._instance_health.judged(each, lease_status) if each.id == writer else candidate
+            self._instance_health.with_lease_status(each, lease_status) if each.id == writer else candidate
             for each, candidate in zip(instances, self._instance_health.candidates(instances), strict=True)
         ]
 
@@ -214,7 +214,7 @@ class FailoverController:
         await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}
         files = (
-            await self._ask(writer, self._rpc_clients.checkpoint(addresses[writer], _CHECKPOINT_S))
+            await self._ask_old_writer(writer, self._rpc_clients.checkpoint(addresses[writer], _CHECKPOINT_S))
             if writer in addresses
             else None
         )
@@ -225,14 +225,14 @@ class FailoverController:
             )
         async with self.holding():
             if files:
-                await self._ask(
+                await self._ask_old_writer(
                     writer, self._rpc_clients.step_down(addresses[writer], writer, history[0].term, _STEP_S)
                 )
             return await self.promote(Promote(successor.id, reason, planned=True), history)
 
     async def _successor(self, writer: str, to: str) -> Instance:
         """Return the target of a switchover: `to`, or the best candidate if `to` is empty."""
-        self._instance_health.look()
+        self._instance_health.refresh()
         instances = await self._instances()
         others = [each for each in self._instance_health.candidates(instances) if each.id != writer]
         able = promotion_order(each for each in others if to in ("", each.id))
@@ -254,9 +254,9 @@ class FailoverController:
 
     def wake(self) -> None:
         """Reconcile at once, because the cluster's metadata has changed."""
-        self._news.set()
+        self._wakeup.set()
 
-    async def _ask(self, writer: str, request: Awaitable[T]) -> T | None:
+    async def _ask_old_writer(self, writer: str, request: Awaitable[T]) -> T | None:
         """Await a request to the old writer, whose failure must not prevent its replacement."""
         try:
             return await request
@@ -264,7 +264,9 @@ class FailoverController:
             events.info("writer.not_prepared", writer=writer, reason=str(error))
             return None
 
-    async def _tell(self, history: Sequence[WriterTerm], instances: Sequence[Instance], state: State) -> None:
+    async def _send_assignments(
+        self, history: Sequence[WriterTerm], instances: Sequence[Instance], state: State
+    ) -> None:
         newest, database = history[0], state.database(self._cluster)
         writer = next((each for each in instances if each.id == newest.writer), None)
         if writer is None:
@@ -272,11 +274,11 @@ class FailoverController:
             return
         # The previous writer may still run although it has been removed from the cluster.
         others = {*(each.id for each in instances), *(each.writer for each in history[1:2])} - {newest.writer}
-        alone = self._alone_in == newest.term or not any(
+        alone = self._sole_writer_term == newest.term or not any(
             self._instance_health.may_write(id, newest.term) for id in others
         )
         if alone:
-            self._alone_in = newest.term
+            self._sole_writer_term = newest.term
         self._in_doubt = not alone and newest.served_at_s is None
         renews = self._instance_health.renews(instances)
         serves = self._instance_health.commits(newest.writer, newest.term)

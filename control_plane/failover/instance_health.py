@@ -32,7 +32,7 @@ class InstanceHealth:
         self._clock = clock
         self._process_states: dict[str, ProcessStatus] = {}
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Refresh the state of the processes, which the other methods use.
 
         This is skipped if all instances were running at the last poll and have just responded.
@@ -55,7 +55,7 @@ class InstanceHealth:
     def candidates(self, instances: Sequence[Instance]) -> list[Candidate]:
         return [self._candidate(instance) for instance in instances]
 
-    def judged(self, writer: Instance, lease_status: LeaseStatus) -> Candidate:
+    def with_lease_status(self, writer: Instance, lease_status: LeaseStatus) -> Candidate:
         """Return the writer's state, given the result of the lease check at the storage nodes."""
         found = self._candidate(writer)
         if lease_status is LeaseStatus.OVERDUE and self.is_machine_unreachable(writer):
@@ -88,12 +88,12 @@ class InstanceHealth:
 
     def writes(self, id: str, term: int) -> bool:
         """Does the instance serve clients as the writer of this term?"""
-        report = self.answer_of(id)
+        report = self.report_of(id)
         return report is not None and report.serves and (report.role, report.term) == ("writer", term)
 
     def commits(self, id: str, term: int) -> bool:
         """Has the writer just reported that it serves clients and is not blocked?"""
-        report = self.answer_of(id)
+        report = self.report_of(id)
         if report is None or report.state != "ok" or not self.writes(id, term):
             return False
         return self._clock.monotonic() - self._instance_watch.seen[id].answered_s < _ANSWERED_S
@@ -102,12 +102,12 @@ class InstanceHealth:
         """Return the reader that may restart on a new read snapshot: one at a time, while all serve."""
         if not all(self._serves(each.id) for each in instances):
             return ""
-        reports = {each.id: self.answer_of(each.id) for each in instances}
+        reports = {each.id: self.report_of(each.id) for each in instances}
         return next((id for id, report in reports.items() if report is not None and report.is_large), "")
 
     def may_write(self, id: str, term: int) -> bool:
         """Could the instance still serve clients as the writer of an earlier term?"""
-        report = self.answer_of(id)
+        report = self.report_of(id)
         if report is not None and report.term == term:
             return report.role == "writer"
         if self._machines.engine_lives(id):
@@ -131,13 +131,13 @@ class InstanceHealth:
             return False
         return seen.report is None or self._clock.monotonic() - seen.answered_s > _ANSWERED_S
 
-    def answer_of(self, id: str) -> InstanceReport | None:
+    def report_of(self, id: str) -> InstanceReport | None:
         """Return the instance's report, or None if the last poll failed."""
         seen = self._instance_watch.seen.get(id)
         return seen.report if seen is not None and not seen.failure else None
 
     def _serves(self, id: str) -> bool:
-        report = self.answer_of(id)
+        report = self.report_of(id)
         return report is not None and report.serves
 
     def _candidate(self, instance: Instance) -> Candidate:

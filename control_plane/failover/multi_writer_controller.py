@@ -113,7 +113,7 @@ class MultiWriterController:
     async def _run_loop(self, act: Callable[[], Awaitable[None]], wake: Signal) -> None:
         async def step() -> None:
             if not self._machines.ending and (await self._metadata.state()).members_with_volume():
-                self._instance_health.look()
+                self._instance_health.refresh()
                 await act()
 
         errors = ErrorLog("writers.round_failed", VolumeError, OSError, LocalClusterError)
@@ -163,7 +163,7 @@ class MultiWriterController:
             await self._metadata.change(rules.note_served, member.volume, history[0].term, now_s)
             events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
         elif history[0].served_at_s is not None and not serves and seen.liveness is not Liveness.UNKNOWN:
-            report = self._instance_health.answer_of(member.id)
+            report = self._instance_health.report_of(member.id)
             why = f"{member.id}: {(report.member.left_because or 'it has started again') if report else seen.why}"
             await self._change(
                 partial(multi_writer.begin_term, member=member, reason=why, since_s=now_s - seen.lost_s)
@@ -228,7 +228,7 @@ class MultiWriterController:
     def _member_reports(self, state: State) -> list[MemberReport]:
         group, found = multi_writer.group_in(state), []
         for member in group.members:
-            report, has_volume = self._instance_health.answer_of(member.id), state.has_volume(member.volume)
+            report, has_volume = self._instance_health.report_of(member.id), state.has_volume(member.volume)
             if report is None:
                 is_lost = self._candidate(state, member).liveness is Liveness.LOST
                 found.append(

@@ -36,7 +36,7 @@ class Gateway:
 
     def __init__(self, transport: Transport, control: str, name: str, tls: Tls | None) -> None:
         self.name: Final = name
-        self.gates: Final[dict[str, ClusterProxy]] = {}
+        self.proxies: Final[dict[str, ClusterProxy]] = {}
         self._transport = transport
         self._control = control
         self._tls = GatewayTls(tls)
@@ -45,25 +45,25 @@ class Gateway:
         self._reported: list[GatewayCounts] | None = None
 
     def listener(self, endpoint: Endpoint) -> GatewayListener:
-        proxy, key = self.gates[endpoint.cluster], (endpoint.cluster, endpoint.engine)
+        proxy, key = self.proxies[endpoint.cluster], (endpoint.cluster, endpoint.engine)
         if key not in self._startup_handlers:
             self._startup_handlers[key] = STARTUP_HANDLERS[endpoint.engine](proxy, self._tls, self._transport)
         return GatewayListener(endpoint.address, proxy, self._startup_handlers[key])
 
     def take(self, routes: Routes) -> None:
         names = {each.cluster for each in routes.endpoints if each.gateway}
-        for gone in self.gates.keys() - names:
-            self.gates.pop(gone).take(ClusterRoute(gone, stopped=True), None)
+        for gone in self.proxies.keys() - names:
+            self.proxies.pop(gone).take(ClusterRoute(gone, stopped=True), None)
         self._startup_handlers = {
             key: startup_handler for key, startup_handler in self._startup_handlers.items() if key[0] in names
         }
         cluster_routes = {each.name: each for each in routes.clusters}
         writers = {each.cluster: each for each in routes.targets if each.writes}
         for name in names:
-            if name not in self.gates:
+            if name not in self.proxies:
                 waking = partial(wake, self._transport, self._control, name)
-                self.gates[name] = ClusterProxy(name, waking, self._changed.set)
-            self.gates[name].take(cluster_routes.get(name, ClusterRoute(name)), writers.get(name))
+                self.proxies[name] = ClusterProxy(name, waking, self._changed.set)
+            self.proxies[name].take(cluster_routes.get(name, ClusterRoute(name)), writers.get(name))
         if routes.wants_report:
             self._reported = None
             self._changed.set()
@@ -77,7 +77,7 @@ class Gateway:
                     await self._report(counts)
         finally:
             certifying.cancel()
-            for proxy in self.gates.values():
+            for proxy in self.proxies.values():
                 proxy.close()
 
     async def _report(self, counts: list[GatewayCounts]) -> None:
@@ -88,7 +88,7 @@ class Gateway:
             self._changed.set()
             await asyncio.sleep(5 * _REPORT_INTERVAL_S)
         await poll_until(
-            lambda: any(proxy.holds for proxy in self.gates.values()),
+            lambda: any(proxy.holds for proxy in self.proxies.values()),
             _REPORT_INTERVAL_S / 10,
             _REPORT_INTERVAL_S,
         )
@@ -105,5 +105,5 @@ class Gateway:
                 proxy.counts["ended"],
                 proxy.in_use,
             )
-            for name, proxy in self.gates.items()
+            for name, proxy in self.proxies.items()
         ]

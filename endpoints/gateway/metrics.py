@@ -25,7 +25,7 @@ class _GatewayCollector(Collector):
         ended = CounterMetricFamily(
             "sixfold_gateway_ended", "Sessions that were closed with their writer", labels=by
         )
-        for name, proxy in self._gateways.gates.items():
+        for name, proxy in self._gateways.proxies.items():
             for pin_state in PinState:
                 sessions.add_metric([name, pin_state.name.lower()], proxy.count(pin_state))
             holds.add_metric([name], proxy.holds)

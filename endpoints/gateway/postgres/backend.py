@@ -195,7 +195,7 @@ class Backend:
         Raises OSError.
         """
         hints = self.exchange.hints
-        if hints.is_beyond_asking:
+        if hints.is_uncapturable:
             return "a seed for random numbers, or a library that LOAD has loaded"
         if self.exchange.unnamed == TOO_LARGE:
             return "a very large unnamed statement"

@@ -32,14 +32,14 @@ class SqlHints:
         capture.
         """
         self.names_are_parameters = False
-        self.is_beyond_asking = False
+        self.is_uncapturable = False
         """Whether the session has seeded its random number generator or loaded a library."""
         self.discards_sequences = False
 
     def read(self, text: bytes) -> None:
         text = text.lower()
         if b"seed" in text or b"load" in text:
-            self.is_beyond_asking |= _is_uncapturable(text)
+            self.is_uncapturable |= _is_uncapturable(text)
         if b"set" in text:
             self.names_are_parameters |= b"set_config" in text and b"$1" in text
             if b"." in text:

@@ -26,7 +26,7 @@ def gateways():
 @pytest.mark.parametrize("paused", [False, True])
 async def test_a_session_gets_no_writer_of_another_volume(gateways, paused):
     gateways.take(_routes(7, targets=()))
-    waiting = asyncio.ensure_future(gateways.gates["main"].writer("psql", 7))
+    waiting = asyncio.ensure_future(gateways.proxies["main"].writer("psql", 7))
     await asyncio.sleep(0)
     gateways.take(_routes(8, paused=paused))
     with pytest.raises(VolumeReplaced):
@@ -36,13 +36,13 @@ async def test_a_session_gets_no_writer_of_another_volume(gateways, paused):
 @pytest.mark.parametrize(("of_session", "of_cluster"), [(7, 7), (0, 7), (7, 0)])
 async def test_the_same_volume_or_an_older_control_plane_keeps_sessions(gateways, of_session, of_cluster):
     gateways.take(_routes(of_cluster))
-    assert await gateways.gates["main"].writer("psql", of_session) == _WRITER
+    assert await gateways.proxies["main"].writer("psql", of_session) == _WRITER
 
 
 async def test_a_session_does_not_return_after_its_endpoint_was_gone(gateways):
     """The cluster was deleted, or its region has become a secondary."""
     gateways.take(_routes(7))
-    proxy = gateways.gates["main"]
+    proxy = gateways.proxies["main"]
     gateways.take(Routes(2, [], []))
     gateways.take(_routes(7))
     with pytest.raises(NoWriter):

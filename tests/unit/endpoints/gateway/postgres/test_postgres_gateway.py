@@ -86,9 +86,9 @@ def test_hints():
     hints.read(
         b"""SET SESSION "App".tenant = 1; SELECT t.a, set_config('b.c', '', false); UPDATE t SET seeds = 1"""
     )
-    assert hints.names == {b"app.tenant", b"b.c"} and not hints.is_beyond_asking
+    assert hints.names == {b"app.tenant", b"b.c"} and not hints.is_uncapturable
     hints.read(b"SET seed TO 0.5")
-    assert hints.is_beyond_asking
+    assert hints.is_uncapturable
 
 
 def test_comments_neither_hide_nor_fake_hints():
@@ -96,11 +96,11 @@ def test_comments_neither_hide_nor_fake_hints():
     hints.read(
         b"SET /* who */ app.tenant = 1 /* ; DISCARD ALL */; SELECT '; discard all', $a$;discard all$a$"
     )
-    assert b"app.tenant" in hints.names and not (hints.discards_sequences or hints.is_beyond_asking)
+    assert b"app.tenant" in hints.names and not (hints.discards_sequences or hints.is_uncapturable)
     hints.read(b"/* it's /* nested */ */ DISCARD -- what?\n ALL")
     assert hints.discards_sequences
     hints.read(b"-- first\nLOAD 'auto_explain'")
-    assert hints.is_beyond_asking
+    assert hints.is_uncapturable
 
 
 @pytest.mark.parametrize("text", [b"/* app='x' */ ROLLBACK", b"ROLLBACK; -- it's over", b"abort /**/ work"])
