@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from cluster.parameters import ClusterParameters, Sibling
+from cluster.phase import STOPPED_PHASES, Phase, Transition
 from control_plane.state.model import EngineConfig, Instance
-from control_plane.state.rules import change_profile, put_endpoints, put_nodes
+from control_plane.state.rules import change_profile, put_endpoints, put_nodes, transition
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -30,13 +31,13 @@ def check_cluster(state: State, name: str) -> None:
     """Raise InvalidRequest unless the name is that of a cluster that is not being deleted."""
     if not state.is_cluster(name):
         raise InvalidRequest(no_such_cluster(name))
-    if state.profile(name).deleting:
+    if state.phase(name) is Phase.DELETING:
         raise InvalidRequest(f"{name} is being deleted")
 
 
 def check_runs(state: State, name: str) -> None:
     check_cluster(state, name)
-    if state.profile(name).stopped:
+    if state.phase(name) in STOPPED_PHASES:
         raise InvalidRequest(why_idle(state, name))
 
 
@@ -49,7 +50,7 @@ def why_idle(state: State, name: str) -> str:
     """Return why the cluster is not meant to serve clients, and what to do; "" if it is meant to."""
     if not state.is_cluster(name):
         return ""
-    if state.profile(name).stopped:
+    if state.phase(name) in STOPPED_PHASES:
         return f"{name} is stopped; start it with `sixfold start-cluster {name}`"
     if not state.instances_of(name):
         return f"{name} has no instance; add a writer with `sixfold add-reader --cluster {name}`"
@@ -57,15 +58,11 @@ def why_idle(state: State, name: str) -> str:
 
 
 def set_stopped(state: State, name: str, stopped: bool) -> State:
-    if stopped and name == MAIN_VOLUME and state.standing.others:
+    if stopped and state.region_state(name).others:
         raise InvalidRequest(
             f"cannot stop {name}: it is a region of a global database; run `sixfold leave` first"
         )
-    if stopped == state.profile(name).stopped:
-        return state
-    return change_profile(
-        state, name, stopped=stopped, paused=False, halting=stopped or state.profile(name).halting
-    )
+    return transition(state, name, Transition.STOP if stopped else Transition.START)
 
 
 def check_ttl(ttl_s: int) -> None:
@@ -103,9 +100,8 @@ def set_options(state: State, name: str, options: ClusterParameters) -> State:
 
 def set_port(state: State, name: str, port: int, first_port: int) -> State:
     """Set the cluster's port; 0 selects that of `main`. Instances whose address changes must restart."""
-    moved = move_to_port(state, name, port or first_port)
-    halting = moved.instances != state.instances or state.profile(name).halting
-    return change_profile(moved, name, port=port, halting=halting)
+    moved = change_profile(move_to_port(state, name, port or first_port), name, port=port)
+    return moved if moved.instances == state.instances else transition(moved, name, Transition.RESTART)
 
 
 def move_to_port(state: State, name: str, port: int) -> State:

@@ -10,9 +10,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NewType
 
+from cluster import volume_names
 from cluster.capacity import NO_CAPACITY, Capacity, Scaling
 from cluster.engine import Database, EngineName
 from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.phase import Flags, Phase, phase_of
 from cluster.writer_group import GroupAssignment, GroupBootstrap
 from control_plane.state.machine_model import LOOPBACK
 from proto import instance_pb2
@@ -25,14 +27,8 @@ from volume.timeline import Timeline
 NodeId = NewType("NodeId", str)
 """The name of a storage node, as in `s1`."""
 
-UNFINISHED: Final = "+"
-"""Marks the name of a fork that a clone or a backtrack is creating. Users cannot choose such a name."""
-
 WINDOW_S: Final = 24 * 3600
 """The retention window of a new volume."""
-
-RESTORING: Final = " (restoring)"
-"""The suffix in the name of a volume that a restore is preparing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,23 +96,27 @@ class ClusterSpec:
     options: ClusterParameters = NO_OPTIONS
     stopped: bool = False
     halting: bool = False
-    """Its processes must stop, and may still be running."""
+    paused: bool = False
     deleting: bool = False
+    """These four flags store the phase (cluster/phase.py). Only `rules.transition` writes them."""
     capacity: Capacity = NO_CAPACITY
     scaling: Scaling | None = None
     scaled_s: float = 0.0
     scaled_how: str = ""
     """The time and description of autoscaling's last step."""
-    paused: bool = False
-    """It is auto-paused: its instances do not run until a client connects."""
     paused_s: float = 0.0
     """When it last paused."""
     woken_s: float = 0.0
     woken_by: str = ""
 
     @property
+    def flags(self) -> Flags:
+        return Flags(self.stopped, self.halting, self.paused, self.deleting)
+
+    @property
     def runs(self) -> bool:
-        return not (self.stopped or self.paused or self.halting or self.deleting)
+        """Whether the cluster's instances are meant to run."""
+        return phase_of(self.flags) is Phase.RUNNING
 
     def is_over(self, now_s: float) -> bool:
         return self.deleting or 0 < self.expires_s <= now_s
@@ -277,7 +277,7 @@ class PlacedVolume:
 
     @property
     def is_being_prepared(self) -> bool:
-        return self.name.endswith(RESTORING)
+        return volume_names.is_restoring(self.name)
 
 
 def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:

@@ -26,7 +26,7 @@ from control_plane.state.model import (
     segments_by_node,
 )
 from control_plane.state.retention import VdlSample, is_pending
-from control_plane.state.state import State, VolumeRecord, flags_of
+from control_plane.state.state import State, VolumeRecord
 from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES
@@ -179,7 +179,7 @@ def transition(state: State, name: str, event: Transition, **fields: Any) -> Sta
     """
     if (phase := TRANSITIONS[event].get(state.phase(name))) is None:
         return state
-    return change_profile(state, name, **flags_for(phase, flags_of(state.profile(name)))._asdict(), **fields)
+    return change_profile(state, name, **flags_for(phase, state.profile(name).flags)._asdict(), **fields)
 
 
 def begin_cluster(

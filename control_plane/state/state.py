@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
-from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
+from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
 from cluster.ports import CONTROL_PORT
 from cluster.regions import NO_REGION_STATE, RegionState
 from cluster.volume_names import USER_NAME, without_member
@@ -62,7 +62,7 @@ class VolumeRecord:
 
     @property
     def phase(self) -> Phase:
-        return phase_of(flags_of(self.profile), self.volume.name)
+        return phase_of(self.profile.flags, self.volume.name)
 
     @property
     def created_s(self) -> float:
@@ -137,7 +137,7 @@ class State:
 
     def phase(self, name: str) -> Phase:
         """Return the phase of a volume. A cluster whose instances still wait for their volume is RUNNING."""
-        return phase_of(flags_of(self.profile(name)), name)
+        return phase_of(self.profile(name).flags, name)
 
     @property
     def rests(self) -> bool:
@@ -225,10 +225,6 @@ class State:
             before.append(earlier.volume.name)
         region_state = self.region_state(name)
         return Database(record.volume.id, record.owner, record.histories_used, tuple(before), region_state)
-
-
-def flags_of(spec: ClusterSpec) -> Flags:
-    return Flags(spec.stopped, spec.halting, spec.paused, spec.deleting)
 
 
 Rule = Callable[[State], State]

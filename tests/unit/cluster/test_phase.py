@@ -7,7 +7,7 @@ import pytest
 from cluster import volume_names
 from cluster.phase import TRANSITIONS, Flags, Phase, Transition, flags_for, phase_of
 from control_plane.state import rules
-from control_plane.state.state import State, flags_of
+from control_plane.state.state import State
 
 
 @pytest.mark.parametrize(
@@ -54,5 +54,5 @@ def test_transitions_write_the_stored_flags(events, flags):
     state = rules.create_volume(State(), "dev", 1)
     for event in events.split():
         state = rules.transition(state, "dev", Transition[event])
-    assert flags_of(state.profile("dev")) == flags
+    assert state.profile("dev").flags == flags
     assert state.profile("dev").runs == (flags == Flags())
