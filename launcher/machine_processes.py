@@ -45,9 +45,9 @@ class MachineProcesses(ProcessSupervisor):
         before = self.spec()
         if (after := assign(before)) == before:
             return
-        if ending := processes_to_stop(before, after):
-            await self.stop(ending)
-        for id in set(ending) - {each.id for each in after.processes}:
+        if stopped := processes_to_stop(before, after):
+            await self.stop(stopped)
+        for id in set(stopped) - {each.id for each in after.processes}:
             await self.remove(id)
         for process in set(after.processes) - set(before.processes):
             self._reset_back_off(process.id)
