@@ -45,7 +45,7 @@ from volume.errors import InvalidRequest, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId
 from volume.typed_json import as_object
 
-STATUS_LOOK_S: Final = 0.3
+STATUS_POLL_S: Final = 0.3
 """How long `status` waits for storage nodes. For slower ones, it shows their last report."""
 
 
@@ -58,7 +58,7 @@ class ControlServer:
         cluster: str,
         metadata: Metadata,
         volumes: Volumes,
-        observer: NodePoller,
+        poller: NodePoller,
         rpc_clients: RpcClients,
         clusters: Clusters,
         machines: Machines,
@@ -74,11 +74,11 @@ class ControlServer:
         self._cluster = cluster
         self._metadata = metadata
         self._volumes = volumes
-        self._observer = observer
+        self._poller = poller
         self._rpc_clients = rpc_clients
         self._clusters = clusters
         self._machines = machines
-        self._end = end
+        self._exit = end
         self._backup = backup
         self._regions = regions
         self._capacity = capacity
@@ -86,7 +86,7 @@ class ControlServer:
         self._conflicts = conflicts
 
     def handlers(self, controller: ClusterController) -> Handlers:
-        shared = self._metadata, self._observer, self._clusters
+        shared = self._metadata, self._poller, self._clusters
         legacy = LegacyHandlers(*shared, controller, self._machines, self._volumes.clock)
         own = CONTROL.handlers_of(self, VolumeHandlers(*shared), legacy)
         backup = BACKUP.handlers_of(self._backup) if self._backup else Handlers()
@@ -187,16 +187,16 @@ class ControlServer:
         )
 
     async def get_endpoints(self, request: pb.GetEndpointsRequest) -> pb.GetEndpointsReply:
-        directory = self._clusters.directory
-        with directory.gateways.asking(request.gateway):
+        routing_table = self._clusters.routing_table
+        with routing_table.gateways.asking(request.gateway):
             if request.known_version:
-                await directory.until_changed(request.known_version, request.wait_ms / 1000)
+                await routing_table.until_changed(request.known_version, request.wait_ms / 1000)
         reply = pb.GetEndpointsReply(
-            version=directory.version, wants_report=directory.gateways.lacks_report(request.gateway)
+            version=routing_table.version, wants_report=routing_table.gateways.lacks_report(request.gateway)
         )
-        for endpoint in await directory.endpoints():
+        for endpoint in await routing_table.endpoints():
             reply.endpoint.add(**as_object(endpoint))
-        for target in directory.targets():
+        for target in routing_table.targets():
             reply.target.add(
                 instance=target.id,
                 sql=target.sql,
@@ -207,7 +207,7 @@ class ControlServer:
                 address=target.address,
                 leaving=target.leaving,
             )
-        for route in await directory.routes():
+        for route in await routing_table.routes():
             reply.cluster.add(**as_object(route))
         return reply
 
@@ -246,13 +246,13 @@ class ControlServer:
         )
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
-        await self._observer.look(STATUS_LOOK_S)
+        await self._poller.look(STATUS_POLL_S)
         cluster = request.cluster or MAIN_VOLUME
         state = await self._metadata.state()
-        view = await self._sources(state, cluster)
-        status = describe(view)
+        sources = await self._sources(state, cluster)
+        status = describe(sources)
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
-        status.clock.CopyFrom(clock_status(self._observer.deployment_clock))
+        status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:
             status.encrypted, status.master_key = True, master_id_in(key.file)
@@ -261,12 +261,12 @@ class ControlServer:
             status.ClearField("writer")
         if self._capacity:
             self._capacity.add_to(status, state, cluster)
-        reports = (seen.report for seen in view.node_reports.values())
+        reports = (seen.report for seen in sources.node_reports.values())
         if restore := restore_status(state, cluster, reports):
             status.restore.CopyFrom(restore)
-        status.endpoint = await self._clusters.directory.writer_address(cluster)
+        status.endpoint = await self._clusters.routing_table.writer_address(cluster)
         if state.machines:
-            add_machines(status, state, self._machines.heard(), view.node_reports)
+            add_machines(status, state, self._machines.heard(), sources.node_reports)
             for machine in status.machines:
                 machine.master_key = self._machines.master_key_of(machine.name)
             add_metadata(status, state, self._own.address)
@@ -289,10 +289,10 @@ class ControlServer:
             nodes=(await self._metadata.state()).nodes,
             instances=[each for each in instances if each.cluster == cluster],
             processes=[each for each in processes if each.id not in others],
-            node_reports=self._observer.node_reports(),
-            instance_reports=self._observer.instance_reports(),
-            silent_s=self._observer.silent_s(),
-            gone_after_s=self._observer.gone_after_s,
+            node_reports=self._poller.node_reports(),
+            instance_reports=self._poller.instance_reports(),
+            silent_s=self._poller.silent_s(),
+            gone_after_s=self._poller.gone_after_s,
             volume=cluster,
             short_since_s=self._volumes.windows.short_since_s,
             trouble=self._clusters.trouble_of(cluster),
@@ -316,7 +316,7 @@ class ControlServer:
         if self._backup:
             await self._backup.backups.write_last_log()
         await self._machines.stop_all()
-        self._end()
+        self._exit()
 
 
 def clock_status(clock: DeploymentClock) -> ClockStatus:

@@ -173,7 +173,7 @@ class Components:
             metadata, self._rpc_clients, self._poller, clusters, controller, self._machines, clock
         )
         clusters.awake = pauses.awake
-        handlers = CapacityHandlers(metadata, controller, pauses, clusters.directory.gateways, clock)
+        handlers = CapacityHandlers(metadata, controller, pauses, clusters.routing_table.gateways, clock)
         self.handlers |= CAPACITIES.handlers_of(handlers)
         self.registry.register(handlers)
         self.loops.extend((scaler.run, pauses.run))

@@ -63,7 +63,7 @@ class AutoPauseController:
         self._rpc_clients = rpc_clients
         self._node_poller = observer
         self._clusters = clusters
-        self._gateways = clusters.directory.gateways
+        self._gateways = clusters.routing_table.gateways
         self._controller = controller
         self._machines = machines
         self._clock = clock
@@ -89,7 +89,7 @@ class AutoPauseController:
         for name in self.wakes.keys() - state.named().keys():
             del self.wakes[name]
         for name in awake:
-            if self._is_due(state, name) and not self._clusters.turn(name).locked():
+            if self._is_due(state, name) and not self._clusters.lock(name).locked():
                 tasks.create_task(self._try_to_pause(name))
 
     def record_activity(self, name: str, how: str) -> None:
@@ -114,7 +114,7 @@ class AutoPauseController:
         return capacity_rules.pause_blocker(state, name, reports, self._gateways.sum_of(name))
 
     async def _try_to_pause(self, name: str) -> None:
-        async with self._clusters.turn(name):
+        async with self._clusters.lock(name):
             state = await self._metadata.state()
             profile = state.profile(name)
             if self._machines.ending or not (profile.capacity.pauses and profile.runs):
@@ -146,7 +146,7 @@ class AutoPauseController:
         if why or self._last_active_s.get(name) != last_active_s:
             return why or self.awake_because.get(name, "clients are using it")
         await self._metadata.change(lambda now: capacity_rules.pause(now, name, self._clock.now()))
-        await self._clusters.end(name)
+        await self._clusters.stop_controller(name)
         self._gateways.release(name)
         await self._controller.settle(name)
         events.info("cluster.paused", cluster=name)
@@ -167,7 +167,7 @@ class AutoPauseController:
             await uninterrupted(self._resume(name, who))
 
     async def _resume(self, name: str, who: str) -> None:
-        async with self._clusters.turn(name):
+        async with self._clusters.lock(name):
             if not (await self._metadata.state()).profile(name).paused or self._machines.ending:
                 return
             state = await self._metadata.change(
@@ -186,12 +186,12 @@ class AutoPauseController:
         promoted = [it.writer for it in state.appointments(name)[:1]]
         writers = [each for each in state.instances_of(name) if each.id in promoted]
         self._machines.start([each.id for each in writers])
-        await self._clusters.follow()
+        await self._clusters.reconcile_controllers()
         if writers:
             await self._until_serving(name, any, _HEAD_START_S)
 
     async def _until_serving(self, name: str, enough: Callable[[list[bool]], bool], within_s: float) -> None:
-        table = self._clusters.directory
+        table = self._clusters.routing_table
         await table.changed.until(
             lambda: enough([it.serves for it in table.targets() if it.cluster == name] or [False]), within_s
         )

@@ -96,7 +96,7 @@ class Autoscaler:
 
         There is none while it is being changed or has no writer.
         """
-        if self._machines.ending or self._clusters.turn(name).locked() or name not in _to_watch(state):
+        if self._machines.ending or self._clusters.lock(name).locked() or name not in _to_watch(state):
             return None
         profile = state.profile(name)
         if name not in self._watched or self._watched[name][0].scaling != profile.scaling:
@@ -122,7 +122,7 @@ class Autoscaler:
     async def _apply(self, name: str, step: Step) -> None:
         record = partial(after, name=name, step=step, now_s=self._clock.now())
         if isinstance(step, Add):
-            async with self._clusters.turn(name):
+            async with self._clusters.lock(name):
                 if name not in _to_watch(await self._metadata.state()):
                     return
                 for _ in range(step.count):

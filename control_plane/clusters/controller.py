@@ -55,7 +55,7 @@ class ClusterController:
         now_s = self._clock.now()
         ended = (each.volume.name for each in state.records.values() if each.profile.is_over(now_s))
         over = {name for name in ended if self._is_due(state, name)}
-        return [name for name in sorted(over | self._unsettled) if not self._clusters.turn(name).locked()]
+        return [name for name in sorted(over | self._unsettled) if not self._clusters.lock(name).locked()]
 
     def _is_due(self, state: State, name: str) -> bool:
         history, profile = self._clock.history(), state.profile(name)
@@ -64,17 +64,17 @@ class ClusterController:
     async def _look_after(self, name: str) -> None:
         if self._machines.ending:
             return
-        async with self._clusters.turn(name):
+        async with self._clusters.lock(name):
             if self._is_due(await self._metadata.state(), name):
                 await self._clusters.delete_locked(name)
             await self.settle(name)
 
     async def change(self, name: str, rule: Rule) -> None:
         """Change a cluster or its instances, and return once its processes have been started or stopped."""
-        async with self._clusters.turn(name):
+        async with self._clusters.lock(name):
             cluster_specs.check_cluster(state := await self._metadata.state(), name)
             restarts = cluster_specs.restarts_writer(state, rule(state), name)
-            async with self._clusters.holding(name) if restarts else nullcontext():
+            async with self._clusters.holding_clients(name) if restarts else nullcontext():
                 await self._metadata.change(rule)
             await self.settle(name)
 
@@ -84,9 +84,9 @@ class ClusterController:
         `only_reader` refuses the writer instead, and accepts a reader that is managed externally.
         """
         name = (await self._metadata.state()).instance(id).cluster
-        async with self._clusters.turn(name):
+        async with self._clusters.lock(name):
             state = await self._metadata.state()
-            self._clusters.refuse_group(state, name)
+            self._clusters.refuse_multi_writer(state, name)
             if not only_reader:
                 self._check_droppable(state, name, id)
                 is_writer = [each.writer for each in state.appointments(name)[:1]] == [id]
@@ -115,7 +115,7 @@ class ClusterController:
         If no other instance responds now, a failover follows once the writer is removed.
         """
         if len(state.instances_of(name)) > 1:
-            await self._clusters.follow()
+            await self._clusters.reconcile_controllers()
             try:
                 await self._clusters.failover_of(name).hand_over("")
             except (VolumeBusy, StaleEpoch) as error:
@@ -132,7 +132,7 @@ class ClusterController:
             await self._machines.remove(id)
             await self._metadata.change(rules.remove_instance, id)
         if not profile.runs:
-            await self._clusters.end(name)
+            await self._clusters.stop_controller(name)
             if profile.paused:  # the writer's clean shutdown waits for its readers
                 writers = [each.writer for each in state.appointments(name)[:1]]
                 await self._machines.stop([each.id for each in instances if each.id not in writers])
@@ -140,6 +140,6 @@ class ClusterController:
         if profile.halting:
             await self._metadata.change(lambda now: change_profile(now, name, halting=False))
         self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])
-        self._clusters.directory.note_change()
+        self._clusters.routing_table.note_change()
         self._clusters.wake()
         self._unsettled.discard(name)

@@ -17,11 +17,11 @@ class EndpointHandlers:
         self._controller = controller
 
     async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:
-        told, cluster = request.endpoint, request.cluster
-        check_custom(told.name)
-        rules.check_name(told.name, "cannot add an endpoint")
+        given, cluster = request.endpoint, request.cluster
+        check_custom(given.name)
+        rules.check_name(given.name, "cannot add an endpoint")
         spec = Endpoint(
-            told.name, "", tuple(told.only), tuple(told.besides), cluster, spread_called(told.spread)
+            given.name, "", tuple(given.only), tuple(given.besides), cluster, spread_called(given.spread)
         )
         await uninterrupted(
             self._controller.change(

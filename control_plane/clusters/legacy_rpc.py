@@ -51,7 +51,7 @@ class LegacyHandlers(ClusterHandlers):
         """Record an instance that the user has started. `Clusters` has no such operation."""
         state, cluster = await self._metadata.state(), request.cluster or MAIN_VOLUME
         check_tier(request.tier)
-        self._clusters.refuse_group(state, cluster)
+        self._clusters.refuse_multi_writer(state, cluster)
         if not (request.instance and request.az and request.address and request.sql):
             raise InvalidRequest("cannot add an instance without a name, a zone and two addresses")
         added = Instance(

@@ -41,8 +41,8 @@ from volume.ids import MAIN_VOLUME
 
 events = get_logger("control.clusters")
 
-_LOOK_S: Final = 1.0
-_SEVERAL: Final = (
+_POLL_S: Final = 1.0
+_IS_MULTI_WRITER: Final = (
     f"{MAIN_VOLUME} is a multi-writer cluster, so it has neither readers nor failover. Add writers with"
     " `sixfold up --writers N`, or create a single-writer copy with `sixfold clone NEW`"
 )
@@ -55,70 +55,70 @@ class Clusters:
         self,
         rpc_clients: RpcClients,
         metadata: Metadata,
-        observer: NodePoller,
+        poller: NodePoller,
         forks: Forks,
         machines: Machines,
         clock: Clock,
     ) -> None:
         self.forks: Final = forks
-        self.directory: Final = RoutingTable(metadata, lambda: machines.first_port)
+        self.routing_table: Final = RoutingTable(metadata, lambda: machines.first_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
         """Resumes the cluster for a named caller, and prevents auto-pause within the block (control_plane/capacity/pause_controller.py)."""
         self._rpc_clients = rpc_clients
         self._metadata = metadata
-        self._observer = observer
+        self._poller = poller
         self._machines = machines
         self._clock = clock
         self._running: dict[str, tuple[FailoverController | MultiWriterController, asyncio.Task[None]]] = {}
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._news = Signal()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._wakeup = Signal()
 
     async def run(self) -> None:
         """Start and stop the clusters' controllers, and delete expired earlier volumes, until cancelled."""
         await self.delete_unfinished()
         try:
             while True:
-                await self.follow()
-                await self._forget_past()
-                await self._news.wait(until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S))
+                await self.reconcile_controllers()
+                await self._delete_expired_volumes()
+                await self._wakeup.wait(until_tick(RESTING_TICK_S if self._metadata.known.rests else _POLL_S))
         finally:
             for name in list(self._running):
-                await self.end(name)
+                await self.stop_controller(name)
 
     def wake(self) -> None:
         """Reconcile at once: an instance was added, and may belong to a new cluster."""
-        self._news.set()
+        self._wakeup.set()
         for failover, _ in self._running.values():
             failover.wake()
 
-    def turn(self, name: str) -> asyncio.Lock:
+    def lock(self, name: str) -> asyncio.Lock:
         """Return the lock that is held while the cluster is created, changed or deleted."""
-        return self._turns.setdefault(name, asyncio.Lock())
+        return self._locks.setdefault(name, asyncio.Lock())
 
     def failover_of(self, name: str) -> FailoverController:
         """Return the cluster's failover controller.
 
         Raises InvalidRequest if it has none, or is multi-writer.
         """
-        if isinstance(found := self._pruner_of(name), MultiWriterController):
-            raise InvalidRequest(_SEVERAL)
+        if isinstance(found := self._controller_of(name), MultiWriterController):
+            raise InvalidRequest(_IS_MULTI_WRITER)
         return found
 
-    def holding(self, name: str) -> AbstractAsyncContextManager[None]:
+    def holding_clients(self, name: str) -> AbstractAsyncContextManager[None]:
         """Make the gateways hold their clients during a block that restarts the cluster's writer."""
-        keeper, _ = self._running.get(name, (None, None))
-        return keeper.holding() if isinstance(keeper, FailoverController) else nullcontext()
+        controller, _ = self._running.get(name, (None, None))
+        return controller.holding() if isinstance(controller, FailoverController) else nullcontext()
 
-    def refuse_group(self, state: State, name: str) -> None:
+    def refuse_multi_writer(self, state: State, name: str) -> None:
         if state.has_group(name):
-            raise InvalidRequest(_SEVERAL)
+            raise InvalidRequest(_IS_MULTI_WRITER)
 
     def pending_term_of(self, volume: str) -> WriterTerm | None:
         """Return the pending term of the multi-writer member with this volume, if it is not serving."""
-        keeper, _ = self._running.get(volume_names.without_member(volume), (None, None))
-        return keeper.absent.get(volume) if isinstance(keeper, MultiWriterController) else None
+        controller, _ = self._running.get(volume_names.without_member(volume), (None, None))
+        return controller.absent.get(volume) if isinstance(controller, MultiWriterController) else None
 
-    def _pruner_of(self, name: str) -> FailoverController | MultiWriterController:
+    def _controller_of(self, name: str) -> FailoverController | MultiWriterController:
         found = self._running.get(name or MAIN_VOLUME)
         if found is None:
             raise InvalidRequest(no_such_cluster(name or MAIN_VOLUME))
@@ -128,37 +128,37 @@ class Clusters:
         """Why the cluster has no writer, while nothing can be done about it."""
         return self._running[name][0].trouble if name in self._running else ""
 
-    async def follow(self) -> None:
+    async def reconcile_controllers(self) -> None:
         """Run a controller for every cluster whose instances should run, and for no others."""
-        for name in self._running.keys() - _to_keep(await self._metadata.state()):
-            await self.end(name)
+        for name in self._running.keys() - _running_clusters(await self._metadata.state()):
+            await self.stop_controller(name)
         state = await self._metadata.state()
-        for name in _to_keep(state) - self._running.keys():
+        for name in _running_clusters(state) - self._running.keys():
             parts = (
                 self._rpc_clients,
                 self._metadata,
-                self._observer,
+                self._poller,
                 self._machines,
                 self._clock,
-                self.directory,
+                self.routing_table,
             )
-            keeper = (
+            controller = (
                 MultiWriterController(*parts, name, self.forks)
                 if state.has_group(name)
                 else FailoverController(*parts, name)
             )
-            self._running[name] = keeper, asyncio.create_task(keeper.run())
+            self._running[name] = controller, asyncio.create_task(controller.run())
         for _, task in self._running.values():
             if task.done():
                 task.result()  # only a bug ends the task, so raise its error
 
-    async def end(self, name: str) -> None:
+    async def stop_controller(self, name: str) -> None:
         """Stop the cluster's controller."""
         if name in self._running:
             _, task = self._running.pop(name)
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
-            self.directory.update(name, ())
+            self.routing_table.update(name, ())
 
     async def create(
         self, source: str, name: str, bound: Bound | None, start: ClusterStartOptions = WITH_WRITER
@@ -167,7 +167,7 @@ class Clusters:
 
         Returns the restore point and the instance's name.
         """
-        async with self._making(name, f"cannot copy {source}") as fork:
+        async with self._creating(name, f"cannot copy {source}") as fork:
             restore_point = await self.forks.fork(source, fork, bound)
             return restore_point, await start_cluster(self._metadata, self._machines, name, fork, start)
 
@@ -178,7 +178,7 @@ class Clusters:
 
         Returns the name of its instance.
         """
-        async with self._making(name, "cannot create a cluster") as fork:
+        async with self._creating(name, "cannot create a cluster") as fork:
             await self.forks.make_empty(fork, engine)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
@@ -186,19 +186,19 @@ class Clusters:
         self, source: str, name: str, bound: Bound | None, finish: Rule = unchanged
     ) -> RestorePoint:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
-        async with self._making(name, f"cannot copy {source}") as fork:
+        async with self._creating(name, f"cannot copy {source}") as fork:
             restore_point = await self.forks.fork(source, fork, bound)
             await self._metadata.change(lambda state: finish(rename(state, fork, name)))
             return restore_point
 
     @asynccontextmanager
-    async def _making(self, name: str, action: str) -> AsyncIterator[str]:
+    async def _creating(self, name: str, action: str) -> AsyncIterator[str]:
         """Yield the temporary name of a volume that is being created.
 
         After an error, the volume is deleted.
         """
         rules.check_name(name, action)
-        async with self.turn(name):
+        async with self.lock(name):
             for taken in (name, volume_names.creating(name)):
                 check_free(await self._metadata.state(), taken, action)
             try:
@@ -207,7 +207,7 @@ class Clusters:
                 with suppress(InvalidRequest):  # it was not created, or already has its final name
                     await self._metadata.change(rules.delete_volume, volume_names.creating(name))
                 raise
-        self.directory.note_change()
+        self.routing_table.note_change()
         self.wake()
 
     async def adopt_restored(self, name: str) -> None:
@@ -237,7 +237,7 @@ class Clusters:
             return
         if name == "" or name in (await self._metadata.state()).volume_names(MAIN_VOLUME):
             raise InvalidRequest("cannot delete main; stop it with `sixfold down`")
-        async with self.turn(name):
+        async with self.lock(name):
             await self.delete_locked(name)
 
     async def delete_locked(self, name: str) -> None:
@@ -247,7 +247,7 @@ class Clusters:
         await self._refuse_if_being_copied(name)
         # From here on the cluster gets no failover controller, which would replace each removed instance.
         await self._metadata.change(lambda state: begin_deletion(state, name))
-        await self.end(name)
+        await self.stop_controller(name)
         await self._delete(name)
 
     async def _refuse_if_being_copied(self, name: str) -> None:
@@ -270,7 +270,7 @@ class Clusters:
             await self._metadata.change(rules.remove_instance, id)
         for volume in (*past, name):
             await self._metadata.change(rules.delete_volume, volume)
-        self.directory.note_change()
+        self.routing_table.note_change()
         events.info("cluster.deleted", cluster=name, instances=" ".join(instances))
 
     async def backtrack(self, name: str, time_us: int) -> tuple[RestorePoint, WriterTerm, int]:
@@ -279,14 +279,14 @@ class Clusters:
         Returns the restore point, the new writer term, and the Unix time at which the cluster left the old
         volume.
         """
-        keeper = self._pruner_of(name)
+        controller = self._controller_of(name)
         history = (await self._metadata.state()).appointments(name)
         if not history:
             raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
         if time_us > 1e6 * self._clock.now():
             raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
-        if isinstance(keeper, MultiWriterController):
-            return await keeper.backtrack(Bound(ANY_LSN, time_us))
+        if isinstance(controller, MultiWriterController):
+            return await controller.backtrack(Bound(ANY_LSN, time_us))
         until_s = math.ceil(self._clock.now())
         old_name, fork = volume_names.retired(name, until_s), volume_names.creating(name, str(until_s))
         restore_point = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
@@ -297,10 +297,10 @@ class Clusters:
             raise
         landed = landed_at(restore_point)
         history = (await self._metadata.state()).appointments(name)
-        writer_term = await keeper.promote(
+        writer_term = await controller.promote(
             Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
         )
-        keeper.wake()
+        controller.wake()
         events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
         return restore_point, writer_term, until_s
 
@@ -310,13 +310,13 @@ class Clusters:
             if record.phase is Phase.CREATING:
                 await self._metadata.change(rules.delete_volume, record.volume.name)
 
-    async def _forget_past(self) -> None:
+    async def _delete_expired_volumes(self) -> None:
         """Delete the volumes left by backtracks, once they are past their retention window and backed up."""
         needed = needed_by_backups(await self._metadata.state())
         for past in (await self._metadata.state()).past():
             try:
                 volume = (await self._metadata.state()).volume(past.volume)
-                history = self._observer.deployment_clock.history()
+                history = self._poller.deployment_clock.history()
                 kept_s = volume.window_s + history.skipped_s(volume.window_s)
                 if past.until_s + kept_s < history.now_s and volume.id not in needed:
                     await self._metadata.change(rules.delete_volume, volume.name)
@@ -324,7 +324,7 @@ class Clusters:
                 events.info("volume.stays", volume=past.volume, reason=str(error))
 
 
-def _to_keep(state: State) -> set[str]:
+def _running_clusters(state: State) -> set[str]:
     return {
         name
         for name in {MAIN_VOLUME, *(each.cluster for each in state.instances)}

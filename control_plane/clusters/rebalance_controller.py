@@ -59,7 +59,7 @@ class RebalanceController:
         async with self._machine_registry.placing:
             after = await self._metadata.change(lambda state: rebalance(state, gone))
         if after.endpoints != before.endpoints:
-            self._clusters.directory.note_change()
+            self._clusters.routing_table.note_change()
         ids, clusters = {each.id for each in after.instances}, {each.cluster for each in after.instances}
         self._last_move = {name: last for name, last in self._last_move.items() if name in clusters}
         self._move_errors = {id: errors for id, errors in self._move_errors.items() if id in ids}
@@ -71,7 +71,7 @@ class RebalanceController:
             with self._move_errors.setdefault(
                 each.id, ErrorLog("move.put_off", VolumeError, instance=each.id)
             ):
-                async with self._clusters.turn(each.cluster):
+                async with self._clusters.lock(each.cluster):
                     await self._step(each)
 
     async def _step(self, instance: Instance) -> None:
@@ -102,7 +102,9 @@ class RebalanceController:
         if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
             return True
         promoted = state.appointments(cluster)[0]
-        serving = {it.id for it in self._clusters.directory.targets() if it.cluster == cluster and it.serves}
+        serving = {
+            it.id for it in self._clusters.routing_table.targets() if it.cluster == cluster and it.serves
+        }
         last, moved_s = self._last_move.get(cluster, ("", self._started_s))
         is_stable = promoted.writer in serving and promoted.served_at_s is not None
         if self._clock.monotonic() - moved_s < _START_S and not (is_stable and last in {"", *serving}):

@@ -37,21 +37,23 @@ class ClusterHandlers:
     def __init__(
         self,
         metadata: Metadata,
-        observer: NodePoller,
+        poller: NodePoller,
         clusters: Clusters,
         controller: ClusterController,
         machines: Machines,
         clock: Clock,
     ) -> None:
         self._metadata = metadata
-        self._observer = observer
+        self._poller = poller
         self._clusters = clusters
         self._controller = controller
         self._machines = machines
         self._clock = clock
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
-        found = describe_all(await self._metadata.state(), self._observer, self._clusters.directory.targets())
+        found = describe_all(
+            await self._metadata.state(), self._poller, self._clusters.routing_table.targets()
+        )
         for cluster in found.cluster:
             cluster.encrypted = self._metadata.key is not None
         return found
@@ -64,7 +66,7 @@ class ClusterHandlers:
         inherited = state.profile(rules.cluster_of(state.record(source))).options if source else NO_OPTIONS
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
-        options = _first_options(engine, inherited, request.options)
+        options = _initial_parameters(engine, inherited, request.options)
 
         def finish(state: State) -> State:
             state = rules.change_profile(state, name, port=request.port)
@@ -99,7 +101,7 @@ class ClusterHandlers:
         name = request.name
 
         def rule(state: State) -> State:
-            options = _changed_options(state.engine_of(name), state.profile(name).options, request)
+            options = _changed_parameters(state.engine_of(name), state.profile(name).options, request)
             state = cluster_specs.set_options(state, name, options)
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
@@ -141,8 +143,8 @@ class ClusterHandlers:
 
     async def _make_instance(self, request: pb.MakeInstanceRequest) -> Instance:
         name, tier = request.cluster or MAIN_VOLUME, request.tier if request.HasField("tier") else TIER_USUAL
-        async with self._clusters.awake(name, "a new instance"), self._clusters.turn(name):
-            self._clusters.refuse_group(await self._metadata.state(), name)
+        async with self._clusters.awake(name, "a new instance"), self._clusters.lock(name):
+            self._clusters.refuse_multi_writer(await self._metadata.state(), name)
             added = await start_instance(
                 *(self._metadata, self._machines, name, request.az, tier),
                 id=request.name,
@@ -170,9 +172,9 @@ class ClusterHandlers:
         await uninterrupted(self._controller.drop(request.name))
 
     async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
-        memos = (await self._metadata.state()).memos
-        keys = sorted(key for key in memos if key.startswith(request.prefix))
-        return pb.GetRecordsReply(record=[pb.Record(**asdict(memos[key])) for key in keys])
+        api_records = (await self._metadata.state()).memos
+        keys = sorted(key for key in api_records if key.startswith(request.prefix))
+        return pb.GetRecordsReply(record=[pb.Record(**asdict(api_records[key])) for key in keys])
 
     async def put_records(self, request: pb.PutRecordsRequest) -> None:
         await self._metadata.change(lambda state: with_records(state, request.record))
@@ -205,16 +207,18 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
     return engine
 
 
-def _first_options(engine: EngineName, inherited: ClusterParameters, spec: pb.Options) -> ClusterParameters:
+def _initial_parameters(
+    engine: EngineName, inherited: ClusterParameters, spec: pb.Options
+) -> ClusterParameters:
     """Return a new cluster's parameters. Those that the request leaves empty are inherited."""
-    admin, told = inherited.admin, spec.admin
-    if told.user or told.password or told.database:
-        admin = new_admin(engine, told.user, told.database, told.password, os.urandom(SALT_BYTES))
+    admin, given = inherited.admin, spec.admin
+    if given.user or given.password or given.database:
+        admin = new_admin(engine, given.user, given.database, given.password, os.urandom(SALT_BYTES))
     settings = checked_settings(engine, spec.settings) or inherited.settings
     return ClusterParameters(settings=settings, admin=admin, tokens=spec.tokens or inherited.tokens)
 
 
-def _changed_options(
+def _changed_parameters(
     engine: EngineName, options: ClusterParameters, request: pb.ChangeClusterRequest
 ) -> ClusterParameters:
     if request.HasField("settings"):

@@ -21,9 +21,9 @@ from volume.quorum import WRITE_QUORUM
 class VolumeHandlers:
     """The RPC handlers for restore points, backtracks, retention windows, and listing and deleting clusters."""
 
-    def __init__(self, metadata: Metadata, observer: NodePoller, clusters: Clusters) -> None:
+    def __init__(self, metadata: Metadata, poller: NodePoller, clusters: Clusters) -> None:
         self._metadata = metadata
-        self._observer = observer
+        self._poller = poller
         self._clusters = clusters
 
     async def find_point(self, request: pb.FindPointRequest) -> pb.FindPointReply:
@@ -37,7 +37,7 @@ class VolumeHandlers:
         state = await self._metadata.state()
         volumes, instances = state.volumes(), state.instances
         past = {each.volume: each for each in state.past()}
-        reports = [each for seen in self._observer.node_reports().values() for each in seen.report.segments]
+        reports = [each for seen in self._poller.node_reports().values() for each in seen.report.segments]
         state = await self._metadata.state()
         members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
@@ -45,7 +45,7 @@ class VolumeHandlers:
             moments = state.moments(volume.name)
             names = [each.id for each in instances if each.cluster == volume.name]
             facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
-            facts.endpoint = await self._clusters.directory.writer_address(volume.name)
+            facts.endpoint = await self._clusters.routing_table.writer_address(volume.name)
             profile = state.records[volume.id].profile
             facts.is_cluster, facts.stopped = state.is_cluster(volume.name), profile.stopped
             facts.expires_s, facts.paused = profile.expires_s, profile.paused

@@ -125,7 +125,7 @@ class RegionController:
                 events.info(
                     "region.primary", primary=topology.primary_term.primary, term=topology.primary_term.term
                 )
-            self._clusters.directory.route_to_primary(topology if new.follows else None)
+            self._clusters.routing_table.route_to_primary(topology if new.follows else None)
             self._clusters.wake()
             self._wakeup.set()
         return new
