@@ -68,7 +68,7 @@ def read_access_key(path: Path) -> AccessKey:
         found = AccessKey("", "")  # the parser's message may quote the secret
     if not found.id or not found.secret or not (found.id + found.secret).isprintable():
         raise ValueError(
-            f"{path} has no key pair in its section [default]: delete the file to get a new pair"
+            f"{path} has no access key in its section [default]: delete the file to get a new key"
         )
     return found
 
@@ -119,7 +119,7 @@ def check_token(keys: AccessKey, token: str, user: str, now_s: float) -> str:
     signed = _check(keys, given.get("X-Amz-Credential", ""), date, canonical, signature)
     expires = given.get("X-Amz-Expires", "")
     if (signed.service, given.get("Action")) != ("rds-db", "connect") or not expires.isdecimal():
-        raise BadSignature("IncompleteSignature", "this is no token for a database")
+        raise BadSignature("IncompleteSignature", "this is not an IAM token for a database")
     if given.get("DBUser") != user:
         raise BadSignature("AccessDenied", "the token was made for another user")
     _check_age(date, min(int(expires), TOKEN_S_MAX), now_s)
@@ -142,7 +142,7 @@ def _check(keys: AccessKey, credential: str, date: str, canonical: str, signatur
     if id != keys.id:
         raise BadSignature(
             "InvalidClientTokenId",
-            "this access key is not the cluster's: `sixfold up` prints where the key pair is",
+            "this access key is not the deployment's: `sixfold up` prints where to find that key",
         )
     key = f"AWS4{keys.secret}".encode()
     text = "\n".join([ALGORITHM, date, "/".join(scope), hashlib.sha256(canonical.encode()).hexdigest()])

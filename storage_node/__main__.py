@@ -37,9 +37,9 @@ open connections to all peers would cost more."""
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m storage_node", description="A Sixfold storage node.")
-    parser.add_argument("--id", required=True, help="name of this node in the cluster")
+    parser.add_argument("--id", required=True, help="name of this node in the deployment")
     parser.add_argument("--az", required=True, help="availability zone of this node")
-    parser.add_argument("--dir", required=True, type=Path, help="folder for its data")
+    parser.add_argument("--dir", required=True, type=Path, help="directory for its data")
     parser.add_argument("--listen", required=True, type=address_argument, metavar="HOST:PORT", help="gRPC")
     parser.add_argument(
         "--metrics", required=True, type=address_argument, metavar="HOST:PORT", help="HTTP /metrics"

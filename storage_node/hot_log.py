@@ -120,7 +120,7 @@ class HotLog:
             self._disk.remove(f"hot/{name}")  # the node crashed right after it had created the file
             return
         if not self._has_head(name, data):
-            events.error("hot_log.damaged", file=name, offset=0, until=_HEAD.size, reason="no head")
+            events.error("hot_log.damaged", file=name, offset=0, until=_HEAD.size, reason="corrupt header")
         self.files.append(log)
         self._dirty.append(log.file)
         self._new_names = True
@@ -350,7 +350,7 @@ class HotLog:
             return
         file = UncachedFile(log.file)
         if file.read(0, _HEAD.size) != self._head_of(log.name):
-            yield _HEAD.size, "byte 0: no head"
+            yield _HEAD.size, "byte 0: corrupt header"
         for offset, _, frame, problem in _frames_of(log, file.read):
             yield len(frame), f"byte {offset} to {offset + len(frame)}: {problem}" if problem else ""
 

@@ -25,7 +25,7 @@ class Leases:
         StaleEpoch."""
         for segment in self._host.segments_of(volume):
             if segment.failed is None:
-                segment.chain.check_promised(epoch, "beat")
+                segment.chain.check_promised(epoch, "heartbeat")
         now_s = self._host.clock.monotonic()
         self._granted[volume] = (epoch, max(self._last(volume)[1], now_s + (lease_s or LEASE_S)))
 

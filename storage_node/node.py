@@ -209,7 +209,7 @@ class StorageNode:
             events.info("segment.dropped", node=self.id, volume=volume, segment=str(segment.id))
 
     async def _forget(self, segment: SegmentStore) -> None:
-        segment.fail("given up", SegmentHealth.DROPPED)
+        segment.fail("it was dropped", SegmentHealth.DROPPED)
         self.host.remove(segment)
         await self.gossip.forget(segment)
         await segment.erase()

@@ -304,7 +304,7 @@ class Scrubber:
         if why_not:
             events.error("scrub.not_mended", node=self._host.id, what=line, reason=why_not)
             if line in found:
-                found[found.index(line)] = f"{line}; not mended: {why_not}"
+                found[found.index(line)] = f"{line}; not repaired: {why_not}"
         else:
             events.info("scrub.mended", node=self._host.id, what=line, how=how)
             if line in found:

@@ -65,7 +65,7 @@ class ReadSnapshot:
         self._batcher = ReadBatcher(
             self._cache, pin.layout.pages_per_group, self._fetch, self._begin_fetch, self._lifetime
         )
-        lost = LsnCollected(f"view at lsn {at.lsn}: storage may have deleted it")
+        lost = LsnCollected(f"read snapshot at lsn {at.lsn}: storage may have deleted it")
         pin.lost.add_done_callback(lambda _: self._lifetime.end(lost))
 
     @property

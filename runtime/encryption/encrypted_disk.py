@@ -179,7 +179,9 @@ def check_key(disk: Disk, paths: Iterable[str], key: Key | None) -> None:
             if head := _intact_head(first_bytes):
                 return _check_head(path, head, key)
     if has_files and key is not None:
-        raise InvalidRequest("its folder is not encrypted, but the cluster is: give the node an empty folder")
+        raise InvalidRequest(
+            "its directory is not encrypted, but the deployment is: give the node an empty directory"
+        )
 
 
 def _check_head(path: str, head: bytes, key: Key | None) -> None:
@@ -189,7 +191,7 @@ def _check_head(path: str, head: bytes, key: Key | None) -> None:
             f"open {path}: encrypted in format {format}, this release knows {ENCRYPTED_FORMAT}"
         )
     if key is None or key.id != key_id.hex():
-        found = "there is no key" if key is None else "with the key of another cluster"
+        found = "there is no key" if key is None else "with the key of another deployment"
         raise InvalidRequest(
-            f"its folder is encrypted, but {found}: put the cluster's own encryption.json back. Nothing was changed"
+            f"its directory is encrypted, but {found}: put the deployment's own encryption.json back. Nothing was changed"
         )

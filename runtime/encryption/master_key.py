@@ -76,7 +76,7 @@ class KeySource:
                 return file.read(2 * _KEY_BYTES_MAX)
         except OSError as error:
             raise InvalidRequest(
-                f"read the master key in {self.file}: {error.strerror}. Put the file back, or name its new place with --master-key-file"
+                f"read the master key in {self.file}: {error.strerror}. Put the file back, or specify its new path with --master-key-file"
             ) from None
 
     def _of_command(self) -> bytes:
@@ -91,7 +91,7 @@ class KeySource:
             try:
                 return _printed_by(shell, self.command)
             except subprocess.TimeoutExpired:
-                raise InvalidRequest(f"the key command has not ended within {_COMMAND_S:.0f} s") from None
+                raise InvalidRequest(f"the key command did not exit within {_COMMAND_S:.0f} s") from None
             finally:
                 if shell.poll() is None:
                     os.killpg(shell.pid, signal.SIGKILL)
@@ -189,8 +189,8 @@ class Encryption:
             found: Encryption = typed(cls, json.loads(path.read_bytes()))
         except FileNotFoundError:
             raise InvalidRequest(
-                f"the cluster is encrypted, but {path} is missing: put a copy back, such as that of another machine,"
-                " or restore a backup into a new folder"
+                f"the deployment is encrypted, but {path} is missing: put a copy back, such as that of another machine,"
+                " or restore a backup into a new data directory"
             ) from None
         except OSError as error:
             raise InvalidRequest(f"read {path}: {error.strerror}") from None
@@ -213,7 +213,9 @@ class DataKey(Key):
         """Read the current wrapped key from the file, which `sixfold change-key` may replace at any time."""
         found = Encryption.load(self.file).key
         if found.key_id != self.id:
-            raise InvalidRequest(f"{self.file} belongs to another cluster: put this cluster's file back")
+            raise InvalidRequest(
+                f"{self.file} belongs to another deployment: put this deployment's file back"
+            )
         return found
 
 
@@ -230,10 +232,10 @@ def cluster_key(path: Path | None) -> DataKey | None:
     if path is None:
         return None
     found = Encryption.load(path)
-    return DataKey(found.key.unwrap(found.source, "this cluster").secret, path)
+    return DataKey(found.key.unwrap(found.source, "this deployment").secret, path)
 
 
 def add_encryption_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--encryption", type=Path, metavar="FILE", help=f"the {ENCRYPTION_FILE} of an encrypted cluster"
+        "--encryption", type=Path, metavar="FILE", help=f"the {ENCRYPTION_FILE} of an encrypted deployment"
     )

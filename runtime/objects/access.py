@@ -73,8 +73,8 @@ class ObjectStoreAccess:
             return
         if not _BUCKET_URL.fullmatch(self.url):
             raise InvalidRequest(
-                "name a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; "
-                "keys and a server's address (AWS_ENDPOINT_URL) belong into the environment"
+                "specify a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; "
+                "keys and a server's address (AWS_ENDPOINT_URL) belong in the environment"
             )
         scheme = self.url[:2]
         any_of, variables = _NEEDED[scheme]

@@ -36,7 +36,7 @@ class Keyring:
     def remember(self, access: ObjectStoreAccess) -> None:
         if ARCHIVE_KEY in access.keys and self._cipher is None:
             raise InvalidRequest(
-                f"the backup at {access.url} is encrypted, and this cluster is not: restore it into a new --dir"
+                f"the backup at {access.url} is encrypted, and this deployment is not: restore it into a new --dir"
             )
         if self._keys.get(access.url) != access.keys:
             self._save({**self._keys, access.url: dict(access.keys)})

@@ -307,7 +307,7 @@ class SocketStream(asyncio.BufferedProtocol):
             return
         silent = self._loop.time() - self._last_received_s
         if silent >= PEER_TIMEOUT_S and self._reading:
-            self.fail(PeerUnavailable(f"{self._doing}: no sign of life for {silent:.0f} s"))
+            self.fail(PeerUnavailable(f"{self._doing}: nothing received for {silent:.0f} s"))
             return
         if not self._has_sent:
             self._write(PING, b"")

@@ -86,7 +86,7 @@ async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.Bas
     VolumeError."""
     handshake = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
     if await handshake.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
-        raise PeerUnavailable(f"relay to {address}: the peer has hung up")
+        raise PeerUnavailable(f"relay to {address}: the peer closed the connection")
 
 
 def connect(
@@ -111,7 +111,9 @@ def connect(
         if await handshake.ask(host, port, await tls.client_context(address)) == WELCOME:
             return True
         if handshake.completed_tls_handshake or not tls.policy.accepts_plain:
-            raise PeerUnavailable(f"{doing}: the peer has hung up: it is stopping, or does not speak TLS")
+            raise PeerUnavailable(
+                f"{doing}: the peer closed the connection: it is stopping, or does not speak TLS"
+            )
         return False
 
     async def reach(host: str, port: int) -> None:

@@ -18,7 +18,7 @@ _TOKEN: Final = re.compile(r"[!-~]{1,200}")
 
 def check_token(token: str) -> None:
     if not _TOKEN.fullmatch(token):
-        raise InvalidRequest("this is no token: a token is one word, SECRET.HASH; copy all of it")
+        raise InvalidRequest("the token is malformed: a token is one word, SECRET.HASH; copy all of it")
 
 
 class _UnverifiedTls:
@@ -45,7 +45,7 @@ class TlsByToken(_UnverifiedTls):
             authority = await ca_at(address)
             if ca_hash(authority) != self._hash:
                 raise NotTrusted(
-                    f"{address} belongs to another cluster than the token, or the token is cut off"
+                    f"{address} belongs to another deployment than the token, or the token is cut off"
                 )
             self._context = new_context(authority)
         return self._context
@@ -59,6 +59,6 @@ async def ca_at(address: str) -> str:
         # Re-encoding ensures that the text contains only the bytes that are hashed.
         return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(told))
     except ValueError:
-        raise NotTrusted(f"{address} has named no valid authority") from None
+        raise NotTrusted(f"{address} sent no valid CA certificate") from None
     finally:
         stream.cancel()

@@ -119,7 +119,7 @@ def renew(authority: CertificateAuthority, certificate: str, name: str, now: flo
         if name_in(certificate) != name or _host(SHARED_NAME) not in listed:
             raise ValueError
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
-        raise InvalidRequest(f"renew a certificate: it is not that of {name} in this cluster") from None
+        raise InvalidRequest(f"renew a certificate: it is not that of {name} in this deployment") from None
     left_s = old.not_valid_after_utc.timestamp() - now
     if left_s > LIFETIME_S - _RENEW_AFTER_S and old.not_valid_before_utc.timestamp() <= now:
         return ""

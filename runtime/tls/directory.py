@@ -50,9 +50,11 @@ class Policy:
         """Return why the peer with this certificate name is rejected, or "" if it is accepted. None means plaintext."""
         if name is None:
             return (
-                "" if self.accepts_plain else "this cluster accepts only TLS: show a certificate or a token"
+                ""
+                if self.accepts_plain
+                else "this deployment accepts only TLS: present a certificate or a token"
             )
-        return f"the machine {name} was removed from the cluster" if name in self.removed else ""
+        return f"the machine {name} was removed from the deployment" if name in self.removed else ""
 
 
 class ClientTls(Protocol):
@@ -233,7 +235,7 @@ def _version_of(path: Path) -> tuple[int, int] | None:
 def add_tls_option(parser: argparse.ArgumentParser) -> None:
     """Add `--tls`, whose parsed value is a Tls or None."""
     parser.add_argument(
-        "--tls", type=_tls_argument, metavar="DIR", help="speak TLS, with the certificates in this folder"
+        "--tls", type=_tls_argument, metavar="DIR", help="speak TLS, with the certificates in this directory"
     )
 
 

@@ -25,7 +25,7 @@ _PIECE_BYTES: Final = 6 * _RECORD_BYTES
 _VERIFY_ERRORS: Final = {
     9: "its certificate is not valid yet: check the clocks",
     10: "its certificate has expired",
-    **dict.fromkeys((18, 19, 20, 21), "its certificate is not of this cluster"),
+    **dict.fromkeys((18, 19, 20, 21), "its certificate is not from this deployment"),
     **dict.fromkeys((26, 62), "its certificate is not that of a machine"),
 }
 """Explanations, keyed by OpenSSL's verification error code."""
@@ -34,7 +34,7 @@ _HANDSHAKE_ERRORS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no certificate",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it demands a certificate; only the control plane's port takes a token",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that our certificate has expired: `sixfold certificate` makes a new one",
-    "TLSV1_ALERT_UNKNOWN_CA": "it says that our certificate is not of its cluster",
+    "TLSV1_ALERT_UNKNOWN_CA": "it says that our certificate is not from its deployment",
 }
 
 

@@ -27,7 +27,9 @@ class GroupMembership:
     def check_member(self) -> None:
         """Raise UnknownSegment if the segment is no longer a member."""
         if self.removed:
-            raise UnknownSegment(f"use {self.id}: {self.node} is no member in epoch {self.membership.epoch}")
+            raise UnknownSegment(
+                f"use {self.id}: {self.node} is not a member in epoch {self.membership.epoch}"
+            )
 
     def check_epoch(self, epoch: int) -> None:
         """Reject a sender with an older membership. Raises StaleMembership."""

@@ -53,10 +53,10 @@ def test_clients_and_readers_verify_the_engine(engine, tmp_path):
 
         (foreign / "authority.crt").write_text((a.folder / "tls/authority.crt").read_text())
         refused = b.run("status", "--control", a.address, env={"SIXFOLD_TLS": str(foreign)})
-        assert "our certificate is not of its cluster" in refused.stderr
+        assert "our certificate is not from its deployment" in refused.stderr
         assert "accepts only TLS" in b.run("status", "--control", a.address).stderr
         wait_until(
-            lambda: "its certificate is not of this cluster" in a.must("audit"), "the refusal's line", 30
+            lambda: "its certificate is not from this deployment" in a.must("audit"), "the refusal's line", 30
         )
         assert "m1, m2" in b.must("secure")
         assert not a.status()["accepts_plain"]

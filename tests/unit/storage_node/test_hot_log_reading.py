@@ -66,7 +66,7 @@ def test_a_flipped_bit_is_reported_and_the_frames_around_it_are_valid(at: int, b
         problems = [problem for _, problem in steps if problem]
         assert len(problems) == 1
         if place < _HEAD_BYTES:
-            assert problems == ["byte 0: no head"]
+            assert problems == ["byte 0: corrupt header"]
             assert len(steps) == 1 + len(frames)
             return
         first, last = (int(word) for word in problems[0].split(":")[0].split()[1::2])

@@ -250,7 +250,7 @@ def test_a_former_member_is_dropped_permanently() -> None:
         await node.drop_segment(VOLUME, GROUP, 2)
         with pytest.raises(UnknownSegment):
             node.host.segment(VOLUME, GROUP)
-        with pytest.raises(SegmentFailed, match="given up"):
+        with pytest.raises(SegmentFailed, match="was dropped"):
             segment.check()  # for callers that still have the object
         again = new_node(disk.durable_copy())
         await again.open()
@@ -415,7 +415,7 @@ def test_work_that_was_in_progress_writes_nothing_for_a_segment_that_was_dropped
             await node.drop_segment(VOLUME, GROUP, 2)
         if again:
             await node.create_segment(VOLUME, SegmentId(GROUP, 0), quorum_set("+n b c d e f", epoch=3))
-        with pytest.raises(SegmentFailed, match="given up"):
+        with pytest.raises(SegmentFailed, match="was dropped"):
             match late:
                 case "a membership":
                     await node.host.join(segment, quorum_set("n b c d e f", epoch=9), Epoch(9))
@@ -704,7 +704,7 @@ def test_nothing_is_confirmed_to_a_writer_once_a_newer_one_is_promised() -> None
     async def work(disk: SimDisk, log: GroupLog, node: StorageNode) -> None:
         await asyncio.sleep(10)
         await node.host.segment(VOLUME, GroupId(1)).promise(Epoch(2))
-        with pytest.raises(StaleEpoch, match="beat in epoch 1: epoch 2 is promised"):
+        with pytest.raises(StaleEpoch, match="heartbeat in epoch 1: epoch 2 is promised"):
             node.leases.grant(VOLUME, EPOCH_ONE)
         assert _lease_left_s(node, 2) == 0
         node.leases.grant(VOLUME, Epoch(2))

@@ -252,7 +252,7 @@ def test_corruption_is_left_in_service_while_too_few_others_serve(monkeypatch: p
         six.disks["s1"].flip_bit(six.files("s1", ".layer")[0])
         report = await six.scrubbed("s1")
         assert report.found[0].endswith(
-            "not mended: the segment still serves, because only 3 other copies do"
+            "not repaired: the segment still serves, because only 3 other copies do"
         )
         assert (report.mended, six.segment("s1").failed) == ([], None)
 
@@ -265,7 +265,7 @@ def test_a_segment_that_cannot_be_repaired_is_reported(monkeypatch: pytest.Monke
         report = await six.scrubbed("s1")
         assert report.found == [
             "pg0/a of volume 7: hot log: [Errno 5] Input/output error; "
-            "not mended: hot log: [Errno 5] Input/output error"
+            "not repaired: hot log: [Errno 5] Input/output error"
         ]
 
     _with_six(work)

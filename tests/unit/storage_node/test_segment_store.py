@@ -843,7 +843,7 @@ def test_a_removed_segment_refuses_everything_but_membership_changes() -> None:
         log.truncate(1)
         await store.join(quorum_set("s7 s2 s3 s4 s5 s6", epoch=4), Epoch(0))
         for refused in (store.promise(Epoch(9)), store.install(log.timeline, LSN_ZERO), store.flush()):
-            with pytest.raises(UnknownSegment, match="s1 is no member in epoch 4"):
+            with pytest.raises(UnknownSegment, match="s1 is not a member in epoch 4"):
                 await refused
         assert (store.chain.promised, store.chain.timeline.epoch, store.layers.layers) == (1, 1, ())
         assert await store.join(quorum_set("s7+s1 s2 s3 s4 s5 s6", epoch=5), Epoch(0)), "and it may come back"

@@ -109,7 +109,7 @@ async def test_zeros_ahead_in_an_older_hot_log_are_not_corruption(tmp_path) -> N
 @pytest.mark.parametrize("file", ["node", "segments/1-0/manifest"])
 @pytest.mark.parametrize(
     ("written", "opened", "told"),
-    [(KEY, None, "no key"), (KEY, Key.random(), "another cluster"), (None, KEY, "not encrypted")],
+    [(KEY, None, "no key"), (KEY, Key.random(), "another deployment"), (None, KEY, "not encrypted")],
 )
 async def test_a_node_refuses_a_directory_that_does_not_fit_its_key(
     tmp_path, file, written, opened, told
@@ -148,7 +148,7 @@ async def test_cached_pages_are_reencrypted_and_only_for_their_slot(tmp_path) ->
 
 def test_only_an_encrypted_keyring_takes_the_key_of_a_backup(tmp_path) -> None:
     access = ObjectStoreAccess("/backup", {ARCHIVE_KEY: "ab" * 32})
-    with pytest.raises(InvalidRequest, match="this cluster is not"):
+    with pytest.raises(InvalidRequest, match="this deployment is not"):
         Keyring(tmp_path).remember(access)
     Keyring(tmp_path, key=KEY).remember(access)
     assert b"abab" not in (tmp_path / KEYS_FILE).read_bytes()

@@ -156,7 +156,7 @@ def test_a_bad_bundle_is_named(text, s3, tmp_path) -> None:
 
 @pytest.mark.parametrize("typed", ["", "s3://id:dummy@b/x", "az://c?sig=dummy", "ftp://b", "s3:/b", "s3://"])
 def test_a_wrong_url_is_refused_and_not_repeated(typed) -> None:
-    with pytest.raises(InvalidRequest, match="name a folder") as raised:
+    with pytest.raises(InvalidRequest, match="specify a directory") as raised:
         access_from_environment(typed, {})
     assert "dummy" not in str(raised.value)
 

@@ -263,7 +263,7 @@ async def test_silence_is_detected_and_an_idle_stream_is_not_silent(monkeypatch:
 
     async with _served() as server:
         idle, dead = _open(server), connect(f"127.0.0.1:{port}", "echo")
-        with pytest.raises(PeerUnavailable, match="no sign of life"):
+        with pytest.raises(PeerUnavailable, match="nothing received"):
             await dead.receive()
         await asyncio.sleep(0.1)
         await idle.send(b"x")

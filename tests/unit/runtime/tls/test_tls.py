@@ -44,7 +44,7 @@ async def test_messages_of_every_size_arrive(world):
 @pytest.mark.parametrize(
     ("options", "told", "noted"),
     [
-        ({"signer": THEIRS}, "our certificate is not of its cluster", "not of this cluster"),
+        ({"signer": THEIRS}, "our certificate is not from its deployment", "not from this deployment"),
         ({"age_s": LIFETIME_S + 60}, "our certificate has expired", "has expired"),
         ({"is_engine": True}, "unsupported certificate", "not that of a machine"),
         ({"name": "gone"}, "gone was removed", "gone was removed"),
@@ -65,7 +65,7 @@ async def test_a_refused_client_gets_the_reason(world, options, told, noted, adm
 @pytest.mark.parametrize(
     ("options", "told"),
     [
-        ({"name": "m1", "signer": THEIRS}, "not of this cluster"),
+        ({"name": "m1", "signer": THEIRS}, "not from this deployment"),
         ({"name": "m1", "age_s": LIFETIME_S + 60}, "has expired"),
         ({"name": "sixfold", "is_engine": True}, "not that of a machine"),
         ({"name": "gone"}, "gone was removed"),
@@ -94,9 +94,9 @@ async def test_a_token_opens_only_the_control_port_of_its_own_cluster(world):
     with pytest.raises(NotTrusted, match="demands a certificate"):
         await world.ask(await world.serve(world.machine("m1")), token=TOKEN)
     address = await world.serve(world.machine("m1"), admits_unauthenticated=True)
-    with pytest.raises(NotTrusted, match="another cluster than the token"):
+    with pytest.raises(NotTrusted, match="another deployment than the token"):
         await world.ask(address, token=f"secret.{ca_hash(THEIRS.certificate)}")
-    with pytest.raises(NotTrusted, match="not of this cluster"):  # it only names our CA
+    with pytest.raises(NotTrusted, match="not from this deployment"):  # it only names our CA
         await world.ask(
             await world.serve(world.machine("m3", THEIRS), admits_unauthenticated=True), token=TOKEN
         )

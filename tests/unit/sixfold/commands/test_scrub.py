@@ -64,12 +64,12 @@ def test_a_terminal_shows_the_progress(run: Any) -> None:
 
 
 def test_findings_are_printed_line_by_line(run: Any) -> None:
-    found = {"found": ["pg0/a: bad", "s1: worse; not mended: why"], "mended": ["pg0/a: bad; a peer's"]}
+    found = {"found": ["pg0/a: bad", "s1: worse; not repaired: why"], "mended": ["pg0/a: bad; a peer's"]}
     sound, out, _ = run({"s1": reply(**found), "s2": reply()})
     assert not sound
     assert out.splitlines() == [
         "s1  corrupt   pg0/a: bad",
-        "s1  corrupt   s1: worse; not mended: why",
+        "s1  corrupt   s1: worse; not repaired: why",
         "s1  repaired  pg0/a: bad; a peer's",
         "scrubbed 4 layers, 20 frames, 2.0 KiB on 2 nodes: 2 corrupt, 1 repaired",
     ]
