@@ -6,6 +6,7 @@ that choice, and then sends each instance its assignment.
 
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
@@ -28,8 +29,8 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
-from control_plane.state.cluster_specs import change_instance, setup_of
-from control_plane.state.model import ClusterAssignment, Instance, WriterTerm
+from control_plane.state.cluster_specs import assignment_of, change_instance
+from control_plane.state.model import Instance, WriterTerm
 from control_plane.state.state import State
 from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
@@ -282,10 +283,9 @@ class FailoverController:
         self._in_doubt = not alone and newest.served_at_s is None
         renews = self._instance_health.renews(instances)
         serves = self._instance_health.commits(newest.writer, newest.term)
-        setup = setup_of(state, self._cluster)
-        self.instance_watch.attend(
-            instances, ClusterAssignment(newest.term, writer, alone, renews, database, serves, setup=setup)
-        )
+        assignment = assignment_of(state, self._cluster, writer, newest.term)
+        assignment = replace(assignment, alone=alone, renews=renews, database=database, writer_serves=serves)
+        self.instance_watch.attend(instances, assignment)
         if not self._instance_health.writes(newest.writer, newest.term):
             return
         await self._note_history(newest.writer, database.volume)

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from cluster import volume_names
+from cluster.assignment import Assignment
 from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.multi_writer_rules import (
@@ -30,9 +31,9 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import multi_writer, rules
-from control_plane.state.cluster_specs import setup_of
+from control_plane.state.cluster_specs import assignment_of
 from control_plane.state.fork_points import Bound, RestorePoint
-from control_plane.state.model import ClusterAssignment, GroupMember, Instance, WriterTerm
+from control_plane.state.model import GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
 from control_plane.volumes.forks import Forks, landed_at
 from launcher.data_directory import LocalClusterError
@@ -132,23 +133,16 @@ class MultiWriterController:
         targets = [replace(each, writes=True) for each in self._instance_health.targets(members, "")]
         self._routing_table.update(self._cluster, targets)
 
-    def _assignment_of(self, state: State, instance: Instance, member: GroupMember) -> ClusterAssignment:
+    def _assignment_of(self, state: State, instance: Instance, member: GroupMember) -> Assignment:
         group, sql = multi_writer.group_in(state), {each.id: each.sql for each in state.instances}
         peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
         joins = self._joins.get(group.generation, "")
-        assignment = GroupAssignment(
+        of_group = GroupAssignment(
             str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
         )
+        assignment = assignment_of(state, self._cluster, instance, group.generation)
         # `alone` is True because no other instance ever opens this member's volume.
-        return ClusterAssignment(
-            group.generation,
-            instance,
-            True,
-            "",
-            state.database(member.volume),
-            group=assignment,
-            setup=setup_of(state, self._cluster),
-        )
+        return replace(assignment, alone=True, database=state.database(member.volume), group=of_group)
 
     async def _note_service(self, member: GroupMember) -> None:
         """Record when the member starts and stops serving clients."""

@@ -7,12 +7,14 @@ milliseconds. If the process is frozen or partitioned, the request times out.
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from clients.instance import assignment_message
+from cluster.assignment import Assignment
 from control_plane.probes.node_poller import NodePoller
-from control_plane.probes.rpc_clients import RpcClients, attend_request
-from control_plane.state.model import ClusterAssignment, Instance, InstanceReport
+from control_plane.probes.rpc_clients import RpcClients
+from control_plane.state.model import Instance, InstanceReport
 from runtime.clock import Clock, until_tick
 from volume.errors import DeadlineExceeded, VolumeError
 
@@ -52,13 +54,13 @@ class InstanceWatch:
         self._node_poller = observer
         self._clock = clock
         self._on_change = on_change
-        self._tasks: dict[str, tuple[Instance, ClusterAssignment, asyncio.Task[None]]] = {}
+        self._tasks: dict[str, tuple[Instance, Assignment, asyncio.Task[None]]] = {}
 
-    def attend(self, instances: Sequence[Instance], assignment: ClusterAssignment) -> None:
+    def attend(self, instances: Sequence[Instance], assignment: Assignment) -> None:
         """Send this assignment to these instances from now on, and stop polling all others."""
         self.assign_each(dict.fromkeys(instances, assignment))
 
-    def assign_each(self, assignment: Mapping[Instance, ClusterAssignment]) -> None:
+    def assign_each(self, assignment: Mapping[Instance, Assignment]) -> None:
         wanted = {instance.id: instance for instance in assignment}
         for id, (instance, told, task) in list(self._tasks.items()):
             if told != assignment.get(instance):
@@ -89,8 +91,8 @@ class InstanceWatch:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _poll_loop(self, instance: Instance, assignment: ClusterAssignment) -> None:
-        request = attend_request(instance, assignment)
+    async def _poll_loop(self, instance: Instance, assignment: Assignment) -> None:
+        request = assignment_message(instance.id, replace(assignment, restarts=instance.restarts))
         known = 0  # so that the first poll returns at once
         wait_s = WAIT_S
         if instance.is_new and instance.id not in self.seen:

@@ -5,17 +5,13 @@ from collections.abc import Mapping, Sequence
 
 from backup.envelope import wrap
 from backup.restore_plan import RestorePlan
-from clients.capacity import capacity_message
-from clients.instance import INSTANCE, group_message, options_message
-from clients.regions import region_state_message
+from clients.instance import INSTANCE
 from clients.storage import StorageClient
 from control_plane.probes.reports import MembershipAck
 from control_plane.state.fork_points import Bound, CommitLookup
 from control_plane.state.model import (
-    ClusterAssignment,
     Fill,
     Group,
-    Instance,
     InstanceReport,
     Node,
     NodeId,
@@ -217,33 +213,6 @@ class RpcClients:
         """
         request.known_version, request.wait_ms = known_version, round(1000 * wait_s)
         return await INSTANCE.ask(self._transport, address, request, InstanceReport, timeout_s)
-
-
-def attend_request(instance: Instance, assignment: ClusterAssignment) -> instance_pb2.AttendRequest:
-    """The orders as a request, which `RpcClients.attend` can send many times."""
-    return instance_pb2.AttendRequest(
-        instance=instance.id,
-        term=assignment.term,
-        writer=assignment.writer.id,
-        writer_address=assignment.writer.address,
-        writer_sql=assignment.writer.sql,
-        alone=assignment.alone,
-        renews=assignment.renews,
-        writer_serves=assignment.writer_serves,
-        group=group_message(assignment.group) if assignment.group else None,
-        options=options_message(assignment.setup.options),
-        restarts=instance.restarts,
-        sibling=[instance_pb2.Sibling(name=name, host=host) for name, host in assignment.setup.siblings],
-        reached_at=assignment.setup.reached_at,
-        capacity=capacity_message(assignment.setup.capacity),
-        database=instance_pb2.Database(
-            volume=assignment.database.volume,
-            owner=assignment.database.owner,
-            timelines_used=assignment.database.histories_used,
-            before=assignment.database.before,
-            standing=region_state_message(assignment.database.standing),
-        ),
-    )
 
 
 def member_messages(group: Group, nodes: Mapping[NodeId, Node]) -> list[pb.Member]:

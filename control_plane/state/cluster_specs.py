@@ -7,10 +7,11 @@ import re
 from dataclasses import replace
 from typing import Any, Final
 
+from cluster.assignment import Assignment
 from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from cluster.parameters import ClusterParameters, Sibling
 from cluster.phase import STOPPED_PHASES, Phase, Transition
-from control_plane.state.model import EngineConfig, Instance
+from control_plane.state.model import Instance
 from control_plane.state.rules import change_profile, put_endpoints, put_nodes, transition
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
@@ -175,7 +176,8 @@ def as_configured(state: State, configured: Instance) -> Instance:
     return replace(configured, **{name: getattr(known, name) for name in kept})
 
 
-def setup_of(state: State, name: str) -> EngineConfig:
+def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assignment:
+    """Return the assignment of a cluster's instances, with the writer and the engine's configuration."""
     instances = state.instances_of(name)
     endpoints = [each.address for each in state.endpoints if each.cluster == name]
     if state.machines:  # every machine listens on the endpoints' ports, also on loopback
@@ -187,9 +189,13 @@ def setup_of(state: State, name: str) -> EngineConfig:
         (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)
     ]
     named = sorted({f"{host}.sixfold:{each.sql.rpartition(':')[2]}" for host, each in hosts})
-    return EngineConfig(
-        state.profile(name).options,
-        tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
-        (*endpoints, *(each.sql for each in instances), *named),
-        state.profile(name).capacity,
+    return Assignment(
+        term,
+        writer.id,
+        writer.address,
+        writer.sql,
+        parameters=state.profile(name).options,
+        siblings=tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
+        reached_at=(*endpoints, *(each.sql for each in instances), *named),
+        capacity=state.profile(name).capacity,
     )

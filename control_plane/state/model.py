@@ -12,10 +12,10 @@ from typing import Final, NewType
 
 from cluster import volume_names
 from cluster.capacity import NO_CAPACITY, Capacity, Scaling
-from cluster.engine import Database, EngineName
-from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.engine import EngineName
+from cluster.parameters import NO_OPTIONS, ClusterParameters
 from cluster.phase import Flags, Phase, phase_of
-from cluster.writer_group import GroupAssignment, GroupBootstrap
+from cluster.writer_group import GroupBootstrap
 from control_plane.state.machine_model import LOOPBACK
 from proto import instance_pb2
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
@@ -351,32 +351,6 @@ class WriterGroup:
     """When the group was created, or last backtracked."""
     generation: int
     founding: GroupBootstrap | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class EngineConfig:
-    """The configuration that all instances of a cluster apply to their engine."""
-
-    options: ClusterParameters = NO_OPTIONS
-    siblings: tuple[Sibling, ...] = ()
-    reached_at: tuple[str, ...] = ()
-    capacity: Capacity = NO_CAPACITY
-
-
-@dataclass(frozen=True, slots=True)
-class ClusterAssignment:
-    """The assignment that every instance of a cluster receives. It names the writer."""
-
-    term: int
-    writer: Instance
-    alone: bool
-    """No other instance can still serve clients as the writer."""
-    renews: str
-    """The reader whose turn it is to restart on a new read snapshot."""
-    database: Database
-    writer_serves: bool = False
-    group: GroupAssignment | None = None
-    setup: EngineConfig = EngineConfig()
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,7 +117,7 @@ def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
 def test_another_port_moves_endpoints_and_instances():
     state = cluster_specs.set_port(DEV, "dev", 6000, 5440)
     assert state.profile("dev").halting
-    assert set(cluster_specs.setup_of(state, "dev").reached_at) == {
+    assert set(cluster_specs.assignment_of(state, "dev", state.instances_of("dev")[0], 1).reached_at) == {
         *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000")
     }
 

@@ -3,8 +3,8 @@
 import asyncio
 from pathlib import Path
 
+from cluster.assignment import Assignment
 from cluster.engine import Database
-from db_instance.assignment import Assignment
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineKilled
 from db_instance.engines.lease_file import LeaseFile
