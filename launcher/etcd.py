@@ -17,6 +17,7 @@ from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose
 from proto import council_pb2 as pb
 from runtime import lifecycle, linux, logs
 from runtime.addresses import host_and_port
+from runtime.loops import ErrorLog
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls import certificates
@@ -111,24 +112,21 @@ async def _as_numbers(address: str) -> str:
 
 
 async def _request_membership(tls: Tls, control: str, number: int | None) -> LocalEtcdMember:
-    key, last_error = certificates.make_key(), ""
+    key, errors = certificates.make_key(), ErrorLog("seat.not_yet", VolumeError, level="info")
     request = pb.TakeSeatRequest(certificate_request=certificates.make_request(key), number=number)
     transport = SocketTransport(tls)
     try:
         while True:
-            try:
+            with errors:
                 it = await COUNCIL.ask(transport, control, request, pb.TakeSeatReply)
-            except VolumeError as error:
-                if last_error != (last_error := str(error)):
-                    log.info("seat.not_yet", reason=last_error)
-                await asyncio.sleep(_RETRY_S)
-                continue
-            others = tuple(it.other_urls)
-            return LocalEtcdMember(
-                it.number, it.name, it.address, it.url, others, it.founds, it.certificate, it.authority, key
-            )
+                break
+            await asyncio.sleep(_RETRY_S)
     finally:
         await transport.close()
+    others = tuple(it.other_urls)
+    return LocalEtcdMember(
+        it.number, it.name, it.address, it.url, others, it.founds, it.certificate, it.authority, key
+    )
 
 
 async def _terminate(etcd: asyncio.subprocess.Process) -> None:

@@ -28,7 +28,7 @@ from launcher.nursery import ForkServer
 from runtime import engine_lock, linux
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
-from runtime.loops import Signal, poll_until
+from runtime.loops import ErrorLog, Signal, poll_until
 from volume.errors import InvalidRequest, VolumeBusy
 
 events = get_logger("control.processes")
@@ -107,15 +107,10 @@ class ProcessSupervisor:
 
     async def run(self) -> None:
         """Reconcile the processes until cancelled."""
-        last_error = ""
+        errors = ErrorLog("processes.unattended", OSError, LocalClusterError, level="error")
         while True:
-            try:
+            with errors:  # if cluster.json cannot be read or used, the processes stay as they are
                 self.step()
-                last_error = ""
-            except (OSError, LocalClusterError) as error:
-                # cluster.json cannot be read or used, so the processes stay as they are.
-                if last_error != (last_error := f"{type(error).__name__}: {error}"):
-                    events.error("processes.unattended", reason=last_error)
             await self.wait_for_change()
 
     def step(self) -> None:

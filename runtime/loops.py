@@ -64,7 +64,7 @@ class ErrorLog:
         self,
         event: str,
         *expected: type[Exception],
-        level: Literal["info", "warning"] = "warning",
+        level: Literal["info", "warning", "error"] = "warning",
         **fields: str,
     ) -> None:
         self._event, self._expected, self._level, self._fields = event, expected, level, fields

@@ -4,9 +4,9 @@ import codecs
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
@@ -15,6 +15,7 @@ import psycopg
 from psycopg.sql import SQL, Identifier
 
 from container.settings import INNER_PORT, Account, CannotStart, account_of, cluster_environment
+from runtime.loops import poll_until_blocking
 from runtime.user_files import UserFile, chunks_of, read_text
 from sixfold.client_programs import decoded_script
 from sixfold.errors import CommandFailed
@@ -60,11 +61,9 @@ def _create(connection: psycopg.Connection, account: Account) -> None:
 
 def _wait_for_commands() -> None:
     """Wait until the `sixfold` command works again. It learns a database's new name from the writer, a moment later."""
-    deadline_s = time.monotonic() + _NOTICE_S_MAX
-    while subprocess.run(["sixfold", "sql", "SELECT"], capture_output=True).returncode != 0:
-        if time.monotonic() > deadline_s:
-            raise CannotStart("`sixfold sql` does not find the new database")
-        time.sleep(0.1)
+    query = partial(subprocess.run, ["sixfold", "sql", "SELECT"], capture_output=True)
+    if not poll_until_blocking(lambda: query().returncode == 0, 0.1, _NOTICE_S_MAX):
+        raise CannotStart("`sixfold sql` does not find the new database")
 
 
 def _environment(account: Account) -> dict[str, str]:

@@ -17,6 +17,7 @@ from typing import Final, NoReturn
 from cluster.ports import BASE_PORT, CONTROL_PORT
 from container import invitations
 from launcher.data_directory import DataDirectory
+from runtime.loops import poll_until_blocking
 from runtime.objects.opening import write_privately
 
 _PASSWORD_FILE: Final = Path("/run/secrets/password")
@@ -86,9 +87,7 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
 def _wait_for_previous(machine: str) -> None:
     """Let the previous machine join first. Numbers are assigned in the order of arrival, so m2 and db2 are in az2
     unless it is late."""
-    deadline_s = time.monotonic() + _PREVIOUS_WAIT_S
-    while not _answers(machine, BASE_PORT) and time.monotonic() < deadline_s:
-        time.sleep(_RETRY_S)
+    poll_until_blocking(lambda: _answers(machine, BASE_PORT), _RETRY_S, _PREVIOUS_WAIT_S)
 
 
 def _invite_others(machines: Sequence[str]) -> NoReturn:
@@ -108,13 +107,10 @@ def _invite_others(machines: Sequence[str]) -> NoReturn:
 
 
 def _until(condition: Callable[[], bool], what: str) -> None:
-    deadline_s = time.monotonic() + _WAIT_S_MAX
     if not condition():
         print(f"Waiting for {what}.", flush=True)
-    while not condition():
-        if time.monotonic() > deadline_s:
-            sys.exit(f"sixfold: timed out after {_WAIT_S_MAX:.0f} s waiting for {what}")
-        time.sleep(_RETRY_S)
+    if not poll_until_blocking(condition, _RETRY_S, _WAIT_S_MAX):
+        sys.exit(f"sixfold: timed out after {_WAIT_S_MAX:.0f} s waiting for {what}")
 
 
 def _answers(machine: str, port: int = BASE_PORT + CONTROL_PORT) -> bool:

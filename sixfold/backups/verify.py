@@ -22,6 +22,7 @@ from launcher.data_directory import DataDirectory
 from proto.archive_pb2 import BackupStatus
 from proto.status_pb2 import ClusterStatus
 from runtime.encryption.master_key import KeySource
+from runtime.loops import poll_until_blocking
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted, size_text
 from sixfold.engines import CLIENTS, bindir_of
@@ -131,9 +132,8 @@ def _test_restore(store: BackupStore, key: KeySource | None, restore_plan: Resto
         commands.run("sql", stdin=f"{CLIENTS[engine].CATALOG_QUERY};")
         with ControlClient(control_address(commands.folder, None)) as client:
             time_us = _wait_until_fetched(client).restore.time_us
-        deadline_s = time.monotonic() + _RELEASE_S
-        while _lock_holders(store) - others and time.monotonic() < deadline_s:
-            time.sleep(_POLL_S)  # a leftover retention lock would block pruning for a day
+        # A leftover retention lock would block pruning for a day.
+        poll_until_blocking(lambda: _lock_holders(store) <= others, _POLL_S, _RELEASE_S)
         return time_us
 
 

@@ -4,7 +4,6 @@ process.
 
 import os
 import subprocess
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from signal import SIGKILL
@@ -13,6 +12,7 @@ from typing import Final
 from launcher import pids
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from proto.control_pb2 import ShutdownRequest
+from runtime.loops import poll_until_blocking
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.options import control_address
@@ -99,9 +99,5 @@ def _terminate(folder: DataDirectory, ids: Sequence[str], within_s: float | None
 
 def _alive_after(seconds: float, folder: DataDirectory, ids: Sequence[str]) -> list[pids.LiveProcess]:
     """Wait up to `seconds` for the processes to exit, and return those that are still alive."""
-    give_up_at = time.monotonic() + seconds
-    while True:
-        alive = [found for id in ids if (found := pids.find(folder, id)) is not None]
-        if not alive or time.monotonic() >= give_up_at:
-            return alive
-        time.sleep(LOOK_EVERY_S)
+    poll_until_blocking(lambda: all(pids.find(folder, id) is None for id in ids), LOOK_EVERY_S, seconds)
+    return [found for id in ids if (found := pids.find(folder, id)) is not None]
