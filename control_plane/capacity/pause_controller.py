@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
+from cluster.phase import PAUSED_PHASES
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
@@ -168,7 +169,7 @@ class AutoPauseController:
 
     async def _resume(self, name: str, who: str) -> None:
         async with self._clusters.lock(name):
-            if not (await self._metadata.state()).profile(name).paused or self._machines.ending:
+            if (await self._metadata.state()).phase(name) not in PAUSED_PHASES or self._machines.ending:
                 return
             state = await self._metadata.change(
                 lambda now: capacity_rules.resume(now, name, who, self._clock.now())

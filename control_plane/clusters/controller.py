@@ -6,13 +6,13 @@ Desired state is stored before any process is touched, so the next leader comple
 from contextlib import nullcontext
 from typing import Final
 
+from cluster.phase import PAUSED_PHASES, Phase, Transition
 from control_plane.clusters.deletion_rules import is_due
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.interface import Machines
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.state import cluster_specs, rules
-from control_plane.state.rules import change_profile
 from control_plane.state.state import Rule, State
 from launcher.data_directory import LocalClusterError
 from runtime.clock import RESTING_TICK_S, until_tick
@@ -58,8 +58,9 @@ class ClusterController:
         return [name for name in sorted(over | self._unsettled) if not self._clusters.lock(name).locked()]
 
     def _is_due(self, state: State, name: str) -> bool:
-        history, profile = self._clock.history(), state.profile(name)
-        return is_due(state, name, history.now_s) and (profile.deleting or not history.delays_end(profile))
+        history = self._clock.history()
+        is_delayed = state.phase(name) is not Phase.DELETING and history.delays_end(state.profile(name))
+        return is_due(state, name, history.now_s) and not is_delayed
 
     async def _look_after(self, name: str) -> None:
         if self._machines.ending:
@@ -126,19 +127,18 @@ class ClusterController:
         self._unsettled.add(name)
         self._clusters.wake()
         state = await self._metadata.state()
-        instances, profile = state.instances_of(name), state.profile(name)
+        instances, phase = state.instances_of(name), state.phase(name)
         for id in (each.id for each in instances if each.leaving):
             await self._machines.stop([id])
             await self._machines.remove(id)
             await self._metadata.change(rules.remove_instance, id)
-        if not profile.runs:
+        if phase is not Phase.RUNNING:
             await self._clusters.stop_controller(name)
-            if profile.paused:  # the writer's clean shutdown waits for its readers
+            if phase in PAUSED_PHASES:  # the writer's clean shutdown waits for its readers
                 writers = [each.writer for each in state.appointments(name)[:1]]
                 await self._machines.stop([each.id for each in instances if each.id not in writers])
             await self._machines.stop([each.id for each in instances])
-        if profile.halting:
-            await self._metadata.change(lambda now: change_profile(now, name, halting=False))
+            await self._metadata.change(rules.transition, name, Transition.HALTED)
         self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])
         self._clusters.routing_table.note_change()
         self._clusters.wake()
