@@ -163,9 +163,9 @@ class ControlServer:
             )
 
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
-        refuse_idle(await self._metadata.state(), request.cluster or MAIN_VOLUME)
-        async with self._clusters.awake(request.cluster or MAIN_VOLUME, "a failover"):
-            writer_term = await self._clusters.failover_of(request.cluster).hand_over(request.to)
+        refuse_idle(await self._metadata.state(), cluster := request.cluster or MAIN_VOLUME)
+        async with self._clusters.awake(cluster, "a failover"):
+            writer_term = await self._clusters.failover_of(cluster).hand_over(request.to)
         return pb.FailoverReply(writer=writer_term.writer, term=writer_term.term)
 
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
@@ -285,8 +285,8 @@ class ControlServer:
         processes = [self._own, *self._machines.facts()]
         return StatusSources(
             cluster=self._cluster if cluster == MAIN_VOLUME else cluster,
-            volumes=(await self._metadata.state()).volumes(),
-            nodes=(await self._metadata.state()).nodes,
+            volumes=state.volumes(),
+            nodes=state.nodes,
             instances=[each for each in instances if each.cluster == cluster],
             processes=[each for each in processes if each.id not in others],
             node_reports=self._poller.node_reports(),
@@ -296,7 +296,7 @@ class ControlServer:
             volume=cluster,
             short_since_s=self._volumes.windows.short_since_s,
             trouble=self._clusters.trouble_of(cluster),
-            writer_group=state.writer_group if cluster == MAIN_VOLUME else None,
+            writer_group=state.group_of(cluster),
         )
 
     async def set_wanted(self, request: pb.SetWantedRequest) -> pb.SetWantedReply:

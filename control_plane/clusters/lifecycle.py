@@ -119,9 +119,9 @@ class Clusters:
         return controller.absent.get(volume) if isinstance(controller, MultiWriterController) else None
 
     def _controller_of(self, name: str) -> FailoverController | MultiWriterController:
-        found = self._running.get(name or MAIN_VOLUME)
+        found = self._running.get(name)
         if found is None:
-            raise InvalidRequest(no_such_cluster(name or MAIN_VOLUME))
+            raise InvalidRequest(no_such_cluster(name))
         return found[0]
 
     def trouble_of(self, name: str) -> str:
