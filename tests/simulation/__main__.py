@@ -13,7 +13,7 @@ from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from itertools import islice
 from typing import Final
 
-from tests.simulation.simulation import SECONDS, line_of
+from tests.simulation.simulation import SECONDS, result_line
 
 _SEEDS_A_PROCESS: Final = 20
 _AHEAD: Final = 8
@@ -49,20 +49,20 @@ def _many(seeds: Iterator[int], seconds: float) -> int:
     context = multiprocessing.get_context("spawn")
     pool = ProcessPoolExecutor(os.cpu_count(), mp_context=context, max_tasks_per_child=_SEEDS_A_PROCESS)
     with pool:
-        waiting = {pool.submit(line_of, seed, seconds) for seed in islice(seeds, _AHEAD)}
+        waiting = {pool.submit(result_line, seed, seconds) for seed in islice(seeds, _AHEAD)}
         while waiting:
             done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
             for line in (task.result() for task in done):
                 count += 1
                 failed += line.startswith("FAILED")
                 print(line, flush=True)
-            waiting |= {pool.submit(line_of, seed, seconds) for seed in islice(seeds, len(done))}
+            waiting |= {pool.submit(result_line, seed, seconds) for seed in islice(seeds, len(done))}
     print(f"{count} seeds, {failed} failed, {time.perf_counter() - started:.0f} s")
     return 1 if failed else 0
 
 
 def _one(seed: int, seconds: float, *, echo: bool) -> int:
-    line = line_of(seed, seconds, echo)
+    line = result_line(seed, seconds, echo)
     print(line, flush=True)
     return int(line.startswith("FAILED"))
 

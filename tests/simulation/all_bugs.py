@@ -3,16 +3,16 @@
 import sys
 from typing import Final
 
-from tests.simulation import archive_bugs, bugs, failover_bugs, fork_bugs
-from tests.simulation.hunter import hunt_all
+from tests.simulation import backup_bugs, bugs, failover_bugs, fork_bugs
+from tests.simulation.mutation_runner import run_all_bugs
 
 ALL_BUGS: Final = {
     **dict.fromkeys(bugs.BUGS, bugs.simulate),
     **dict.fromkeys(fork_bugs.FORK_BUGS, fork_bugs.simulate),
     **dict.fromkeys(failover_bugs.FAILOVER_BUGS, failover_bugs.simulate),
-    **dict.fromkeys(archive_bugs.ARCHIVE_BUGS, archive_bugs.simulate),
+    **dict.fromkeys(backup_bugs.BACKUP_BUGS, backup_bugs.simulate),
 }
 """Each bug, with the simulation that must detect it."""
 
 if __name__ == "__main__":
-    sys.exit(hunt_all(ALL_BUGS, "python -m tests.simulation.all_bugs"))
+    sys.exit(run_all_bugs(ALL_BUGS, "python -m tests.simulation.all_bugs"))

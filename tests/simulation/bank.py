@@ -60,7 +60,7 @@ class Ledger:
         """Return the transactions that a reader must see if it starts now at the newest writer."""
         return self.acknowledged | self.decided
 
-    def judge(self, seen: set[int], owed: set[int]) -> None:
+    def verify(self, seen: set[int], owed: set[int]) -> None:
         """Check the rows that a reader saw, given those that it was required to see when it started."""
         lost = owed - seen
         assert not lost, f"acknowledged and not there: {sorted(lost)}"
@@ -127,7 +127,7 @@ class Bank:
                 change = "UPDATE ledger SET padding = ? WHERE id % 3 = ?"
                 await session.run(change, (rng.randbytes(rng.choice([1, 400])), number % 3))
                 if rng.random() < 0.5:
-                    await self._take_back(session)
+                    await self._insert_and_roll_back(session)
             if rng.random() < 0.1:
                 await self._cancel(session)
             if rng.random() < (0.4 if large else 0.1):
@@ -158,7 +158,7 @@ class Bank:
         row = (number, source, target, amount, padding)
         await session.run("INSERT INTO ledger VALUES (?, ?, ?, ?, ?)", row)
 
-    async def _take_back(self, session: Session) -> None:
+    async def _insert_and_roll_back(self, session: Session) -> None:
         """Insert rows and roll them back, after their pages have left SQLite's cache and the file has grown."""
         await session.run("SAVEPOINT before")
         await session.run(_INSERT_MANY, (self._rng.randbytes(400),))
@@ -200,7 +200,7 @@ class Bank:
             await asyncio.sleep(self._rng.uniform(0, 0.1))
             assert await self.look(session) == seen, "a snapshot changed"
             await session.run("ROLLBACK")
-        self._ledger.judge(seen, owed)
+        self._ledger.verify(seen, owed)
 
     async def look(self, session: Session) -> set[int]:
         """Return the visible transactions, and check that each is whole. Call this inside a transaction."""

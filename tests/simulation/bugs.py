@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from tests.simulation.hunter import hunt
+from tests.simulation.mutation_runner import run_bugs
 from tests.simulation.simulation import simulate
 
 
@@ -117,7 +117,7 @@ def gaps_not_checked() -> None:
     Chain.offer = offer  # type: ignore[method-assign]
 
 
-def _believe_any_page() -> None:
+def _accept_any_page() -> None:
     """Accept any page that the records produce, or the previous page if they produce none."""
     import storage_node.layers.delta_writing as delta_writing
     import volume.page_parts as page_parts
@@ -139,7 +139,7 @@ def checksums_not_checked() -> None:
     import storage_node.hot_log as hot_log
 
     hot_log.check_against = lambda header, frame: None  # type: ignore[assignment]
-    _believe_any_page()
+    _accept_any_page()
 
 
 def layers_not_checked() -> None:
@@ -149,11 +149,13 @@ def layers_not_checked() -> None:
     import volume.page_parts as page_parts
 
     checksum = page_parts.checksum
-    layer_file.checksum = packed_pages.checksum = page_parts.checksum = lambda data: _LikeAny(checksum(data))
-    _believe_any_page()
+    layer_file.checksum = packed_pages.checksum = page_parts.checksum = lambda data: _MatchesAny(
+        checksum(data)
+    )
+    _accept_any_page()
 
 
-class _LikeAny(int):
+class _MatchesAny(int):
     """A checksum that equals every other."""
 
     def __eq__(self, other: object) -> bool:
@@ -220,7 +222,7 @@ def nothing_sent_again_after_a_broken_stream() -> None:
     Unacknowledged.of = once  # type: ignore[method-assign]
 
 
-def hot_log_let_go_before_the_flush() -> None:
+def hot_log_released_before_the_flush() -> None:
     from storage_node.flusher import Flusher
 
     Flusher.released_lsn = lambda self, key: 2**63  # type: ignore[method-assign, assignment, return-value]
@@ -307,7 +309,7 @@ def finished_before_it_is_filled() -> None:
     _Planner._is_filled = lambda self, volume, group, member, fence: member.created  # type: ignore[method-assign]
 
 
-def lost_segment_made_anew() -> None:
+def lost_segment_recreated_empty() -> None:
     """A lost segment is replaced by an empty one, which has its vote but not its promises."""
     import control_plane.volumes.controller as volumes
     from control_plane.volumes.segment_rules import CreateSegment
@@ -341,7 +343,7 @@ def unlogged_acknowledged_by_scl() -> None:
     Chain.durable_scl = property(lambda self: self.scl, lambda self, value: None)  # type: ignore[assignment, method-assign]
 
 
-def whole_page_of_another_moment() -> None:
+def whole_page_of_an_earlier_lsn() -> None:
     """The last record of a long chain is stored as a whole page, with the content from before that record."""
     import storage_node.layers.delta_writing as delta_writing
 
@@ -623,7 +625,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     no_completion_before_the_first_write,
     lsns_used_again,
     nothing_sent_again_after_a_broken_stream,
-    hot_log_let_go_before_the_flush,
+    hot_log_released_before_the_flush,
     bulk_file_not_synced,
     bulk_file_not_read_back,
     index_points_at_one_of_several_records,
@@ -632,7 +634,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     replacement_votes_at_once,
     any_member_of_a_slot_suffices,
     finished_before_it_is_filled,
-    lost_segment_made_anew,
+    lost_segment_recreated_empty,
     leases_not_waited_for,
     lease_ignored,
     commits_answered_at_once,
@@ -657,7 +659,7 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     half_a_rename,
     clean_stop_forgets_what_looks_half_written,
     unlogged_acknowledged_by_scl,
-    whole_page_of_another_moment,
+    whole_page_of_an_earlier_lsn,
     fast_path_acknowledges_before_the_sync,
     grant_outlives_a_promise,
     three_acknowledgements_counted_as_four,
@@ -667,4 +669,4 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
 
 
 if __name__ == "__main__":
-    sys.exit(hunt(BUGS, simulate, "python -m tests.simulation.bugs"))
+    sys.exit(run_bugs(BUGS, simulate, "python -m tests.simulation.bugs"))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from tests.simulation.failovers import simulate
-from tests.simulation.hunter import hunt
+from tests.simulation.mutation_runner import run_bugs
 
 
 def a_new_writer_does_not_wait_for_the_old_one() -> None:
@@ -89,4 +89,4 @@ FAILOVER_BUGS: Final[tuple[Callable[[], None], ...]] = (
 
 
 if __name__ == "__main__":
-    sys.exit(hunt(FAILOVER_BUGS, simulate, "python -m tests.simulation.failover_bugs"))
+    sys.exit(run_bugs(FAILOVER_BUGS, simulate, "python -m tests.simulation.failover_bugs"))

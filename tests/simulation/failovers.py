@@ -39,8 +39,8 @@ from proto import control_pb2
 from tests.simulation import control, faults
 from tests.simulation.command_line import main
 from tests.simulation.faults import Fault, FaultInjector
-from tests.simulation.forks import UnwatchedWorld
-from tests.simulation.lineage import Append, Lineage, Past
+from tests.simulation.forks import UncheckedWorld
+from tests.simulation.lineage import Append, Lineage, VolumeHistory
 from tests.simulation.log_server import LogServer, ServerGone, Site, lsn_of
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.process import Process
@@ -76,7 +76,7 @@ class Machine:
     instance: DbInstance | None = None
 
 
-class FailoverWorld(UnwatchedWorld):
+class FailoverWorld(UncheckedWorld):
     """The simulated deployment of the failover simulation."""
 
     writers: list[Machine]  # type: ignore[assignment]
@@ -120,10 +120,10 @@ class FailoverWorld(UnwatchedWorld):
         machine.process = Process(machine.name)
         self.writers.append(machine)
         self.trace.note("start", instance=machine.name)
-        machine.process.spawn(lambda: self._live(machine)).add_done_callback(self._on_ended)
+        machine.process.spawn(lambda: self._run_instance(machine)).add_done_callback(self._on_ended)
         return machine
 
-    async def _live(self, machine: Machine) -> None:
+    async def _run_instance(self, machine: Machine) -> None:
         """Run an instance as db_instance/__main__.py does."""
         config = InstanceConfig(
             id=machine.name,
@@ -189,27 +189,27 @@ class FailoverWorld(UnwatchedWorld):
 
     async def ask(self, server: LogServer) -> None:
         """Send one read or one append. Raises ServerGone."""
-        past = await self._past_of(server.volume)
+        past = await self._history_of(server.volume)
         was_left = past.is_left
         if not server.writes:
-            self.lineage.judge(server.read())
+            self.lineage.verify(server.read())
         elif self.rng.random() < 0.5:
             await self._append(server, past)
         else:
-            self.lineage.judge_writer(server.volume, server.read())
+            self.lineage.check_writer(server.volume, server.read())
         self.reads += 1
         if server.writes:
             assert not was_left, f"volume {server.volume} still has a writer that answers, after a backtrack"
             past.leave_sources()
 
-    async def _append(self, server: LogServer, past: Past) -> None:
+    async def _append(self, server: LogServer, past: VolumeHistory) -> None:
         value, (last_lsn, _) = next(self._values), lsn_of(server)
         append = self.lineage.appends[value] = Append(server.volume, Lsn(last_lsn))
         await server.append(value)
         append.up_to = past.acknowledged[value] = Lsn(lsn_of(server)[1])
         self.acknowledged += 1
 
-    async def _past_of(self, id: VolumeId) -> Past:
+    async def _history_of(self, id: VolumeId) -> VolumeHistory:
         """Return a volume's history, with its fork point from the metadata once the control plane runs.
 
         Raises ServerGone for a deleted volume.
@@ -237,7 +237,9 @@ class FailoverWorld(UnwatchedWorld):
         for volume in sorted((await self.control.metadata.state()).volumes(), key=lambda volume: volume.id):
             origin = volume.origin
             if volume.id not in pasts and (origin is None or origin.source in pasts):
-                pasts[volume.id] = Past() if origin is None else Past(pasts[origin.source], origin.lsn)
+                pasts[volume.id] = (
+                    VolumeHistory() if origin is None else VolumeHistory(pasts[origin.source], origin.lsn)
+                )
         return True
 
     # Operators
@@ -256,7 +258,7 @@ class FailoverWorld(UnwatchedWorld):
 
     # Final checks
 
-    async def judge_at_rest(self) -> None:
+    async def check_final_state(self) -> None:
         """Check that all instances serve the cluster's current volume, and show the writer's data."""
         while not await self._agree():
             while len(self.writers) < len(self.machines):
@@ -272,10 +274,10 @@ class FailoverWorld(UnwatchedWorld):
         if any(server is not None and server.volume != present for server in servers):
             return False
         with suppress(ServerGone):
-            await self._append(writers[0], await self._past_of(writers[0].volume))
+            await self._append(writers[0], await self._history_of(writers[0].volume))
             await asyncio.sleep(1.0)
             shown = [server.read() for server in servers if server is not None]
-            self.lineage.judge_writer(writers[0].volume, writers[0].read())
+            self.lineage.check_writer(writers[0].volume, writers[0].read())
             return all(each == shown[0] for each in shown)
         return False
 
@@ -330,7 +332,7 @@ async def operator_backtracks(m: "FailoverFaultInjector") -> None:
     m.world.backtracked += await m.world.ask_control("Backtrack", request, 25.0)
 
 
-async def operator_backtracks_while_one_hears_nothing(m: "FailoverFaultInjector") -> None:
+async def operator_backtracks_while_one_is_partitioned(m: "FailoverFaultInjector") -> None:
     """An instance does not learn that its cluster has a new volume, although it can reach all other
     processes.
     """
@@ -368,7 +370,7 @@ _FAULTS: Final[Sequence[tuple[Any, float]]] = (
     (writer_loses_its_connections, 4),
     (operator_fails_over, 4),
     (operator_backtracks, 3),
-    (operator_backtracks_while_one_hears_nothing, 5),
+    (operator_backtracks_while_one_is_partitioned, 5),
     (faults.node_dies, 2),
     (faults.node_loses_power, 2),
     (faults.bulk_file_is_torn, 3),
@@ -400,7 +402,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
     trace.capture_events()
     try:
         with small_limits(), replaced(_SMALL):
-            return run(_live(seed, trace, seconds))
+            return run(_run_seed(seed, trace, seconds))
     except Exception as error:
         again = f"python -m tests.simulation.failovers --seed {seed}"
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {again}") from error
@@ -431,7 +433,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
 }
 
 
-async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
+async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = FailoverWorld(seed, trace)
     injector = FailoverFaultInjector(world)
     await world.start()
@@ -440,11 +442,11 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     clients = [asyncio.create_task(work()) for work in (world.watch_volumes, *[world.use] * 4)]
     for task in clients:
         task.add_done_callback(world._on_ended)
-    await world.unless_broken(injector.run(seconds))
+    await world.until_failure(injector.run(seconds))
     await injector.repair_all()
     try:
         async with asyncio.timeout(_QUIET_S):
-            await world.unless_broken(world.judge_at_rest())
+            await world.until_failure(world.check_final_state())
     except TimeoutError:
         raise AssertionError(
             f"not at rest {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"

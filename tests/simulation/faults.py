@@ -35,7 +35,7 @@ class FaultInjector:
         self.count = 0
         self._pause_s = self.rng.choice(_PAUSES_S)
         self._needs_restart: set[str] = set()
-        self._stories: dict[asyncio.Task[None], None] = {}
+        self._scenarios: dict[asyncio.Task[None], None] = {}
 
     async def run(self, seconds: float) -> None:
         """Inject faults for this long, some of them concurrently."""
@@ -48,7 +48,7 @@ class FaultInjector:
             self.count += 1
             self.world.trace.note("fault", kind=fault.__name__)
             story = asyncio.create_task(fault(self))
-            self._stories[story] = None
+            self._scenarios[story] = None
             await asyncio.wait([story], timeout=self.rng.uniform(0.1, 4 * self._pause_s))
 
     async def before_fault(self) -> None:
@@ -62,11 +62,11 @@ class FaultInjector:
 
     async def repair_all(self) -> None:
         """End all faults: restart every process, and repair the disks and the network."""
-        for story in self._stories:
+        for story in self._scenarios:
             story.cancel()
-        if self._stories:
-            await asyncio.wait(list(self._stories))
-        for story in self._stories:
+        if self._scenarios:
+            await asyncio.wait(list(self._scenarios))
+        for story in self._scenarios:
             if not story.cancelled():
                 story.result()
         world = self.world
@@ -174,7 +174,7 @@ async def writer_stops_cleanly(m: FaultInjector) -> None:
         await m.world.start_writer()
 
 
-async def writer_is_replaced_while_it_lives(m: FaultInjector) -> None:
+async def writer_is_replaced_while_running(m: FaultInjector) -> None:
     """The old writer may not notice, and its clients continue to query what it has in memory."""
     if len(m.world.writers) == 1 and m.rng.random() < 0.7:
         _cut_off(m, m.world.writers[0].name)
@@ -187,7 +187,7 @@ async def writer_is_replaced_while_it_lives(m: FaultInjector) -> None:
         m.world.network.heal(writer.name)
 
 
-async def writer_dies_half_heard(m: FaultInjector) -> None:
+async def writer_dies_without_a_quorum(m: FaultInjector) -> None:
     """The writer's last log reaches only one or two nodes, which die with it.
 
     The next writer cannot know about it.
@@ -214,7 +214,7 @@ async def writer_dies_half_heard(m: FaultInjector) -> None:
             await m.world.start_node(name)
 
 
-async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
+async def writer_dies_during_a_large_commit(m: FaultInjector) -> None:
     """A part of the commit's log is sent, and may already be in layers.
 
     Some nodes may die too, or have received nothing.
@@ -227,12 +227,12 @@ async def writer_dies_amid_a_large_commit(m: FaultInjector) -> None:
         m.world.network.cut(writer.name, name)
     m.world.bank.large_next = True
     for _ in range(1500):
-        if _is_amid_a_large_commit(writer):
+        if _is_in_a_large_commit(writer):
             break
         await asyncio.sleep(0.001)
     await asyncio.sleep(m.rng.choice([0.0, 0.02, 0.2, 0.5]))
     if writer in m.world.writers:
-        m.world.writers_died_halfway += _is_amid_a_large_commit(writer)
+        m.world.writers_died_halfway += _is_in_a_large_commit(writer)
         await m.world.stop_writer(writer)
     for name in deaf:
         m.world.network.heal(name)
@@ -258,7 +258,7 @@ async def last_log_is_torn(m: FaultInjector) -> None:
     disk.faults.slow_factor = 1000.0
     m.world.bank.large_next = True
     for _ in range(1000):
-        if _is_amid_a_large_commit(writer):
+        if _is_in_a_large_commit(writer):
             break
         await asyncio.sleep(0.001)
     await asyncio.sleep(m.rng.choice([0.005, 0.02, 0.1]))
@@ -279,12 +279,12 @@ def _has_gap(world: World, name: str) -> bool:
     return service is not None and any(segment.chain.has_gap for segment in service.host.segments.values())
 
 
-def _is_amid_a_large_commit(writer: Writer) -> bool:
+def _is_in_a_large_commit(writer: Writer) -> bool:
     volume = writer.instance.volume
     return volume is not None and volume.last_lsn > volume.vdl + _MANY_RECORDS
 
 
-async def nodes_die_amid_an_opening(m: FaultInjector) -> None:
+async def nodes_die_during_recovery(m: FaultInjector) -> None:
     """Nodes die while a second writer opens the volume and the first continues.
 
     They remember only their promises.
@@ -442,7 +442,7 @@ async def disk_breaks(m: FaultInjector) -> None:
     await m.restart([name], power_cut=m.rng.random() < 0.5)
 
 
-async def node_stays_away(m: FaultInjector) -> None:
+async def node_stays_down(m: FaultInjector) -> None:
     """The node is down for longer than the repair timeout, so a spare node replaces it, if there is one."""
     name = m.some_node()
     if m.world.nodes[name].process is None:
@@ -453,7 +453,7 @@ async def node_stays_away(m: FaultInjector) -> None:
         await m.world.start_node(name)
 
 
-async def node_stays_away_while_two_hear_nothing(m: FaultInjector) -> None:
+async def node_stays_down_while_two_are_partitioned(m: FaultInjector) -> None:
     """Two nodes hear only the control plane.
 
     So new log is on the other four, and one of those must be replaced.
@@ -490,7 +490,7 @@ async def disk_is_lost(m: FaultInjector) -> None:
             await m.world.start_node(name)
 
 
-async def trouble_amid_a_copy(m: FaultInjector) -> None:
+async def fault_during_a_copy(m: FaultInjector) -> None:
     """While a node that has lost its disk is being refilled, a fault hits it, its source node, or the
     processes that supervise it.
     """
@@ -505,7 +505,7 @@ async def trouble_amid_a_copy(m: FaultInjector) -> None:
         await asyncio.sleep(0.002)
     else:
         return
-    m.world.copies_troubled += 1
+    m.world.faults_during_copies += 1
     trouble = m.rng.choice(["full", "dies", "source", "writer", "control"])
     m.world.trace.note("trouble", node=name, kind=trouble)
     if trouble == "full":
@@ -531,7 +531,7 @@ def _copies_from(world: World, name: str) -> list[str]:
     return [progress[segment].source for segment in service.host.segments.values() if segment in progress]
 
 
-async def disk_has_lied(m: FaultInjector) -> None:
+async def disk_loses_synced_data(m: FaultInjector) -> None:
     """For a while a node's disk ignores syncs of the hot log, and then it loses power.
 
     As with bit rot, this happens only when all other nodes have its data.
@@ -672,11 +672,11 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (writer_dies, 3),
     (engine_dies, 2),
     (writer_stops_cleanly, 2),
-    (writer_is_replaced_while_it_lives, 4),
-    (writer_dies_half_heard, 3),
-    (writer_dies_amid_a_large_commit, 3),
+    (writer_is_replaced_while_running, 4),
+    (writer_dies_without_a_quorum, 3),
+    (writer_dies_during_a_large_commit, 3),
     (last_log_is_torn, 5),
-    (nodes_die_amid_an_opening, 2),
+    (nodes_die_during_recovery, 2),
     (nodes_die_between_promise_and_timeline, 3),
     (old_writer_commits_after_a_promise, 3),
     (hosts_are_cut_off, 3),
@@ -689,11 +689,11 @@ FAULTS: Final[list[tuple[Fault, float]]] = [
     (disk_cannot_be_read, 4),
     (node_is_scrubbed, 1),
     (partitions_are_swizzled, 1),
-    (node_stays_away, 3),
-    (node_stays_away_while_two_hear_nothing, 2),
+    (node_stays_down, 3),
+    (node_stays_down_while_two_are_partitioned, 2),
     (disk_is_lost, 3),
-    (trouble_amid_a_copy, 4),
-    (disk_has_lied, 2),
+    (fault_during_a_copy, 4),
+    (disk_loses_synced_data, 2),
     (node_is_drained, 2),
     (control_dies, 2),
     (process_is_paused, 3),

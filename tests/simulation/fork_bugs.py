@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from tests.simulation.forks import simulate
-from tests.simulation.hunter import hunt
+from tests.simulation.mutation_runner import run_bugs
 
 
 def fork_opened_with_empty_segments() -> None:
@@ -36,7 +36,7 @@ def the_sources_later_records_count_in_the_fork() -> None:
     forks.origin_of = counting
 
 
-def what_is_in_memory_is_not_in_the_fork() -> None:
+def fork_without_unflushed_log() -> None:
     """The layers are linked without a flush, but the chain continues from the end of the log."""
     import storage_node.node as node
     from storage_node.forking import _check_source
@@ -47,7 +47,7 @@ def what_is_in_memory_is_not_in_the_fork() -> None:
     node.prepare_source = without_a_flush
 
 
-def fork_of_what_is_not_durable() -> None:
+def fork_of_log_that_is_not_durable() -> None:
     import control_plane.state.fork_points as forks
 
     forks.complete = lambda answers, end, epoch: [*answers] * 4
@@ -151,8 +151,8 @@ def local_cache_of_another_volume() -> None:
 FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     fork_opened_with_empty_segments,
     the_sources_later_records_count_in_the_fork,
-    what_is_in_memory_is_not_in_the_fork,
-    fork_of_what_is_not_durable,
+    fork_without_unflushed_log,
+    fork_of_log_that_is_not_durable,
     fork_without_the_last_commits,
     pins_ignored_by_collection,
     a_new_writer_drops_the_pins,
@@ -166,4 +166,4 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
 
 
 if __name__ == "__main__":
-    sys.exit(hunt(FORK_BUGS, simulate, "python -m tests.simulation.fork_bugs"))
+    sys.exit(run_bugs(FORK_BUGS, simulate, "python -m tests.simulation.fork_bugs"))

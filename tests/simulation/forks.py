@@ -54,7 +54,7 @@ _PREFIX: Final = "/sixfold.control.Control/"
 Pages = Mapping[PageNumber, bytes]
 
 
-class Past:
+class PageHistory:
     """The model of one volume: its pages after each commit, including commits that were annulled."""
 
     def __init__(self, name: str, commits: Mapping[Lsn, Pages] | None = None) -> None:
@@ -102,7 +102,7 @@ class PageWriter:
     """A process that opens a volume, compares all of it, and changes pages until it is killed or fenced."""
 
     name: str
-    past: Past
+    past: PageHistory
     process: Process
     clock: SimClock
     instance: PageInstance = field(default_factory=PageInstance)
@@ -112,7 +112,7 @@ class PageWriter:
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class PinnedState:
     """The content of the main volume at one LSN."""
 
     name: str
@@ -121,10 +121,10 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HeldPin:
     """A pinned read point, and the process that renews the pin."""
 
-    moment: Moment
+    moment: PinnedState
     process: Process
     pin: Pin
 
@@ -132,18 +132,18 @@ class Held:
         await self.process.spawn(self.pin.release)
 
 
-class _NoWatch:
+class _NoDurabilityChecker:
     """A disabled durability checker. The one of simulation.py supports only one volume."""
 
     def look(self, node: str, disk: SimDisk) -> None: ...
 
 
-class UnwatchedWorld(World):
+class UncheckedWorld(World):
     """A deployment whose disks are checked only at the end, if at all."""
 
     def __init__(self, seed: int, trace: Trace) -> None:
         super().__init__(seed, trace)
-        self.watch = _NoWatch()  # type: ignore[assignment]
+        self.watch = _NoDurabilityChecker()  # type: ignore[assignment]
         for node in self.nodes.values():
             node.disk.on_durable = lambda _path, _data: None
 
@@ -153,7 +153,7 @@ class UnwatchedWorld(World):
         return False
 
 
-class ForkWorld(UnwatchedWorld):
+class ForkWorld(UncheckedWorld):
     """The simulated deployment of the fork simulation."""
 
     writers: list[PageWriter]  # type: ignore[assignment]
@@ -161,12 +161,12 @@ class ForkWorld(UnwatchedWorld):
     def __init__(self, seed: int, trace: Trace) -> None:
         super().__init__(seed, trace)
         self.control._segment_size = _PAGES_PER_GROUP * PAGE_SIZE_BYTES
-        self.pasts = {"main": Past("main")}
-        self.gone: dict[str, Past] = {}
+        self.pasts = {"main": PageHistory("main")}
+        self.gone: dict[str, PageHistory] = {}
         self.fork_writers: list[PageWriter] = []
         self.snapshots: dict[str, None] = {}
         """Forks that are never written, and so must not change."""
-        self.moments: list[Moment] = []
+        self.moments: list[PinnedState] = []
         """The read points that were pinned at some time."""
         self.forked = self.forked_from_the_past = self.pinned = self.deleted = self.compared = 0
         self._count = 0
@@ -262,8 +262,8 @@ class ForkWorld(UnwatchedWorld):
             self.fork,
             self.fork,
             self.pin,
-            self.look_at_the_past,
-            self.look_at_a_snapshot,
+            self.check_an_earlier_state,
+            self.check_a_snapshot,
             self.change_a_fork,
             self.delete_one,
         ]
@@ -281,7 +281,7 @@ class ForkWorld(UnwatchedWorld):
         source = self.rng.choice(sorted(self.pasts))
         past, name = self.pasts[source], self._user()
         acknowledged = max(past.acknowledged, default=Lsn(0))
-        bound = self._some_moment(past) if self.rng.random() < 0.6 else None
+        bound = self._some_commit(past) if self.rng.random() < 0.6 else None
         request = control_pb2.ForkVolumeRequest(volume=source, name=name)
         if bound is not None:
             request.at.lsn = bound
@@ -292,13 +292,13 @@ class ForkWorld(UnwatchedWorld):
             )
         except VolumeError as error:
             self.trace.note("not_forked", volume=source, kind=type(error).__name__, reason=error)
-        await self._take_in(name, source, acknowledged if bound is None else Lsn(0), bound)
+        await self._add_to_model(name, source, acknowledged if bound is None else Lsn(0), bound)
 
-    def _some_moment(self, past: Past) -> Lsn | None:
+    def _some_commit(self, past: PageHistory) -> Lsn | None:
         """Return one of the last commits, which may have been annulled."""
         return self.rng.choice(sorted(past.commits)[-60:]) if past.commits else None
 
-    async def _take_in(self, name: str, source: str, at_least: Lsn, bound: Lsn | None) -> None:
+    async def _add_to_model(self, name: str, source: str, at_least: Lsn, bound: Lsn | None) -> None:
         """Add the fork to the model, if it exists. A request that failed may still have taken effect."""
         found = await self._metadata_of(name)
         if found is None:
@@ -320,7 +320,7 @@ class ForkWorld(UnwatchedWorld):
             assert wanted in (None, origin.lsn), (
                 f"{name} of {source} at {bound} begins at {origin.lsn}, not {wanted}"
             )
-        self.pasts[name] = Past(name, counted)
+        self.pasts[name] = PageHistory(name, counted)
         self.snapshots[name] = None
         self.forked += 1
         self.forked_from_the_past += bound is not None
@@ -333,7 +333,7 @@ class ForkWorld(UnwatchedWorld):
         found = [volume for volume in (await self.control.metadata.state()).volumes() if volume.name == name]
         return found[0] if found else None
 
-    async def look_at_a_snapshot(self) -> None:
+    async def check_a_snapshot(self) -> None:
         """Read a snapshot from some node during the faults, and compare it with the model."""
         if self.snapshots:
             name = self.rng.choice(sorted(self.snapshots))
@@ -400,15 +400,15 @@ class ForkWorld(UnwatchedWorld):
             return
         for _ in range(self.rng.choice([1, 5, 20])):
             await asyncio.sleep(PIN_S / 2)
-            await self._compare_moment(held.moment, 0.0)
+            await self._compare_pinned_state(held.moment, 0.0)
             if held.pin.lost.done():
                 break
         else:
-            if not await self._compare_moment(held.moment, PIN_S):
+            if not await self._compare_pinned_state(held.moment, PIN_S):
                 self.check_kept(held.moment.point, held.pin)
         await held.release()
 
-    async def _hold(self) -> "Held | None":
+    async def _hold(self) -> "HeldPin | None":
         """Pin the current read point. Returns None if there is no writer, or too few nodes respond."""
         volumes = [writer.instance.volume for writer in self.writers if writer.instance.state == "serving"]
         volume = volumes[-1] if volumes else None
@@ -416,7 +416,7 @@ class ForkWorld(UnwatchedWorld):
             return None
         point, timeline = volume.read_point(), volume._opened.recovered.timeline
         name = self._user()
-        moment = Moment(
+        moment = PinnedState(
             f"lsn {point.lsn}, pinned by {name}", point, self.pasts["main"].at(point.lsn, timeline)
         )
         process = Process(name)
@@ -427,17 +427,17 @@ class ForkWorld(UnwatchedWorld):
             return None
         self.pinned += 1
         self.moments.append(moment)
-        return Held(moment, process, pin)
+        return HeldPin(moment, process, pin)
 
-    async def look_at_the_past(self) -> None:
+    async def check_an_earlier_state(self) -> None:
         """Read at a point that may no longer be pinned.
 
         A node must return the right pages, or report that it no longer has them.
         """
         if self.moments:
-            await self._compare_moment(self.rng.choice(self.moments), 0.0)
+            await self._compare_pinned_state(self.rng.choice(self.moments), 0.0)
 
-    async def _compare_moment(self, moment: "Moment", timeout_s: float) -> bool:
+    async def _compare_pinned_state(self, moment: "PinnedState", timeout_s: float) -> bool:
         return await self._compare_view(moment.name, VolumeId(1), moment.point, moment.pages, timeout_s)
 
     def check_kept(self, point: ReadPoint, pin: Pin) -> None:
@@ -450,9 +450,11 @@ class ForkWorld(UnwatchedWorld):
                 and not segment.group_slot.filling
                 and segment.layers.retains(point.lsn)
             ]
-            assert pin.lost.done() or holders or self._away(group), f"lsn {point.lsn} was pinned, and is gone"
+            assert pin.lost.done() or holders or self._is_node_down(group), (
+                f"lsn {point.lsn} was pinned, and is gone"
+            )
 
-    def _away(self, group: GroupId) -> bool:
+    def _is_node_down(self, group: GroupId) -> bool:
         """Is a node that should have the group down now?"""
         return len(self._segments(VolumeId(1), group)) < COPIES
 
@@ -496,7 +498,7 @@ class ForkWorld(UnwatchedWorld):
 
     async def hold_pins(self) -> None:
         """Without faults no pin may be lost: not to the retention window, a new writer, or restarts."""
-        held: list[Held] = []
+        held: list[HeldPin] = []
         for disturb in self.rng.sample([self._replace_the_writer, self._restart_all_nodes, self._wait], 3):
             while (new := await self._hold()) is None:
                 await asyncio.sleep(0.1)
@@ -508,7 +510,9 @@ class ForkWorld(UnwatchedWorld):
             await asyncio.sleep(WINDOW_S / 2)
             for each in held:
                 assert not each.pin.lost.done(), f"the pin of {each.moment.name} is lost without a fault"
-                assert await self._compare_moment(each.moment, _QUIET_S), f"nobody has {each.moment.name}"
+                assert await self._compare_pinned_state(each.moment, _QUIET_S), (
+                    f"nobody has {each.moment.name}"
+                )
         for each in held:
             await each.release()
 
@@ -524,7 +528,7 @@ class ForkWorld(UnwatchedWorld):
             await self.stop_node(name, power_cut=False)
             await self.start_node(name)
 
-    async def judge(self) -> None:
+    async def verify(self) -> None:
         """Check that every volume is complete, opens, and matches the model in all copies, and that deleted
         volumes are gone.
         """
@@ -637,14 +641,14 @@ _FAULTS: Final[Sequence[tuple[Fault, float]]] = (
     (faults.zone_loses_power, 2),
     (faults.everything_loses_power, 1),
     (faults.writer_dies, 3),
-    (faults.writer_is_replaced_while_it_lives, 2),
-    (faults.writer_dies_half_heard, 2),
-    (faults.nodes_die_amid_an_opening, 1),
+    (faults.writer_is_replaced_while_running, 2),
+    (faults.writer_dies_without_a_quorum, 2),
+    (faults.nodes_die_during_recovery, 1),
     (faults.hosts_are_cut_off, 3),
     (faults.network_is_bad, 3),
     (faults.disk_is_slow, 2),
     (faults.node_is_scrubbed, 1),
-    (faults.node_stays_away, 3),
+    (faults.node_stays_down, 3),
     (faults.node_is_drained, 2),
     (faults.control_dies, 3),
     (faults.process_is_paused, 3),
@@ -672,7 +676,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
     trace.capture_events()
     try:
         with small_limits(), replaced({segment_calls: {"CALL_TIMEOUT_S": PIN_S / 3}}):
-            return run(_live(seed, trace, seconds))
+            return run(_run_seed(seed, trace, seconds))
     except Exception as error:
         again = f"python -m tests.simulation.forks --seed {seed}"
         raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}; {again}") from error
@@ -680,7 +684,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
         stop_capturing()
 
 
-async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
+async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = ForkWorld(seed, trace)
     injector = ForkFaultInjector(world)
     await world.start()
@@ -689,11 +693,11 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
     using = [asyncio.create_task(world.use()) for _ in range(2)]
     for task in using:
         task.add_done_callback(world._on_ended)
-    await world.unless_broken(injector.run(seconds))
+    await world.until_failure(injector.run(seconds))
     await injector.repair_all()
     try:
         async with asyncio.timeout(_QUIET_S):
-            await world.unless_broken(_end(world, using))
+            await world.until_failure(_end(world, using))
     except TimeoutError:
         raise AssertionError(
             f"not at rest {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
@@ -723,7 +727,7 @@ async def _end(world: ForkWorld, using: list[asyncio.Task[None]]) -> None:
     await world.hold_pins()
     for writer in [*world.writers, *world.fork_writers]:
         await world.stop_writer(writer)
-    await world.judge()
+    await world.verify()
 
 
 if __name__ == "__main__":

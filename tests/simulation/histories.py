@@ -41,7 +41,7 @@ class Histories:
         self._ids = count(1)
         self._values = count(1)
 
-    def judge(self) -> None:
+    def verify(self) -> None:
         """Raise AssertionError if no order of the transactions explains the history."""
         problems = list_append.check(self.transactions)
         assert not problems, f"lists: {problems[0]}"

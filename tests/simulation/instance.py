@@ -73,7 +73,7 @@ class Instance:
 
     async def open_volume(self) -> Volume:
         """Open the volume, however long that takes."""
-        self.volume = await self._open_until_it_works()
+        self.volume = await self._open_with_retries()
         return self.volume
 
     async def open_files(self, file_names: FileNames) -> None:
@@ -88,7 +88,8 @@ class Instance:
         assert self.volume is not None and self._volume_files is not None
         emptying = empty_free_pages(self.volume, self._volume_files, self._clock)
         work = [
-            asyncio.create_task(each) for each in (self._volume_files.run(), self._keep_an_engine(), emptying)
+            asyncio.create_task(each)
+            for each in (self._volume_files.run(), self._supervise_engine(), emptying)
         ]
         stop = asyncio.create_task(self._stopping.wait())
         await asyncio.wait([self.volume.fenced, stop, *work], return_when=asyncio.FIRST_COMPLETED)
@@ -132,14 +133,14 @@ class Instance:
         for engine in [*self._dead, *([self.engine] if self.engine is not None else [])]:
             engine.close()
 
-    async def _open_until_it_works(self) -> Volume:
+    async def _open_with_retries(self) -> Volume:
         while True:
             try:
                 return await Volume.open(self._control, self._clock, self._rng, self._settings)
             except VolumeError:
                 await asyncio.sleep(_OPEN_RETRY_S * self._rng.uniform(0.5, 1.5))
 
-    async def _keep_an_engine(self) -> None:
+    async def _supervise_engine(self) -> None:
         """Act as watchdog and supervisor: kill an engine whose lease has expired, and start another."""
         assert self.volume is not None and self.files is not None
         await self.volume.alone()

@@ -22,10 +22,10 @@ class Append:
 
 
 @dataclass(slots=True)
-class Past:
+class VolumeHistory:
     """The history of one volume."""
 
-    source: "Past | None" = None
+    source: "VolumeHistory | None" = None
     lsn: Lsn = LSN_ZERO
     """The LSN at which the source was forked."""
     longest: list[int] = field(default_factory=list)
@@ -51,9 +51,9 @@ class Lineage:
 
     def __init__(self) -> None:
         self.appends: dict[int, Append] = {}
-        self.pasts: dict[VolumeId, Past] = {}
+        self.pasts: dict[VolumeId, VolumeHistory] = {}
 
-    def judge(self, seen: Sequence[int]) -> None:
+    def verify(self, seen: Sequence[int]) -> None:
         """Raise AssertionError if no volume has ever had this history."""
         if not seen:
             return
@@ -62,20 +62,20 @@ class Lineage:
         for mine, known in zip(seen, past.longest, strict=False):
             assert mine == known, f"a wrong history: {mine} in the place of {known} on volume {volume}"
         if len(seen) > len(past.longest):
-            self._judge_origin(volume, past, [each for each in seen if self.appends[each].volume != volume])
+            self._check_origin(volume, past, [each for each in seen if self.appends[each].volume != volume])
             past.longest = list(seen)
 
-    def _judge_origin(self, volume: VolumeId, past: Past, inherited: list[int]) -> None:
+    def _check_origin(self, volume: VolumeId, past: VolumeHistory, inherited: list[int]) -> None:
         late = [each for each in inherited if self.appends[each].above >= past.lsn]
         assert not late, f"volume {volume} begins at lsn {past.lsn}, and has {late[:3]}, committed later"
-        self.judge(inherited)
+        self.verify(inherited)
 
-    def judge_writer(self, volume: VolumeId, seen: Sequence[int]) -> None:
+    def check_writer(self, volume: VolumeId, seen: Sequence[int]) -> None:
         """Check that the volume's writer has all acknowledged appends, and none that its source got after the
         fork.
         """
         past = self.pasts[volume]
         lost = past.owed().keys() - set(seen)
         assert not lost, f"acknowledged on volume {volume} and not there: {sorted(lost)[:5]}"
-        self._judge_origin(volume, past, [each for each in seen if self.appends[each].volume != volume])
-        self.judge(seen)
+        self._check_origin(volume, past, [each for each in seen if self.appends[each].volume != volume])
+        self.verify(seen)

@@ -83,25 +83,25 @@ class LogModel:
         self.logs = [Log(each, len(each), len(each)) for each in found or [b""] * len(engine.layouts)]
         self._successor_saw: list[bytes] | None = None
 
-    def hand_over(self, found: list[bytes]) -> "LogModel":
+    def for_next_writer(self, found: list[bytes]) -> "LogModel":
         """Return the model for the next writer, based on what it finds.
 
         Raises AssertionError if a crash must not leave that.
         """
         self._successor_saw = found
-        self._judge(found)
+        self._verify(found)
         return LogModel(self.engine, found)
 
     def synced(self, log: Log, position: int) -> None:
         log.durable = max(log.durable, position)
         if self._successor_saw is not None:
-            self._judge(self._successor_saw)
+            self._verify(self._successor_saw)
 
     def all_synced(self) -> None:
         for log in self.logs:
             self.synced(log, log.done)
 
-    def _judge(self, found: list[bytes]) -> None:
+    def _verify(self, found: list[bytes]) -> None:
         for layout, log, data in zip(self.engine.layouts, self.logs, found, strict=True):
             name, size = layout.path.format("*"), len(data)
             assert log.written.startswith(data), f"{name} has bytes that were never written there"

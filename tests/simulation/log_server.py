@@ -156,12 +156,12 @@ class LogServer:
         if self._site.rng.random() < 0.7:
             await self._add(Row(self.rows[-1].timeline + 1, 0))
         self.writes = True
-        self._let_clients_in()
+        self._accept_connections()
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         await self._load()
         await self.follow(writer, name)
-        self._let_clients_in()
+        self._accept_connections()
         self._start(self._stream)
 
     async def follow(self, writer: Upstream, name: str) -> None:
@@ -196,7 +196,7 @@ class LogServer:
     async def activity(self) -> Activity:
         return Activity(0, 0, history=self.rows[-1].timeline if self.writes else 0)
 
-    def _let_clients_in(self) -> None:
+    def _accept_connections(self) -> None:
         if not self._killed:
             self._site.servers[self._place.port] = self
             self._start(self._watch_lease)
@@ -290,14 +290,14 @@ class LogServer:
         try:
             while not self._killed:
                 await self._clock.sleep(self._site.rng.choice([0.01, 0.05, 0.3]))
-                for row in self._rows_of_the_writer():
+                for row in self._writer_rows():
                     await self._add(row)
                 if self._site.rng.random() < 0.2:
                     assert await self._read_rows() == self.rows, "the files of a reader have changed"
         except VolumeError:
             return  # storage has dropped the read snapshot, and the instance is notified
 
-    def _rows_of_the_writer(self) -> list[Row]:
+    def _writer_rows(self) -> list[Row]:
         writer = self._site.servers.get(self._writer)
         if writer is None or not self._site.reaches(self.process, writer.process):
             return []

@@ -58,7 +58,7 @@ class File:
     def size(self) -> int:
         return self.sizes[-1]
 
-    def judge(self, name: str, blocks: list[Block]) -> None:
+    def verify(self, name: str, blocks: list[Block]) -> None:
         count = len(blocks)
         assert min(self.sizes) <= count <= max(self.sizes), f"{name}: {count} blocks instead of {self.sizes}"
         for place, block in enumerate(blocks):
@@ -80,26 +80,26 @@ class Model:
         self.durable = 0
         self._successor_saw: Seen | None = None
 
-    def judge(self, seen: Seen) -> None:
+    def verify(self, seen: Seen) -> None:
         """Raise AssertionError if a crash must not leave this state."""
         problems = []
         for state in reversed(self.states[self.durable :]):
             try:
-                self._judge_state(state, seen)
+                self._check_state(state, seen)
                 return
             except AssertionError as error:
                 problems.append(str(error))
         raise AssertionError(f"files: {problems[0]}")
 
-    def _judge_state(self, state: Names, seen: Seen) -> None:
+    def _check_state(self, state: Names, seen: Seen) -> None:
         found = {name: blocks[0].file if blocks else None for name, blocks in seen.items()}
         assert state.keys() == found.keys(), f"names {found} instead of {state}"
         for name, blocks in seen.items():
-            self.files[state[name]].judge(name, blocks)
+            self.files[state[name]].verify(name, blocks)
 
-    def hand_over(self, seen: Seen) -> "Model":
+    def for_next_writer(self, seen: Seen) -> "Model":
         """Return the model for the next writer, based on what it found."""
-        self.judge(seen)
+        self.verify(seen)
         self._successor_saw = seen
         names, files = {}, {}
         for state in reversed(self.states[self.durable :]):
@@ -140,7 +140,7 @@ class Model:
     def names_synced(self, state: int) -> None:
         self.durable = max(self.durable, state)
         if self._successor_saw is not None:
-            self.judge(
+            self.verify(
                 self._successor_saw
             )  # the reply came late, but the next writer must still have seen the data
 

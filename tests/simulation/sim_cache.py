@@ -35,12 +35,12 @@ class SimCacheFiles:
         found.index = self.index
         return found
 
-    def _is_unlucky(self) -> bool:
+    def _has_fault(self) -> bool:
         return self._rng.random() < self._fault_rate
 
     async def _wait(self) -> None:
         await asyncio.sleep(self._rng.expovariate(500.0))
-        if self.fails or (self._is_unlucky() and self._is_unlucky()):
+        if self.fails or (self._has_fault() and self._has_fault()):
             raise OSError(errno.EIO, "Input/output error")
 
     def _read(self, offset: int, size: int) -> bytes:
@@ -50,7 +50,7 @@ class SimCacheFiles:
         await self._wait()
 
     def begin_read(self, offset: int, size: int, done: OnRead) -> None:
-        if self.fails or self._is_unlucky():
+        if self.fails or self._has_fault():
             done(OSError(errno.EAGAIN, "try a thread"))
         else:
             asyncio.get_running_loop().call_later(
@@ -67,7 +67,7 @@ class SimCacheFiles:
         self.writes += 1
         for offset, pages in pieces:
             for at in range(0, len(pages), PAGE_SIZE_BYTES):
-                if not self._is_unlucky():
+                if not self._has_fault():
                     self.pages[offset + at] = pages[at : at + PAGE_SIZE_BYTES]
 
     async def load_index(self) -> bytes:
@@ -77,12 +77,12 @@ class SimCacheFiles:
     async def save_index(self, parts: Sequence[bytes]) -> None:
         await self._wait()
         self.writes += 1
-        if not self._is_unlucky():
-            self.index = b"".join(parts)[: -12 if self._is_unlucky() else None]
+        if not self._has_fault():
+            self.index = b"".join(parts)[: -12 if self._has_fault() else None]
 
     async def erase(self) -> None:
         await self._wait()
-        if not self._is_unlucky():
+        if not self._has_fault():
             self.pages, self.index = {}, b""
 
     async def free_bytes(self) -> int:
@@ -110,7 +110,7 @@ async def compare_with_storage(cache: LocalCache, store: Volume | ReadSnapshot) 
     await store.read(pages)
 
 
-class LeftCaches:
+class LeftoverCaches:
     """The caches that recent writers have left.
 
     Each new writer gets one, even if it belongs to another volume.

@@ -124,7 +124,7 @@ class Network:
         return address if address in self._hosts else address.rpartition(":")[0]
 
 
-def again(error: VolumeError) -> VolumeError:
+def as_received(error: VolumeError) -> VolumeError:
     """Return the error as the other end receives it: by class name and message."""
     kind = error_by_name(type(error).__name__)
     return kind(str(error)) if kind is not None else PeerUnavailable(str(error))
@@ -198,7 +198,7 @@ class Host:
                 outcome: bytes | VolumeError = await handler(request)
                 assert len(outcome) <= MESSAGE_BYTES_MAX  # type: ignore[arg-type]
             except VolumeError as error:
-                outcome = again(error)
+                outcome = as_received(error)
             except Exception as error:
                 outcome = _bug(self.network, method, error)
             if not host.down:
@@ -488,7 +488,7 @@ class _Connection:
             self._close()
         elif isinstance(error, VolumeError):
             # The status follows the messages already sent and, like them, does not cross a partition.
-            self.near.expect(again(error))
+            self.near.expect(as_received(error))
             self._close()
         else:
             if isinstance(error, Exception):

@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from tests.simulation.faults import FaultInjector
+from tests.simulation.final_checks import check_corrupt_layers, check_final_state
 from tests.simulation.high_pages import has_high_pages
-from tests.simulation.judgement import judge_at_rest, judge_damaged_layers
 from tests.simulation.nodes import small_limits
 from tests.simulation.sqlite_files import seed_sqlite
 from tests.simulation.trace import Trace, stop_capturing
@@ -45,7 +45,7 @@ class Outcome:
     """A hash of all events in order. Runs with equal digests are identical."""
     seconds: float
     faults: int
-    acknowledged_amid_faults: int
+    acknowledged_during_faults: int
     acknowledged: int
     in_doubt: int
     reads: int
@@ -61,14 +61,14 @@ class Outcome:
     pages_compared: int
     messages: int
     bits_flipped: int
-    damage_told: int
+    corruption_reports: int
     """How often a service reported corruption."""
     disks_lied: int
     disks_unreadable: int
     lost_log: int
     """How often a writer saw a node restart without log that it had acknowledged."""
     disks_lost: int
-    copies_troubled: int
+    faults_during_copies: int
     replaced: int
     """The number of segments that were replaced."""
     cancelled: int
@@ -97,7 +97,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
     seed_sqlite(seed)
     try:
         with small_limits():
-            return run(_live(seed, trace, seconds))
+            return run(_run_seed(seed, trace, seconds))
     except Exception as error:
         repeat = f"make sim SEED={seed}"
         if seconds != SECONDS:
@@ -107,7 +107,7 @@ def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outc
         stop_capturing()
 
 
-def line_of(seed: int, seconds: float, echo: bool = False) -> str:
+def result_line(seed: int, seconds: float, echo: bool = False) -> str:
     """Run a seed, and return its result as one line."""
     started = time.perf_counter()
     try:
@@ -119,18 +119,18 @@ def line_of(seed: int, seconds: float, echo: bool = False) -> str:
     return f"{outcome} in {time.perf_counter() - started:.2f} s"
 
 
-async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
+async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
     world = World(seed, trace, has_high_pages=has_high_pages(seed))
     injector = FaultInjector(world)
     await world.start()
     writer = await world.start_writer()
-    await world.unless_broken(writer.opened.wait())
-    await world.unless_broken(injector.run(seconds))
-    amid_faults = len(world.ledger.acknowledged)
+    await world.until_failure(writer.opened.wait())
+    await world.until_failure(injector.run(seconds))
+    during_faults = len(world.ledger.acknowledged)
     await injector.repair_all()
     try:
         async with asyncio.timeout(QUIET_S):
-            volume = await world.unless_broken(judge_at_rest(world))
+            volume = await world.until_failure(check_final_state(world))
     except TimeoutError:
         raise AssertionError(
             f"not at rest {QUIET_S:.0f} s after the last fault\n  {world.describe()}"
@@ -143,7 +143,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
         trace.digest,
         asyncio.get_running_loop().time(),
         injector.count,
-        amid_faults,
+        during_faults,
         len(world.ledger.acknowledged),
         len(world.ledger.in_doubt),
         world.bank.reads,
@@ -164,7 +164,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
         world.disks_unreadable,
         trace.logged["error:node.lost_log"],
         world.disks_lost,
-        world.copies_troubled,
+        world.faults_during_copies,
         sum(trace.logged[f"info:{reason}.done"] for reason in ("repair", "move")),
         trace.logged["info:repair.cancelled"],
         *(world.counts[kind] for kind in ("fast_appends", "fast_commits", "preallocations", "hedges")),
@@ -172,7 +172,7 @@ async def _live(seed: int, trace: Trace, seconds: float) -> Outcome:
         sum(map(bool, volume.read_point().group_ends.values())),
     )
     outcome.check_something_happened()
-    await judge_damaged_layers(world, volume)
+    await check_corrupt_layers(world, volume)
     await world.control.stop()
     world.control.close()
     trace.note("end", outcome=outcome, created=asyncio.get_running_loop().created)  # type: ignore[attr-defined]

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 import apsw
 
-from tests.simulation import parking
+from tests.simulation import greenlet_bridge
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.sqlite_files import SqliteVfs
 
@@ -46,7 +46,7 @@ class Session:
 
     async def run(self, statement: str, bindings: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
         self._engine.check()
-        rows = await parking.run(lambda: list(self.connection.execute(statement, bindings)))
+        rows = await greenlet_bridge.run(lambda: list(self.connection.execute(statement, bindings)))
         self._engine.check()
         return rows
 
@@ -99,7 +99,7 @@ class SqliteEngine:
                 idle.append(session)
 
     async def _connect(self, database: str) -> Session:
-        connection = await parking.run(apsw.Connection, database, vfs=self._name)
+        connection = await greenlet_bridge.run(apsw.Connection, database, vfs=self._name)
         self._connections.append(connection)
         session = Session(self, connection)
         connection.set_busy_handler(self._wait_for_lock)
@@ -138,7 +138,7 @@ class SqliteEngine:
             raise EngineGone("the engine is gone")
         self._calls += 1
         try:
-            return parking.park(work)
+            return greenlet_bridge.park(work)
         except OSError:
             raise
         except BaseException:

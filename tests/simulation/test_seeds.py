@@ -19,7 +19,7 @@ import pytest
 import volume.quorum
 import volume_client.opening
 import volume_client.writing.durable_frontier
-from tests.simulation import archives, failovers
+from tests.simulation import backups, failovers
 from tests.simulation.high_pages import has_high_pages
 from tests.simulation.simulation import Outcome, simulate
 from tests.simulation.world import is_encrypted
@@ -33,7 +33,7 @@ _SEEDS: Final = (4500221, 4500246, 4500292, 14, 37, 40, 41, 44, 42, 18, 21, 34, 
 _MORE_SEEDS: Final = range(50, 110)
 """For kinds of faults that `_SEEDS` no longer cover, because any code change alters what a seed does."""
 
-_TROUBLE_MIN: Final = {
+_FAULTS_MIN: Final = {
     "bits_flipped": 1,
     "damage_told": 4,
     "reopened": 9,
@@ -73,15 +73,15 @@ def worker() -> Iterator[ProcessPoolExecutor]:
         yield pool
 
 
-def _trouble(outcome: Outcome) -> Counter[str]:
+def _fault_counts(outcome: Outcome) -> Counter[str]:
     counts = asdict(outcome) | {"reopened": outcome.openings > 1, "grew": outcome.groups > 1}
-    return Counter({kind: counts[kind] for kind in _TROUBLE_MIN})
+    return Counter({kind: counts[kind] for kind in _FAULTS_MIN})
 
 
 def test_guarantees_hold_under_every_kind_of_fault(worker: ProcessPoolExecutor) -> None:
-    missing = set(_TROUBLE_MIN)
+    missing = set(_FAULTS_MIN)
     for seed in (*_SEEDS, *_MORE_SEEDS):
-        met = _trouble(worker.submit(simulate, seed).result())
+        met = _fault_counts(worker.submit(simulate, seed).result())
         missing = {kind for kind in missing if not met[kind]}
         if not missing:
             return
@@ -93,7 +93,7 @@ def test_guarantees_hold_under_every_kind_of_fault(worker: ProcessPoolExecutor) 
 def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: int) -> None:
     met = Counter[str]()
     for done, seed in enumerate(filter(is_encrypted, range(1000, 1400)), 1):
-        met += _trouble(worker.submit(simulate, seed).result())
+        met += _fault_counts(worker.submit(simulate, seed).result())
         if seeds == 1 or (done >= seeds and met["bits_flipped"] and met["reopened"]):
             return
     pytest.fail(f"the seeds have met only {met}")
@@ -103,17 +103,17 @@ def test_guarantees_hold_on_encrypted_disks(worker: ProcessPoolExecutor, seeds: 
 def test_guarantees_hold_for_pages_beyond_32_bits(worker: ProcessPoolExecutor) -> None:
     outcomes = list(worker.map(simulate, filter(has_high_pages, range(2000, 2060))))
     assert all(outcome.groups_written == 4 for outcome in outcomes)
-    met = sum(map(_trouble, outcomes), Counter())
+    met = sum(map(_fault_counts, outcomes), Counter())
     assert met["reopened"] and met["fast_commits"]
 
 
 @pytest.mark.long
 def test_guarantees_hold_for_every_seed(worker: ProcessPoolExecutor) -> None:
-    met = sum(map(_trouble, worker.map(simulate, _SEEDS)), Counter())
+    met = sum(map(_fault_counts, worker.map(simulate, _SEEDS)), Counter())
     for seed in _MORE_SEEDS:
-        if Counter(_TROUBLE_MIN) - met:
-            met += _trouble(worker.submit(simulate, seed).result())
-    assert not Counter(_TROUBLE_MIN) - met
+        if Counter(_FAULTS_MIN) - met:
+            met += _fault_counts(worker.submit(simulate, seed).result())
+    assert not Counter(_FAULTS_MIN) - met
 
 
 @pytest.mark.parametrize("all_seeds", [False, pytest.param(True, marks=pytest.mark.long)])
@@ -133,7 +133,7 @@ def test_failovers_lose_nothing(worker: ProcessPoolExecutor, all_seeds: bool) ->
 def test_backups_are_pruned_and_restore_what_clients_saw(worker: ProcessPoolExecutor, seeds_min: int) -> None:
     met = Counter[str]()
     for seed in range(1, 13):
-        met.update(worker.submit(archives.simulate, seed).result())
+        met.update(worker.submit(backups.simulate, seed).result())
         if seed >= seeds_min and all(met[kind] for kind in ("restores", "deleted_log", "deleted_layers")):
             return
     pytest.fail(f"the seeds have met only {met}")
@@ -161,7 +161,7 @@ def test_a_run_in_which_nothing_happened_counts_as_failed() -> None:
         replace(outcome, acknowledged=0).check_something_happened()
 
 
-def _believe_three_of_six() -> None:
+def _accept_three_of_six() -> None:
     """The writer treats three acknowledgements as durable. The checker still requires four."""
     volume.quorum.WRITE_QUORUM = 3  # type: ignore[misc]
     volume_client.writing.durable_frontier.WRITE_QUORUM = 3  # type: ignore[misc]
@@ -169,6 +169,6 @@ def _believe_three_of_six() -> None:
 
 
 def test_a_quorum_of_three_is_detected() -> None:
-    with _worker(_believe_three_of_six) as broken:
+    with _worker(_accept_three_of_six) as broken:
         errors = (broken.submit(simulate, seed).exception() for seed in range(1, _BROKEN_SEEDS_MAX + 1))
         assert any("acknowledged lsn" in str(error) for error in errors)

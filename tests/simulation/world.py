@@ -14,20 +14,20 @@ from runtime.objects.keyring import Keyring
 from storage_node.node import StorageNode
 from storage_node.segment_store import SegmentStore
 from tests.harness.checkers.file_system import check
-from tests.simulation import bank, control, high_pages, histories, log_programs, notes, programs
+from tests.simulation import append_only_file, bank, control, high_pages, histories, log_programs, programs
+from tests.simulation.append_only_file import AppendOnlyFile
 from tests.simulation.bank import EXPECTED, Bank, Ledger
 from tests.simulation.control import Control
-from tests.simulation.disk_watch import DiskWatch
+from tests.simulation.durability_checker import DurabilityChecker
 from tests.simulation.histories import Histories
 from tests.simulation.instance import Instance, volume_files
 from tests.simulation.log_programs import MYSQL, POSTGRES, LogModel, LogPrograms
 from tests.simulation.nodes import start_node
-from tests.simulation.notes import Notes
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.programs import Model, Programs
 from tests.simulation.sim_append import SimAppend
-from tests.simulation.sim_cache import LeftCaches
+from tests.simulation.sim_cache import LeftoverCaches
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import KEY, SimDisk
 from tests.simulation.sim_mount import SimMount
@@ -105,7 +105,7 @@ class Writer:
     clock: SimClock
     opened: asyncio.Event = field(default_factory=asyncio.Event)
     programs: Programs | None = None
-    notes: Notes | None = None
+    notes: AppendOnlyFile | None = None
     logs: LogPrograms | None = None
     running: list[asyncio.Task[None]] = field(default_factory=list)
     """The tasks of the programs, which are also in `clients`."""
@@ -139,13 +139,13 @@ class World:
         self.trace = trace
         self.network = Network(self.rng)
         self.key = KEY if is_encrypted(seed) else None
-        self.watch = DiskWatch(self.key)
+        self.watch = DurabilityChecker(self.key)
         self.ledger = Ledger()
         self.bank = Bank(self.rng, self.ledger, padding_max=self.rng.choice([0, 3_000, 20_000]))
         self.histories = Histories(self.rng)
         self.programs = Model({}, {})
         """The model of the programs' directory."""
-        self.notes = Notes()
+        self.notes = AppendOnlyFile()
         self.logs = LogModel(POSTGRES if seed % 2 else MYSQL)
         self.has_fast_paths = has_fast_paths(seed)
         self.counts = Counter[str]()
@@ -176,7 +176,7 @@ class World:
         self.disks_lied = 0
         self.disks_unreadable = 0
         self.disks_lost = 0
-        self.copies_troubled = 0
+        self.faults_during_copies = 0
         """Faults that hit while a node was being filled."""
         self.broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Completes at the first unexpected error anywhere in the run."""
@@ -188,7 +188,7 @@ class World:
         """The last acknowledged LSN at the last check of the members."""
         self._newest = Timeline(Epoch(0))
         """The newest timeline that any segment has had. The running segments may all be behind it."""
-        self.caches = LeftCaches(seed)
+        self.caches = LeftoverCaches(seed)
         self._cache_mib = self.rng.choice([0, 1])
         self._pages_per_group = self.rng.choice([128, 256, 512])
         if has_high_pages:
@@ -356,11 +356,11 @@ class World:
         writer = Writer(name, process, instance, clock)
         self.writers.append(writer)
         self.trace.note("start", writer=name)
-        writer.task = process.spawn(lambda: self._live(writer))
+        writer.task = process.spawn(lambda: self._run_writer(writer))
         writer.task.add_done_callback(self._on_ended)
         return writer
 
-    async def _live(self, writer: Writer) -> None:
+    async def _run_writer(self, writer: Writer) -> None:
         """Run a writer: open the volume, check its content, and serve clients until fenced or killed."""
         instance = writer.instance
         try:
@@ -405,16 +405,16 @@ class World:
         assert instance.files is not None
         owed = self.ledger.owed()
         seen = await self._look(instance)
-        self.ledger.judge(seen, owed)
+        self.ledger.verify(seen, owed)
         files = await programs.look(instance.files)
-        written = await notes.look(instance.files)
+        written = await append_only_file.look(instance.files)
         logs = await log_programs.look(instance.files, self.logs.engine)
         if self.is_newest(instance):
             self.ledger.settle(seen, before)
-            self.programs = self.programs.hand_over(files)
+            self.programs = self.programs.for_next_writer(files)
             writer.programs = Programs(instance.files, self.programs, self.rng)
-            self.notes = writer.notes = self.notes.hand_over(written)
-            self.logs = self.logs.hand_over(logs)
+            self.notes = writer.notes = self.append_only_file.for_next_writer(written)
+            self.logs = self.logs.for_next_writer(logs)
             writer.logs = LogPrograms(self._mount(writer), self.logs, self.rng)
         writer.opened.set()
         self.trace.note("opened", writer=writer.name, rows=len(seen), files=len(files))
@@ -423,7 +423,7 @@ class World:
         writer.clients = [asyncio.create_task(each) for each in work]
         if writer.programs is not None and writer.notes is not None:
             running = [writer.programs.run("a"), writer.programs.run("b")]
-            running.append(writer.notes.run(instance.files, self.rng))
+            running.append(writer.append_only_file.run(instance.files, self.rng))
             writer.running = [asyncio.create_task(each) for each in running]
             writer.running.append(writer.process.spawn(writer.logs.run, outside=True))
             writer.clients += writer.running
@@ -455,7 +455,7 @@ class World:
             self.broken.set_exception(error)
             self.broken.exception()
 
-    async def unless_broken(self, work: Awaitable[Any]) -> Any:
+    async def until_failure(self, work: Awaitable[Any]) -> Any:
         """Do the work, but stop at once if a client or a service has an unexpected error."""
         task = asyncio.ensure_future(work)
         await asyncio.wait([task, self.broken], return_when=asyncio.FIRST_COMPLETED)
@@ -481,10 +481,10 @@ class World:
         await asyncio.wait(writer.clients)
         writer.clients.clear()
 
-    async def judge_rows(self, writer: Writer) -> None:
+    async def check_rows(self, writer: Writer) -> None:
         """Check the rows against the ledger, and run SQLite's integrity check."""
         task = writer.process.spawn(lambda: self._look(writer.instance, integrity=True))
-        self.ledger.judge(await task, self.ledger.owed())
+        self.ledger.verify(await task, self.ledger.owed())
 
     async def _look(self, instance: Instance, *, integrity: bool = False) -> set[int]:
         for database in (bank.DATABASE, histories.DATABASE) if integrity else ():
@@ -522,9 +522,9 @@ class World:
             self.stopped_cleanly += 1
             writer.programs.all_synced()
             writer.logs.model.all_synced()
-            writer.notes.synced(len(writer.notes.written))
+            writer.append_only_file.synced(len(writer.append_only_file.written))
 
-    async def judge_files(self, writer: Writer) -> None:
+    async def check_files(self, writer: Writer) -> None:
         """Check the files that the next writer would find, using the volume of a stopped writer."""
 
         async def look() -> None:
@@ -532,9 +532,9 @@ class World:
             engine = self.logs.engine
             opened = volume_files(writer.instance.volume, writer.clock, engine.file_names)
             files = OpenFiles(opened, self.rng, 1 << 30)
-            self.logs.hand_over(await log_programs.look(files, engine))
-            self.programs.judge(await programs.look(files))
-            self.notes.hand_over(await notes.look(files))
+            self.logs.for_next_writer(await log_programs.look(files, engine))
+            self.programs.verify(await programs.look(files))
+            self.append_only_file.for_next_writer(await append_only_file.look(files))
 
         await writer.process.spawn(look)
 
@@ -554,7 +554,7 @@ class World:
 
 def _end_programs(writer: Writer) -> None:
     if writer.programs is not None and writer.notes is not None:
-        writer.programs.closed = writer.notes.closed = True
+        writer.programs.closed = writer.append_only_file.closed = True
         writer.logs.close()
 
 

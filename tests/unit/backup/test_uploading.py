@@ -14,7 +14,7 @@ from control_plane.state import rules
 from control_plane.state.backups import BackupSchedule, volumes_to_archive
 from control_plane.state.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
-from tests.unit.backup.backed_up import GROUP_PAGES, PLACE, BackedUp, backed_up
+from tests.unit.backup.backed_up_deployment import GROUP_PAGES, PLACE, BackedUpDeployment, backed_up
 from tests.unit.volume_client.volume_world import page, soon
 from volume.errors import ArchiveDamaged, CorruptRecord, InvalidRequest, NotRestorable
 from volume.frame import seal_frame
@@ -24,7 +24,7 @@ from volume.timeline import EMPTY_TIMELINE
 
 
 @backed_up
-async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it: BackedUp) -> None:
+async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it: BackedUpDeployment) -> None:
     await it.turn_on()
     await it.write(8)
     await it.write(20, groups=3)
@@ -40,7 +40,7 @@ async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it:
 
 
 @backed_up
-async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUp) -> None:
+async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUpDeployment) -> None:
     it.store.conflicts = {"layers", "bases", "log"}
     await it.turn_on()
     it.store.conflicts.add("index")
@@ -51,7 +51,7 @@ async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUp) -> No
 
 
 @backed_up
-async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: BackedUp) -> None:
+async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: BackedUpDeployment) -> None:
     await it.turn_on()
     await it.write(16, flush=True)
     await it.until_caught_up()
@@ -71,7 +71,7 @@ async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: Back
 
 
 @backed_up
-async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUp) -> None:
+async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUpDeployment) -> None:
     await it.turn_on()
     await it.write(3)
     it.world.cut("w1", *"bcdef")
@@ -89,7 +89,9 @@ async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUp) -> 
 
 @pytest.mark.long
 @backed_up
-async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain(it: BackedUp) -> None:
+async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain(
+    it: BackedUpDeployment,
+) -> None:
     await it.turn_on()
     it.store.fails = 0.05
     for _ in range(4):
@@ -104,7 +106,7 @@ async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain
 
 @pytest.mark.long
 @backed_up
-async def test_base_backups_continue_when_their_node_is_replaced(it: BackedUp) -> None:
+async def test_base_backups_continue_when_their_node_is_replaced(it: BackedUpDeployment) -> None:
     await it.turn_on()
     slot = next(each.slot for each in (await it.world.group()).members if each.node == "f")
     await it.world.begin(slot, "g")
@@ -120,7 +122,7 @@ async def test_base_backups_continue_when_their_node_is_replaced(it: BackedUp) -
     assert (first.nodes, last.nodes) == (("f",), ("g",))
 
 
-async def _backtrack(it: BackedUp, time_us: int) -> None:
+async def _backtrack(it: BackedUpDeployment, time_us: int) -> None:
     await it.world.forks.fork("main", "main+", Bound(ANY_LSN, time_us))
     until_s = math.ceil(SimClock().now())
     await it.world.metadata.change(rules.replace_volume, "main", "main+", f"main~{until_s}", until_s)
@@ -131,7 +133,7 @@ async def _backtrack(it: BackedUp, time_us: int) -> None:
 
 
 @backed_up
-async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: BackedUp) -> None:
+async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: BackedUpDeployment) -> None:
     await it.turn_on()
     await it.write(8, groups=2)
     times = list(it.ledger)
@@ -147,14 +149,14 @@ async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: B
     assert len(volumes_to_archive(await it.world.metadata.state(), "main")) == 1
 
 
-async def _write_and_let_nodes_collect(it: BackedUp) -> None:
+async def _write_and_let_nodes_collect(it: BackedUpDeployment) -> None:
     await it.world.metadata.change(rules.set_window, "main", 0)
     await it.write(9, flush=True)
     await it.supervise(100)
 
 
 @backed_up
-async def test_nodes_keep_log_until_it_is_backed_up(it: BackedUp) -> None:
+async def test_nodes_keep_log_until_it_is_backed_up(it: BackedUpDeployment) -> None:
     await it.turn_on()
     it.store.fails, archived = 1, it.volume.vdl
     await _write_and_let_nodes_collect(it)
@@ -166,7 +168,7 @@ async def test_nodes_keep_log_until_it_is_backed_up(it: BackedUp) -> None:
 
 @pytest.mark.long
 @backed_up
-async def test_missing_log_leaves_a_gap_that_is_reported(it: BackedUp) -> None:
+async def test_missing_log_leaves_a_gap_that_is_reported(it: BackedUpDeployment) -> None:
     await it.turn_on()
     await it.write(2)
     await it.backups.turn_off("main")
@@ -182,7 +184,7 @@ async def test_missing_log_leaves_a_gap_that_is_reported(it: BackedUp) -> None:
 
 
 @backed_up
-async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: BackedUp) -> None:
+async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: BackedUpDeployment) -> None:
     with pytest.MonkeyPatch.context() as patch:
         for module in ("backup.contents", "backup.store", "control_plane.backup.base_backup"):
             patch.setattr(f"{module}.PART_BYTES", 1000)
@@ -199,7 +201,7 @@ async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: Back
 
 
 @backed_up
-async def test_foreign_and_corrupt_locations_are_refused_and_left_unchanged(it: BackedUp) -> None:
+async def test_foreign_and_corrupt_locations_are_refused_and_left_unchanged(it: BackedUpDeployment) -> None:
     await it.archive.claim("another", "main")
     ((name, index),) = it.store.stored.items()
     for stored, words in (
@@ -214,7 +216,9 @@ async def test_foreign_and_corrupt_locations_are_refused_and_left_unchanged(it: 
 
 
 @backed_up
-async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_up(it: BackedUp) -> None:
+async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_up(
+    it: BackedUpDeployment,
+) -> None:
     await it.turn_on()
     await it.write(3)
     await it.until_caught_up()
@@ -234,7 +238,7 @@ async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_u
 
 @backed_up
 async def test_a_backup_that_vanishes_is_not_called_restorable_and_continues_when_it_is_back(
-    it: BackedUp,
+    it: BackedUpDeployment,
 ) -> None:
     await it.turn_on()
     unmounted, it.store.stored = it.store.stored, {}

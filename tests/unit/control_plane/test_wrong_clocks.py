@@ -15,7 +15,7 @@ from control_plane.state.model import ClusterSpec
 from control_plane.state.state import State
 from sixfold.display.clock_status import clock_warnings
 from tests.simulation.sim_clock import SimClock
-from tests.unit.backup.backed_up import PLACE, BackedUp, backed_up
+from tests.unit.backup.backed_up_deployment import PLACE, BackedUpDeployment, backed_up
 from tests.unit.volume_client.volume_world import World, in_world
 from volume.errors import InvalidRequest, NotRestorable
 
@@ -31,7 +31,7 @@ def _now_us():
     return int(1e6 * SimClock().now())
 
 
-async def _write(it: BackedUp, commits: int) -> dict[int, int]:
+async def _write(it: BackedUpDeployment, commits: int) -> dict[int, int]:
     """Return the LSN of the last commit, by time."""
     found = {}
     for _ in range(commits):
@@ -40,7 +40,7 @@ async def _write(it: BackedUp, commits: int) -> dict[int, int]:
     return found
 
 
-async def _check(it: BackedUp, wanted: dict[int, int]) -> None:
+async def _check(it: BackedUpDeployment, wanted: dict[int, int]) -> None:
     await it.until_caught_up()
     index = await it.archive.index()
     for time_us, lsn in wanted.items():
@@ -50,7 +50,7 @@ async def _check(it: BackedUp, wanted: dict[int, int]) -> None:
 
 @pytest.mark.parametrize("wrong_by", [MONTH, -MONTH])
 def test_times_before_and_after_a_wrong_clock_are_found_and_those_between_are_refused(set_clocks, wrong_by):
-    async def scene(it: BackedUp) -> None:
+    async def scene(it: BackedUpDeployment) -> None:
         await it.turn_on()
         before = await _write(it, 6)
         await it.write(1)
@@ -68,7 +68,7 @@ def test_times_before_and_after_a_wrong_clock_are_found_and_those_between_are_re
 
 
 def test_a_backtrack_that_is_dated_in_the_future_does_not_hide_later_commits(set_clocks):
-    async def scene(it: BackedUp) -> None:
+    async def scene(it: BackedUpDeployment) -> None:
         await it.turn_on()
         before = await _write(it, 3)
         await it.write(1)
@@ -88,7 +88,7 @@ def test_a_backtrack_that_is_dated_in_the_future_does_not_hide_later_commits(set
 
 @pytest.mark.parametrize("wrong_by", [MONTH, -MONTH])
 def test_a_writer_on_a_wrong_machine_stamps_the_deployments_time(wrong_by):
-    async def scene(it: BackedUp) -> None:
+    async def scene(it: BackedUpDeployment) -> None:
         await it.turn_on()
         it.volume._clock.jump(wrong_by)
         await asyncio.sleep(3)
@@ -98,7 +98,7 @@ def test_a_writer_on_a_wrong_machine_stamps_the_deployments_time(wrong_by):
 
 
 def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running_time(set_clocks):
-    async def scene(it: BackedUp) -> None:
+    async def scene(it: BackedUpDeployment) -> None:
         async def beginnings():
             await it.supervise(15)
             segments = it.world.observer.node_reports()["a"].report.segments

@@ -29,7 +29,7 @@ async def _layer_bytes(world: World) -> int:
 
 
 def test_the_space_of_a_deleted_file_is_freed_on_all_disks(tmp_path: Path) -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         for node in world.nodes.values():
             node.retention.set_window(VOLUME, NEWEST)
         volume = await world.open("w1")
@@ -47,7 +47,7 @@ def test_the_space_of_a_deleted_file_is_freed_on_all_disks(tmp_path: Path) -> No
         emptying.cancel()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_an_idle_writer_discards_only_the_wal_files_that_it_has_written_and_recycled(tmp_path: Path) -> None:
@@ -56,7 +56,7 @@ def test_an_idle_writer_discards_only_the_wal_files_that_it_has_written_and_recy
     def content(segment: int) -> bytes:
         return struct.pack("=8xQ", segment * size).ljust(size, b"w")
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         async def add(number: int, written_as: int, suffix: str = "") -> tuple[str, bytes]:
             name = f"{1:08X}{number:016X}{suffix}"
             ino = await files.call(files.tree.names.create, wal, name.encode(), stat.S_IFREG, 0, 0)
@@ -83,7 +83,7 @@ def test_an_idle_writer_discards_only_the_wal_files_that_it_has_written_and_recy
         assert await again.read_file(recycled) == bytes(size)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_only_a_bounded_part_of_an_earlier_writers_wal_is_not_emptied(
 ) -> None:
     monkeypatch.setattr(tree, "_UNEMPTIED_PAGES_MAX", pages_max)
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w1")
         files = VolumeFiles(volume, SimClock(), LocalPages(tmp_path), FILE_NAMES)
         await files.open(0, 0)
@@ -117,4 +117,4 @@ def test_only_a_bounded_part_of_an_earlier_writers_wal_is_not_emptied(
         assert set(await volume.read(pages)) == {(b"w" if stays else b"\0") * 4096}
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)

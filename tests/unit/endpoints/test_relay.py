@@ -185,14 +185,14 @@ def test_a_closed_connection_accepts_queries_and_socket_options() -> None:
     async def scene() -> None:
         server, ended = await _server(b""), asyncio.Event()
 
-        class Ending(asyncio.Protocol):
+        class ClosingProtocol(asyncio.Protocol):
             """A protocol that records when its connection is lost."""
 
             def connection_lost(self, error: Exception | None) -> None:
                 ended.set()
 
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_connection(Ending, *server.sockets[0].getsockname())
+        transport, _ = await loop.create_connection(ClosingProtocol, *server.sockets[0].getsockname())
         transport.abort()
         await ended.wait()
         enable_fast_keepalive(transport)

@@ -23,7 +23,7 @@ def folder(tmp_path: Path) -> DataDirectory:
     return folder
 
 
-class Ran:
+class CommandResult:
     """A command's exit status and output."""
 
     def __init__(self, status: int, out: str, err: str) -> None:
@@ -44,7 +44,7 @@ class Run:
         self._monkeypatch = monkeypatch
         self._capsys = capsys
 
-    def __call__(self, *words: str) -> Ran:
+    def __call__(self, *words: str) -> CommandResult:
         self._monkeypatch.setattr(sys, "argv", ["sixfold", *words])
         try:
             main()
@@ -52,7 +52,7 @@ class Run:
         except SystemExit as end:
             status = int(end.code or 0)
         out, err = self._capsys.readouterr()
-        return Ran(status, out, err)
+        return CommandResult(status, out, err)
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ NO_EPOCH: Final = Epoch(0)
 EPOCH_ONE: Final = Epoch(1)
 
 
-class Wired:
+class ServedNode:
     """A node that hosts slot 0 of two groups, and a client host."""
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class Wired:
 class Writer:
     """The writer's end of an AppendLog stream."""
 
-    def __init__(self, wired: Wired, epoch: int = 1) -> None:
+    def __init__(self, wired: ServedNode, epoch: int = 1) -> None:
         self._log = wired.log
         self._epoch = epoch
         self._stream: Stream = wired.client.open_stream("n:1", SERVICE + "AppendLog")

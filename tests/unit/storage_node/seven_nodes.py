@@ -27,7 +27,7 @@ _PAGES: Final = 30
 FILLING: Final = quorum_set("a b c d e f+g", epoch=2)
 
 
-class Seven:
+class SevenNodes:
     """A group on nodes A to F, each with two layers and more log in memory. Node G is empty."""
 
     def __init__(self, seed: int = 1) -> None:
@@ -103,9 +103,9 @@ class Seven:
             assert read(segment, page, end, end) == self.log.page_at(page, end)
 
 
-def with_seven(work: Callable[[Seven], Awaitable[None]], seed: int = 1) -> None:
+def with_seven(work: Callable[[SevenNodes], Awaitable[None]], seed: int = 1) -> None:
     async def main() -> None:
-        seven = Seven(seed)
+        seven = SevenNodes(seed)
         await seven.start()
         await work(seven)
         await seven.stop()

@@ -10,7 +10,7 @@ from storage_node.layers.compaction import DELTAS_MAX
 from storage_node.layers.layer_file import BLOCKS_FORMAT, PAGES_FORMAT
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME
-from tests.unit.storage_node.served_node import Wired, Writer
+from tests.unit.storage_node.served_node import ServedNode, Writer
 from volume.errors import CorruptPage
 from volume.ids import Lsn, PageNumber
 from volume.packed_pages import PackedPages
@@ -23,9 +23,9 @@ _TWO = PageNumber(2)
 _BLOCK = pack_block({_TWO: (Lsn(7), b"page" * 1024)})
 
 
-async def _compacted(new_peers: str) -> Wired:
+async def _compacted(new_peers: str) -> ServedNode:
     """A node with an image, and a record of page 3 above it. The other peers run release 0.1.0."""
-    wired = Wired()
+    wired = ServedNode()
     await wired.start()
     for peer in new_peers:
         await wired.ask("Gossip", pb.GossipRequest(node=peer, layer_format=BLOCKS_FORMAT))
@@ -43,7 +43,7 @@ async def _compacted(new_peers: str) -> Wired:
     return wired
 
 
-async def _answer(wired: Wired, *, takes_blocks: bool) -> pb.ReadPagesReply:
+async def _answer(wired: ServedNode, *, takes_blocks: bool) -> pb.ReadPagesReply:
     stream = wired.client.open_stream("n:1", "/sixfold.storage.Storage/ReadPages")
     request = pb.ReadPagesRequest(
         volume=VOLUME, group=GROUP, read_lsn=wired.log.lsn, page=_ASKED, takes_blocks=takes_blocks

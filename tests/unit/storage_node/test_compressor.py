@@ -154,7 +154,7 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
     monkeypatch.setattr(compactor, "_CALM_S", 1.0)
     monkeypatch.setattr(compressor, "_PLAN_EVERY_S", 5.0)
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         async def load(numbers: range) -> dict[int, bytes]:
             pages = {page: base64.b64encode(world.rng.randbytes(3072)) for page in numbers}
             await volume.durable(volume.commit(pages))
@@ -207,4 +207,4 @@ def test_overwritten_pages_of_a_load_are_compressed_and_backups_scrub_and_repair
         check(old, old_lsn)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)

@@ -17,7 +17,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME
-from tests.unit.storage_node.seven_nodes import FILLING, Seven, with_seven
+from tests.unit.storage_node.seven_nodes import FILLING, SevenNodes, with_seven
 from tests.unit.volume.quorum_model import quorum_set
 from volume.ids import LSN_ZERO, SegmentId
 
@@ -26,7 +26,7 @@ _FOLDER: Final = f"segments/{VOLUME}-{GROUP}"
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_replacement_gets_the_layers_of_a_peer_and_then_its_log(seed: int) -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         await seven.begin()
         await seven.until(seven.is_filled)
         seven.check()
@@ -40,7 +40,7 @@ def test_a_replacement_gets_the_layers_of_a_peer_and_then_its_log(seed: int) -> 
 
 
 def test_log_that_is_written_meanwhile_is_not_missed() -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         await seven.begin()
         for _ in range(20):
             await seven.append(1, 2, to="abcdef")
@@ -52,7 +52,7 @@ def test_log_that_is_written_meanwhile_is_not_missed() -> None:
 
 
 def test_a_segment_that_lost_its_manifest_is_filled_in_its_own_place() -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         seven.network.kill("f")
         await seven.nodes["f"].stop()
         seven.disks["f"].flip_bit(f"{_FOLDER}/manifest")
@@ -69,7 +69,7 @@ def test_a_segment_that_lost_its_manifest_is_filled_in_its_own_place() -> None:
 
 
 def test_a_peer_whose_layers_are_corrupt_spreads_nothing() -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         for name in "abcde":
             path = next(path for path in seven.disks[name].paths() if path.endswith(".layer"))
             seven.disks[name].flip_bit(path)
@@ -81,7 +81,7 @@ def test_a_peer_whose_layers_are_corrupt_spreads_nothing() -> None:
 
 
 def test_members_learn_a_newer_membership_from_each_other() -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         await seven.nodes["g"].create_segment(VOLUME, SegmentId(GROUP, 5), FILLING)
         await seven.tell(FILLING, to="a")
         await seven.until(
@@ -98,7 +98,7 @@ def test_members_learn_a_newer_membership_from_each_other() -> None:
 
 @pytest.mark.parametrize("after_s", [0.1, 0.2, 0.25, 0.3])
 def test_a_segment_dropped_during_a_copy_does_not_disturb_its_successor(after_s: float) -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         seven.network.faults.latency_s = (0.05, 0.05)
         await seven.begin()
         await asyncio.sleep(after_s)
@@ -121,7 +121,7 @@ def test_a_segment_dropped_during_a_copy_does_not_disturb_its_successor(after_s:
 
 
 def test_a_peer_is_not_silent_because_a_segment_was_dropped_before_it_answered() -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         node = seven.nodes["a"]
         seven.network.faults.latency_s = (0.05, 0.05)
         asking = asyncio.create_task(node.gossip._exchange_with("b", "b:1"))
@@ -138,7 +138,7 @@ def test_layers_that_are_replaced_while_a_peer_copies_them_stay_until_it_has_fin
 ) -> None:
     monkeypatch.setattr(server, "_HOLD_S", 1.0)
 
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         source, client = seven.segment("a"), seven.network.host("p", Process("p"))
         old, new = reversed(source.layers.layers)
         asked = storage_pb2.ListLayersRequest(volume=VOLUME, group=GROUP).SerializeToString()
@@ -165,14 +165,14 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
     """The check may take longer than the peer keeps the files that it has listed."""
     monkeypatch.setattr(server, "_HOLD_S", 0.0)
 
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         layers, disk = seven.segment("a").layers, SimDisk(random.Random(1))
         new, old = layers.layers
         fork = LayerMap(disk, "segments/fork")
         file = fork.folder.create(new.name)
         file.append(layers.folder.open_file(new.name).read(0, new.size_bytes))
 
-        class Busy(SegmentHost):
+        class BusyHost(SegmentHost):
             """A segment host whose peer compacts while it copies layers."""
 
             @property
@@ -183,7 +183,7 @@ def test_layers_that_are_here_already_are_checked_after_the_others_are_copied(
                     layers.folder.retire([old.name])
                 return 0
 
-        host = Busy("g", disk, SimClock())
+        host = BusyHost("g", disk, SimClock())
         monkeypatch.setattr(host, "local_layers", lambda: {new.identity: (fork.folder, new.name)})
         copier = Copier(host, seven.nodes["g"].gossip._transport)
         segment = SegmentStore(disk, "g", VOLUME, SegmentId(GROUP, 5), FILLING)

@@ -9,7 +9,7 @@ import pytest
 
 from runtime.disk import RealDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME
-from tests.unit.storage_node.seven_nodes import Seven
+from tests.unit.storage_node.seven_nodes import SevenNodes
 from volume.errors import UnknownSegment
 
 _FOLDER = f"segments/{VOLUME}-{GROUP}"
@@ -18,7 +18,7 @@ _FOLDER = f"segments/{VOLUME}-{GROUP}"
 async def test_a_manifest_on_its_way_to_the_disk_does_not_bring_a_dropped_segment_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seven, disk = Seven(), RealDisk(tmp_path)
+    seven, disk = SevenNodes(), RealDisk(tmp_path)
     seven.disks["g"] = cast(Any, disk)
     await seven.start()
     await seven.begin()

@@ -41,7 +41,7 @@ def any_disk_is_quick(monkeypatch):
     monkeypatch.setattr("runtime.disk.QUICK_SYNC_S", 60.0)
 
 
-class Site:
+class NodeFixture:
     """The directory, keys and address of a storage node under test."""
 
     def __init__(self, folder, secure):
@@ -118,7 +118,7 @@ class Writer:
 
 @pytest.fixture(params=["plain", "TLS and encryption"])
 def site(request, tmp_path):
-    return Site(tmp_path, request.param != "plain")
+    return NodeFixture(tmp_path, request.param != "plain")
 
 
 def test_two_writers_mix_both_paths_and_the_log_is_read_back_whole(site):

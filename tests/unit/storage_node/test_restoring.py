@@ -17,7 +17,7 @@ from tests.simulation.process import Process
 from tests.simulation.sim_objects import SimObjects
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME, frame_of, framed
-from tests.unit.storage_node.seven_nodes import Seven
+from tests.unit.storage_node.seven_nodes import SevenNodes
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import ArchiveDamaged, StoreUnavailable
 from volume.ids import Epoch, Lsn, PageNumber, SegmentId, VolumeId
@@ -29,7 +29,7 @@ _MEMBERS = quorum_set("a b c d e f")
 _ALL = range(1, 31)
 
 
-class RestoredGroup(Seven):
+class RestoredGroup(SevenNodes):
     """A group that is backed up, dropped, and restored without its last two records."""
 
     def __init__(self) -> None:

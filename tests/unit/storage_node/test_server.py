@@ -17,7 +17,15 @@ from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
-from tests.unit.storage_node.served_node import EPOCH_ONE, NO_EPOCH, SECOND_GROUP, SERVICE, SIX, Wired, Writer
+from tests.unit.storage_node.served_node import (
+    EPOCH_ONE,
+    NO_EPOCH,
+    SECOND_GROUP,
+    SERVICE,
+    SIX,
+    ServedNode,
+    Writer,
+)
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import (
     InvalidRequest,
@@ -34,9 +42,9 @@ from volume.quorum_set import QuorumSet
 from volume.redo_record import encode_record
 
 
-def _wired(work: Callable[[Wired, Writer], Awaitable[None]]) -> None:
+def _with_served_node(work: Callable[[ServedNode, Writer], Awaitable[None]]) -> None:
     async def main() -> None:
-        wired = Wired()
+        wired = ServedNode()
         await wired.start()
         writer = Writer(wired)
         await writer.tell(knows={GROUP: 1, SECOND_GROUP: 1})
@@ -69,17 +77,17 @@ def _as_told(members: QuorumSet) -> tuple[int, list[tuple[int, str, str, str, bo
 
 
 def test_log_is_acknowledged() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1, 2))
         reply = await writer.hear()
         assert _acknowledged(reply) == {0: 2}
         assert (reply.beat, list(reply.newer), list(reply.failed_group)) == (0, [], [])
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_writer_with_a_stale_membership_gets_the_new_one_and_no_acknowledgement() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         members = await wired.join("n b c d e f+g")
         await writer.hear()
         await writer.tell(pages=(1,))
@@ -90,19 +98,19 @@ def test_a_writer_with_a_stale_membership_gets_the_new_one_and_no_acknowledgemen
         await writer.tell(knows={GROUP: 2})
         assert _acknowledged(await writer.hear()) == {0: 1}, "that is acknowledged once the writer knows"
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_writer_that_knows_newer_members_than_the_segment_is_acknowledged() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1,), knows={GROUP: 9, SECOND_GROUP: 1})
         assert [_acknowledged(await writer.hear()) for _ in range(2)] == [{0: 0, 1: 0}, {0: 1}]
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_members_of_one_group_say_nothing_of_another() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("n b c d e f+g", SECOND_GROUP)
         await writer.hear()
         await writer.tell(pages=(1,))
@@ -111,11 +119,11 @@ def test_members_of_one_group_say_nothing_of_another() -> None:
         reply = await writer.hear()
         assert (_acknowledged(reply), [newer.group for newer in reply.newer]) == ({}, [1])
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_connected_writer_gets_a_new_membership_at_once() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1,))
         await writer.hear()
         members = await wired.join("n b c d e f+g")
@@ -124,11 +132,11 @@ def test_a_connected_writer_gets_a_new_membership_at_once() -> None:
         await wired.node.host.join(wired.segment, members, NO_EPOCH)
         await writer.hear_nothing()
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_log_sent_with_a_stale_membership_is_not_acknowledged() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         await writer.tell(pages=(1,), knows={GROUP: 1})
         assert [_acknowledged(await writer.hear()) for _ in range(2)] == [{0: 0}, {0: 1}]
@@ -138,22 +146,22 @@ def test_log_sent_with_a_stale_membership_is_not_acknowledged() -> None:
         reply = await writer.hear()
         assert (_acknowledged(reply), [newer.epoch for newer in reply.newer]) == ({}, [2])
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_missing_segment_is_reported_to_the_writer_as_failed() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1,), more=_in_group(GroupId(5)))
         reply = await writer.hear()
         assert (_acknowledged(reply), list(reply.failed_group)) == ({}, [5])
         reply = await writer.hear()
         assert (_acknowledged(reply), list(reply.failed_group)) == ({0: 1}, [])
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_removed_or_failed_segment_is_reported_to_the_writer() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("g b c d e f")
         await writer.hear()
         wired.node.host.segment(VOLUME, SECOND_GROUP).fail("its disk")
@@ -162,21 +170,21 @@ def test_a_removed_or_failed_segment_is_reported_to_the_writer() -> None:
         assert (_acknowledged(reply), sorted(reply.failed_group), list(reply.newer)) == ({}, [0, 1], [])
         assert wired.segment.chain.scl == 0
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_fenced_writer_is_notified() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.segment.promise(Epoch(2))
         await writer.tell(pages=(1,))
         with pytest.raises(StaleEpoch):
             await writer.hear()
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_promise_during_the_sync_takes_the_acknowledgement_back() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         await writer.tell(pages=(1,))
         await asyncio.sleep(0.5)
@@ -184,11 +192,11 @@ def test_a_promise_during_the_sync_takes_the_acknowledgement_back() -> None:
         with pytest.raises(StaleEpoch):
             await writer.hear()
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_log_that_arrives_during_a_sync_is_accepted_and_shares_the_next_one() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         await writer.tell(pages=(1,))
         await asyncio.sleep(0.5)
@@ -200,14 +208,14 @@ def test_log_that_arrives_during_a_sync_is_accepted_and_shares_the_next_one() ->
         assert [_acknowledged(await writer.hear()) for _ in range(2)] == [{0: 1}, {0: 6}]
         assert wired.node.host.log.syncs == before + 2
 
-    _wired(work)
+    _with_served_node(work)
 
 
 # Heartbeats
 
 
 def test_a_heartbeat_is_answered_and_gives_a_lease() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         assert wired.node.leases.left_s(VOLUME, Epoch(2)) == 0
         await writer.tell(beat=77)
         assert (await writer.hear()).beat == 77
@@ -216,11 +224,11 @@ def test_a_heartbeat_is_answered_and_gives_a_lease() -> None:
         assert (await writer.hear()).beat == 78
         assert _acknowledged(await writer.hear()) == {0: 1}
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_writer_is_heard_while_it_is_connected_and_has_a_lease() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         async def is_heard() -> set[bool]:
             reply = pb.NodeStatusReply.FromString(await wired.ask("NodeStatus", pb.NodeStatusRequest()))
             return {segment.hears_writer for segment in reply.segment}
@@ -247,22 +255,22 @@ def test_a_writer_is_heard_while_it_is_connected_and_has_a_lease() -> None:
         await asyncio.sleep(0.1)
         assert await is_heard() == {False}, "its process has ended"
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_heartbeat_of_a_writer_that_a_newer_one_has_fenced_ends_its_stream() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.node.host.segment(VOLUME, SECOND_GROUP).promise(Epoch(2))
         await writer.tell(beat=77)
         with pytest.raises(StaleEpoch):
             await writer.hear()
         assert wired.node.leases.left_s(VOLUME, Epoch(2)) == 0
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_heartbeat_of_a_writer_that_does_not_know_the_members_is_not_confirmed() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("n b c d e f+g", SECOND_GROUP)
         await writer.hear()
         await writer.tell(beat=76)
@@ -275,12 +283,12 @@ def test_a_heartbeat_of_a_writer_that_does_not_know_the_members_is_not_confirmed
         await writer.tell(beat=78, knows={GROUP: 2, SECOND_GROUP: 2})
         assert (await writer.hear()).beat == 78
 
-    _wired(work)
+    _with_served_node(work)
 
 
 @pytest.mark.parametrize("lost", ["failed", "gone"])
 def test_without_its_segment_of_group_0_a_node_confirms_nothing(lost: str) -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         if lost == "failed":
             wired.segment.fail("its disk")
         else:
@@ -288,7 +296,7 @@ def test_without_its_segment_of_group_0_a_node_confirms_nothing(lost: str) -> No
         await writer.tell(beat=77)
         await writer.hear_nothing()
 
-    _wired(work)
+    _with_served_node(work)
 
 
 # Promises and timelines
@@ -300,7 +308,7 @@ _install = pb.InstallTimelineRequest(volume=VOLUME, group=GROUP, epoch=2, member
 @pytest.mark.parametrize(("knows", "refused"), [(0, True), (1, True), (2, False), (3, False)])
 @pytest.mark.parametrize("method", ["Promise", "InstallTimeline"])
 def test_a_writer_that_opens_the_volume_must_know_the_members(method: str, knows: int, refused: bool) -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("n b c d e f+g")
         wired.log.truncate(0)
         request = _promise if method == "Promise" else _install
@@ -317,7 +325,7 @@ def test_a_writer_that_opens_the_volume_must_know_the_members(method: str, knows
             await wired.ask(method, asked)
             assert wired.segment.chain.promised == 2
 
-    _wired(work)
+    _with_served_node(work)
 
 
 @pytest.mark.parametrize(
@@ -334,7 +342,7 @@ def test_a_writer_that_opens_the_volume_must_know_the_members(method: str, knows
 def test_a_request_for_another_slot_is_refused(
     method: str, slot: int, filling: bool, knows: int, why: str
 ) -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.log.truncate(0)
         request = _promise if method == "Promise" else _install
         asked = type(request)()
@@ -349,11 +357,11 @@ def test_a_request_for_another_slot_is_refused(
             await wired.ask(method, asked)
         assert wired.segment.chain.promised == (1 if why else 2)
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_replacement_promises_durably_and_reports_no_tail() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1)])])
         await wired.join("a+n b c d e f")
         request = pb.PromiseRequest(volume=VOLUME, group=GROUP, epoch=2, membership_epoch=2)
@@ -362,20 +370,20 @@ def test_a_replacement_promises_durably_and_reports_no_tail() -> None:
         loaded = await SegmentStore.load(wired.disk.durable_copy(), "n", "segments/7-0")
         assert loaded.chain.promised == 2
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_voter_reports_its_tail() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1, cpl=True)])])
         reply = pb.PromiseReply.FromString(await wired.ask("Promise", _promise))
         assert (reply.filling, reply.scl, list(reply.run_first), list(reply.cpl)) == (False, 1, [1], [1])
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_promise_is_not_returned_if_the_membership_changed_meanwhile() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.disk.faults.sync_s = (1.0, 1.0)
         asking = asyncio.create_task(wired.ask("Promise", _promise))
         await asyncio.sleep(0.5)
@@ -383,11 +391,11 @@ def test_a_promise_is_not_returned_if_the_membership_changed_meanwhile() -> None
         with pytest.raises(StaleMembership):
             await asking
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_new_writer_learns_how_long_the_older_one_may_read() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(beat=77)
         await writer.hear()
         wired.log.truncate(0)
@@ -400,11 +408,11 @@ def test_a_new_writer_learns_how_long_the_older_one_may_read() -> None:
         reply = pb.InstallTimelineReply.FromString(await wired.ask("InstallTimeline", request))
         assert reply.lease_left_ms == 0
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_timeline_is_not_installed_behind_a_newer_promise() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.log.truncate(0)
         install = pb.InstallTimelineRequest(
             volume=VOLUME, group=GROUP, epoch=2, membership_epoch=1, timeline=wired.log.timeline.encode()
@@ -423,11 +431,11 @@ def test_a_timeline_is_not_installed_behind_a_newer_promise() -> None:
         with pytest.raises(StaleEpoch, match="install in epoch 2: epoch 3 is promised"):
             await installing
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_reader_of_a_newer_timeline_is_sent_elsewhere() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1)])])
         stream = wired.client.open_stream("n:1", SERVICE + "ReadPages")
         for timeline, error in ((0, ""), (1, ""), (2, "StaleTimeline: read in the timeline of epoch 2")):
@@ -446,7 +454,7 @@ def test_a_reader_of_a_newer_timeline_is_sent_elsewhere() -> None:
             found = pb.ReadPagesReply.FromString(data)
             assert found.error.startswith(error) and bool(found.error) == bool(error)
 
-    _wired(work)
+    _with_served_node(work)
 
 
 # Requests of the control plane
@@ -461,17 +469,17 @@ def _set_membership(words: str, epoch: int, promised: int = 0) -> pb.SetMembersh
 
 
 def test_a_segment_takes_over_a_lease_that_others_have_granted() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         request = _set_membership("a b c d e f+n", 4)
         request.lease_left_ms = 3000
         assert pb.SetMembershipReply.FromString(await wired.ask("SetMembership", request)).keeps_lease
         assert 2.5 < wired.node.leases.left_s(VOLUME, Epoch(2)) <= 3
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_segment_that_gets_its_membership_reports_its_state() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.node.host.take_from_peer(wired.segment, [framed([wired.log.write(1)])])
         for _ in range(2):
             data = await wired.ask("SetMembership", _set_membership("n b c d e f+g", 4, promised=3))
@@ -480,7 +488,7 @@ def test_a_segment_that_gets_its_membership_reports_its_state() -> None:
         loaded = await SegmentStore.load(wired.disk.durable_copy(), "n", "segments/7-0")
         assert (loaded.group_slot.membership, loaded.chain.promised) == (quorum_set("n b c d e f+g", 4), 3)
 
-    _wired(work)
+    _with_served_node(work)
 
 
 @pytest.mark.parametrize(
@@ -499,17 +507,17 @@ def test_a_segment_that_gets_its_membership_reports_its_state() -> None:
 def test_a_membership_is_refused(
     why: str, request_: pb.SetMembershipRequest, refused: type[VolumeError]
 ) -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         before = await wired.join("n b c d e f+g")
         with pytest.raises(refused):
             await wired.ask("SetMembership", request_)
         assert wired.segment.group_slot.membership == before
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_segment_that_has_failed_or_is_not_there_learns_nothing() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         wired.segment.fail("its disk")
         with pytest.raises(SegmentFailed):
             await wired.ask("SetMembership", _set_membership("n b c d e f+g", 2))
@@ -517,11 +525,11 @@ def test_a_segment_that_has_failed_or_is_not_there_learns_nothing() -> None:
         with pytest.raises(UnknownSegment):
             await wired.ask("SetMembership", _set_membership("n b c d e f+g", 2))
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_removed_member_is_notified_and_then_drops_its_segment() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         with pytest.raises(InvalidRequest):
             await wired.ask(
                 "DropSegment", pb.DropSegmentRequest(volume=VOLUME, group=GROUP, membership_epoch=1)
@@ -535,11 +543,11 @@ def test_a_removed_member_is_notified_and_then_drops_its_segment() -> None:
         await wired.ask("DropSegment", pb.DropSegmentRequest(volume=VOLUME, group=GROUP, membership_epoch=2))
         assert list(wired.node.host.segments) == [(VOLUME, SECOND_GROUP)]
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_only_a_member_is_created() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         members = _set_membership("a b c d e f+n", 3).membership.member
         request = pb.CreateSegmentRequest(volume=VOLUME, group=2, slot=5, membership_epoch=3, member=members)
         for slot, told in ((4, members), (5, members[:6]), (5, [])):
@@ -556,11 +564,11 @@ def test_only_a_member_is_created() -> None:
             3,
         )
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_the_status_shows_filling_segments_and_their_membership() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("a+n b c d e f")
         await wired.join("a b c d e f", SECOND_GROUP)
         reply = pb.NodeStatusReply.FromString(await wired.ask("NodeStatus", pb.NodeStatusRequest()))
@@ -569,7 +577,7 @@ def test_the_status_shows_filling_segments_and_their_membership() -> None:
             (1, 0, pb.SegmentStatus.REMOVED, 2),
         ]
 
-    _wired(work)
+    _with_served_node(work)
 
 
 # Gossip
@@ -582,26 +590,26 @@ def _gossip_ask(membership: int) -> pb.GossipRequest:
 
 
 def test_a_peer_with_an_older_membership_gets_the_new_one() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         members = await wired.join("n b c d e f+g")
         for knows, told in ((1, [_as_told(members)]), (2, []), (3, [])):
             reply = pb.GossipReply.FromString(await wired.ask("Gossip", _gossip_ask(knows)))
             found = [_told(answer.membership) for answer in reply.answer if answer.HasField("membership")]
             assert found == told
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_removed_segment_sends_its_peers_nothing() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await wired.join("g b c d e f")
         assert not pb.GossipReply.FromString(await wired.ask("Gossip", _gossip_ask(1))).answer
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_segment_that_a_writer_sends_its_log_asks_no_peer_for_it() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         def comes() -> bool:
             return wired.node.host.is_streaming(wired.segment)
 
@@ -621,11 +629,11 @@ def test_a_segment_that_a_writer_sends_its_log_asks_no_peer_for_it() -> None:
         await wired.segment.install(wired.log.timeline, LSN_ZERO)
         assert not comes()
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_peer_that_wants_no_log_is_sent_none() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1, 2))
         await writer.hear()
         for no_frames in (False, True):
@@ -636,7 +644,7 @@ def test_a_peer_that_wants_no_log_is_sent_none() -> None:
             (answer,) = reply.answer
             assert (bool(answer.frames), answer.scl) == (not no_frames, wired.log.end)
 
-    _wired(work)
+    _with_served_node(work)
 
 
 @pytest.mark.parametrize(("room", "frames"), [(1, [1, 0]), (10_000, [1, 1])])
@@ -645,7 +653,7 @@ def test_log_of_all_segments_together_must_fit_a_reply(
 ) -> None:
     monkeypatch.setattr(gossip, "GOSSIP_REPLY_BYTES_MAX", room)
 
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1,), more=_in_group(SECOND_GROUP))
         await writer.hear()
         asks = [
@@ -656,7 +664,7 @@ def test_log_of_all_segments_together_must_fit_a_reply(
         assert [len(split_frames(answer.frames)) for answer in reply.answer] == frames
         assert [answer.scl for answer in reply.answer] == [1, 1], "what is left out is told of"
 
-    _wired(work)
+    _with_served_node(work)
 
 
 def test_a_node_that_was_down_catches_up_at_once_in_all_its_segments(
@@ -665,7 +673,7 @@ def test_a_node_that_was_down_catches_up_at_once_in_all_its_segments(
     monkeypatch.setattr(gossip, "GOSSIP_REPLY_BYTES_MAX", 1)
     groups = [GroupId(group) for group in range(2, 22)]
 
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         rng = random.Random(1)
         host = wired.network.host("b", Process("b"))
         away = StorageNode("b", "az1", SimDisk(rng), host, SimClock(), rng)
@@ -685,14 +693,14 @@ def test_a_node_that_was_down_catches_up_at_once_in_all_its_segments(
         assert {segment.chain.durable_scl for segment in away.host.segments.values()} == {Lsn(1)}
         await away.stop()
 
-    _wired(work)
+    _with_served_node(work)
 
 
 # Layers
 
 
 def test_a_layer_that_a_peer_has_asked_for_is_written_though_the_peer_goes_away() -> None:
-    async def work(wired: Wired, writer: Writer) -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
         await writer.tell(pages=(1, 2))
         await writer.hear()
         wired.disk.faults.slow_factor = 100.0
@@ -706,4 +714,4 @@ def test_a_layer_that_a_peer_has_asked_for_is_written_though_the_peer_goes_away(
         assert wired.segment.released_lsn == wired.log.end
         assert not wired.segment.memory.frames
 
-    _wired(work)
+    _with_served_node(work)

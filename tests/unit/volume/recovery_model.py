@@ -16,7 +16,7 @@ from volume.timeline import EMPTY_TIMELINE, Timeline
 
 
 @dataclass(frozen=True)
-class Given:
+class AssignedLsn:
     """One LSN as the writer assigned it."""
 
     lsn: Lsn
@@ -33,12 +33,12 @@ class ModelSegment:
 
     group: GroupId
     slot: int
-    held: dict[Lsn, Given] = field(default_factory=dict)
+    held: dict[Lsn, AssignedLsn] = field(default_factory=dict)
     timeline: Timeline = EMPTY_TIMELINE
     promised: Epoch = EMPTY_TIMELINE.epoch
     known_vdl: Lsn = LSN_ZERO
 
-    def take(self, record: Given) -> None:
+    def take(self, record: AssignedLsn) -> None:
         if record.epoch <= self.timeline.epoch and self.timeline.counts(record.lsn):
             self.held[record.lsn] = record
 
@@ -86,7 +86,7 @@ class ModelVolume:
         self.segments = {
             group: [ModelSegment(group, slot) for slot in range(COPIES)] for group in self.groups
         }
-        self.given: dict[Lsn, Given] = {}
+        self.given: dict[Lsn, AssignedLsn] = {}
         self.epoch = Epoch(0)
         self.announced: set[Lsn] = set()
         """Every LSN at or below a VDL that some writer announced, if it was valid then."""
@@ -96,25 +96,25 @@ class ModelVolume:
         self._next = Lsn(1)
         self._ends: dict[GroupId, Lsn] = dict.fromkeys(self.groups, LSN_ZERO)
         self._acknowledged: dict[tuple[GroupId, int], Lsn] = {}
-        self._unfinished: list[Given] = []
+        self._unfinished: list[AssignedLsn] = []
 
     # The writer.
 
-    def commit(self) -> list[Given]:
+    def commit(self) -> list[AssignedLsn]:
         """One mini-transaction of one to five records; its last one is in group 0."""
         groups = [self.rng.choice(self.groups) for _ in range(self.rng.randrange(5))] + [GroupId(0)]
         cpl = Lsn(self._next + len(groups) - 1)
         records = []
         for group in groups:
             assert self._next not in self.given, "an LSN is never used twice"
-            record = Given(self._next, self._ends[group], group, self.epoch, cpl)
+            record = AssignedLsn(self._next, self._ends[group], group, self.epoch, cpl)
             self.given[record.lsn] = record
             self._ends[group] = record.lsn
             self._next = Lsn(self._next + 1)
             records.append(record)
         return records
 
-    def deliver(self, records: list[Given], reach: float) -> None:
+    def deliver(self, records: list[AssignedLsn], reach: float) -> None:
         """Deliver each record to a random set of its segments, and then a random set of the acknowledgements."""
         for record in records:
             for segment in self.segments[record.group]:
@@ -169,7 +169,7 @@ class ModelVolume:
         for segment in answering:
             segment.promised = self.epoch
         recovered = recover([segment.tail() for segment in answering], self.groups, self.epoch)
-        self.judge(recovered, answering)
+        self.verify(recovered, answering)
         if not (self._install(recovered) and self._complete(recovered)):
             self.broken_off += 1
             return None
@@ -210,7 +210,7 @@ class ModelVolume:
     timeline: Timeline = EMPTY_TIMELINE
     """The timeline of the last writer that took over, which readers of the volume use."""
 
-    def judge(self, recovered: RecoveryResult, answering: list[ModelSegment]) -> None:
+    def verify(self, recovered: RecoveryResult, answering: list[ModelSegment]) -> None:
         """Check the invariants of every recovery result, even if the recovery is interrupted later."""
         timeline, vdl = recovered.timeline, recovered.vdl
         inside = {lsn for lsn in self.given if lsn <= vdl and timeline.counts(lsn)}

@@ -140,7 +140,7 @@ def test_any_three_segments_report_what_four_hold() -> None:
         assert _recover(*asked).vdl == 9
 
 
-def _live_through(seed: int) -> ModelVolume:
+def _run_history(seed: int) -> ModelVolume:
     """Run several writers in turn, each with commits, losses, gossip and interrupted recoveries."""
     rng = random.Random(seed)
     volume = ModelVolume(rng, groups=rng.randint(1, 3))
@@ -166,7 +166,7 @@ def test_random_histories_lose_nothing_and_show_no_partial_commit(hundred: int) 
     announced = openings = broken_off = 0
     for seed in range(100 * hundred, 100 * hundred + 100):
         try:
-            volume = _live_through(seed)
+            volume = _run_history(seed)
         except AssertionError as error:
             raise AssertionError(f"seed {seed}: {error}") from error
         announced += len(volume.announced)

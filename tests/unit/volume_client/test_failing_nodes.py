@@ -31,7 +31,7 @@ async def _view(world: World, volume: Volume) -> ReadSnapshot:
 
 
 def test_a_node_that_is_gone_is_asked_last() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         seen = await _view(world, volume)
@@ -44,7 +44,7 @@ def test_a_node_that_is_gone_is_asked_last() -> None:
         await seen.close()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_node_with_invalid_responses_does_not_stop_the_writer() -> None:
@@ -52,7 +52,7 @@ def test_a_node_with_invalid_responses_does_not_stop_the_writer() -> None:
         await stream.receive()
         await stream.send(b"\xff")
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         real = StorageService(world.nodes["a"]).handlers()
         world.network.kill("a")
@@ -62,11 +62,11 @@ def test_a_node_with_invalid_responses_does_not_stop_the_writer() -> None:
         await world.commit(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_read_snapshot_whose_pages_are_gone_says_so_while_the_control_plane_is_unreachable() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({ONE: page("then")}))
         seen = await _view(world, volume)
@@ -80,7 +80,7 @@ def test_a_read_snapshot_whose_pages_are_gone_says_so_while_the_control_plane_is
         await seen.close()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_requests_that_wait_to_be_sent_when_their_stream_breaks_fail_quietly() -> None:
@@ -115,7 +115,7 @@ def test_a_recovery_that_several_segments_refuse_fails_quietly() -> None:
 
 
 def test_reads_by_key_are_hedged_when_nodes_are_unreachable() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({PageNumber(number): page(f"{number}") for number in (1, 2, 3)}))
         seen = await _view(world, volume)
@@ -133,4 +133,4 @@ def test_reads_by_key_are_hedged_when_nodes_are_unreachable() -> None:
         await seen.close()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)

@@ -8,7 +8,7 @@ from volume_client.view import ReadSnapshot
 
 
 def test_an_unused_read_stream_is_closed_and_the_next_read_opens_another():
-    async def story(world: World):
+    async def scenario(world: World):
         volume = await world.open("w")
         await world.commit(volume)
         control, _ = world.control_of("r")
@@ -25,11 +25,11 @@ def test_an_unused_read_stream_is_closed_and_the_next_read_opens_another():
         await view.close()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_nodes_are_idle_beside_an_idle_writer_and_gossip_as_soon_as_log_arrives():
-    async def story(world: World):
+    async def scenario(world: World):
         volume = await world.open("w")
         await world.commit(volume)
         members = [node for node in world.nodes.values() if node.host.segments]
@@ -42,4 +42,4 @@ def test_nodes_are_idle_beside_an_idle_writer_and_gossip_as_soon_as_log_arrives(
         assert not any(node.host.is_idle or node.gossip._made_progress is None for node in members)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)

@@ -43,7 +43,7 @@ from volume_client.opening import open_volume
 
 
 def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         world.cut("w", "control")  # storage tells it
@@ -61,11 +61,11 @@ def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
         await soon(lambda: volume.vdl == volume.last_lsn)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_four_others_do_without_the_slot_that_changes() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         world.cut("w", "f", "g")
         await world.begin(5, "g")
@@ -74,11 +74,11 @@ def test_four_others_do_without_the_slot_that_changes() -> None:
         await world.commit(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_former_member_gets_no_log() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.begin(5, "g")
         await world.tell()
@@ -92,11 +92,11 @@ def test_a_former_member_gets_no_log() -> None:
         assert world.nodes["f"].host.segment(VOLUME, GROUP).chain.scl < volume.vdl
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_change_that_is_taken_back_leaves_the_old_member() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.begin(5, "g")
         await world.tell()
@@ -109,11 +109,11 @@ def test_a_change_that_is_taken_back_leaves_the_old_member() -> None:
         await world.commit(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_node_that_has_moved_is_found_again() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         for name in "abc":
@@ -135,11 +135,11 @@ def test_a_node_that_has_moved_is_found_again() -> None:
         await soon(lambda: scl(volume) == dict.fromkeys("abcdef", volume.vdl))
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_new_members_get_the_unacknowledged_log() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         world.cut("w", "a", "b", "f")
@@ -155,11 +155,11 @@ def test_new_members_get_the_unacknowledged_log() -> None:
         await asyncio.wait_for(commit, 1)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_writer_that_missed_a_change_gets_the_scls_of_all_members() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         await world.begin(5, "g")
@@ -169,11 +169,11 @@ def test_a_writer_that_missed_a_change_gets_the_scls_of_all_members() -> None:
         await soon(lambda: scl(volume) == dict.fromkeys("abcdeg", volume.vdl))
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_replacement_that_was_given_up_does_not_stand_for_the_next_one_on_its_node() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         await world.begin(5, "g")
@@ -195,11 +195,11 @@ def test_a_replacement_that_was_given_up_does_not_stand_for_the_next_one_on_its_
         await soon(lambda: holds(volume))
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_the_scls_of_an_earlier_membership_are_forgotten() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         before = members(volume)
         await world.begin(5, "g")
@@ -213,11 +213,11 @@ def test_the_scls_of_an_earlier_membership_are_forgotten() -> None:
         await world.commit(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_segment_that_is_filled_in_its_own_place_counts_again_when_it_votes() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         await world.nodes["f"].drop_segment(VOLUME, GROUP, 2)
@@ -231,11 +231,11 @@ def test_a_segment_that_is_filled_in_its_own_place_counts_again_when_it_votes() 
         await soon(lambda: volume.vdl == volume.last_lsn)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_volume_is_opened_with_a_replacement_that_has_no_vote() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         await volume.close()
@@ -257,12 +257,12 @@ def test_a_volume_is_opened_with_a_replacement_that_has_no_vote() -> None:
         for each in (again, third):
             await each.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_recovery_restarts_if_the_membership_changes_meanwhile() -> None:
-    async def story(world: World) -> None:
-        class Overtaken(VolumeControl):
+    async def scenario(world: World) -> None:
+        class OvertakenControl(VolumeControl):
             """A control client whose response is outdated by a membership change."""
 
             async def open_volume(self) -> VolumeLayout:
@@ -273,17 +273,17 @@ def test_a_recovery_restarts_if_the_membership_changes_meanwhile() -> None:
 
         host = world.network.host("w", Process("w"))
         with pytest.raises(StaleMembership):
-            await open_volume(Overtaken(host, CONTROL, "w"), SimClock())
+            await open_volume(OvertakenControl(host, CONTROL, "w"), SimClock())
         volume = await world.open("w")
         assert members(volume).epoch == 2
         await world.commit(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_pages_are_read_from_the_present_members() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         await world.begin(5, "g")
@@ -298,7 +298,7 @@ def test_pages_are_read_from_the_present_members() -> None:
         assert await volume.read([PageNumber(2)]) == [ZERO_PAGE]
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 @pytest.mark.parametrize(
@@ -337,7 +337,7 @@ def test_a_node_that_hangs_while_it_is_behind_does_not_hold_up_a_recovery(
 ) -> None:
     monkeypatch.setattr(opening, "_COMPLETION_POLL_S", 0.5)
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         for behind in "def":
@@ -359,11 +359,11 @@ def test_a_node_that_hangs_while_it_is_behind_does_not_hold_up_a_recovery(
         await volume.close()
         await (await opened).close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_growth_waits_for_the_control_plane_and_is_done_once() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         world.cut("w", "control")
         size = volume.size_pages
@@ -379,11 +379,11 @@ def test_growth_waits_for_the_control_plane_and_is_done_once() -> None:
         assert not volume.waits_for
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_node_that_joins_while_it_leaves_a_group_does_not_end_the_writer() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await volume.grow(volume.size_pages + 1)
         await world.commit(volume)
@@ -411,11 +411,11 @@ def test_a_node_that_joins_while_it_leaves_a_group_does_not_end_the_writer() -> 
         assert not volume.fenced.done(), volume.fenced
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_answers_of_a_dropped_segment_do_not_count_for_its_successor() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         await world.begin(5, "g")
@@ -443,7 +443,7 @@ def test_answers_of_a_dropped_segment_do_not_count_for_its_successor() -> None:
         assert volume.vdl < lsn, "of the slot of E and G only E has it: G's new segment has not been made yet"
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 @pytest.mark.parametrize("slots", [range(5), [0, 1, 2, 3, 4, 4], range(7)])
@@ -469,7 +469,7 @@ def test_an_invalid_membership_is_refused(slots: list[int]) -> None:
 
 
 def test_an_invalid_membership_from_a_node_is_ignored() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         client = clients(volume)["a"]
         before = members(volume)
@@ -478,4 +478,4 @@ def test_an_invalid_membership_from_a_node_is_ignored() -> None:
         assert members(volume) == before
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)

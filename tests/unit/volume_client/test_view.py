@@ -24,7 +24,7 @@ async def view(world: World, at: ReadPoint, instance: str = "r") -> ReadSnapshot
 
 
 def test_a_read_snapshot_does_not_change_when_the_volume_does() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         first = await world.open("w1")
         await first.grow(5000)
         await first.durable(first.commit({ONE: page("then"), FAR: page("far")}))
@@ -43,10 +43,10 @@ def test_a_read_snapshot_does_not_change_when_the_volume_does() -> None:
         for each in (first, second, seen):
             await each.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
-async def _let_go(world: World, volume: Volume, until: Callable[[], bool]) -> None:
+async def _until_collected(world: World, volume: Volume, until: Callable[[], bool]) -> None:
     """Commit until storage has collected all history that it may."""
     while not until():
         for _ in range(3):
@@ -66,7 +66,7 @@ def _is_kept(world: World, at: ReadPoint) -> bool:
 
 
 def test_storage_keeps_what_a_read_snapshot_needs_as_long_as_it_is_open() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         for node in world.nodes.values():
             node.retention.set_window(1, 2**63 - 1)
@@ -74,19 +74,19 @@ def test_storage_keeps_what_a_read_snapshot_needs_as_long_as_it_is_open() -> Non
         at, late = volume.read_point(), volume.read_point()
         seen = await view(world, at)
         began = asyncio.get_running_loop().time()
-        await _let_go(world, volume, lambda: asyncio.get_running_loop().time() > began + 3 * PIN_S)
+        await _until_collected(world, volume, lambda: asyncio.get_running_loop().time() > began + 3 * PIN_S)
         assert await seen.read([ONE]) == [page("then")]
         await seen.close()
-        await _let_go(world, volume, lambda: not _is_kept(world, at))
+        await _until_collected(world, volume, lambda: not _is_kept(world, at))
         with pytest.raises(LsnCollected):
             await view(world, late)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_read_snapshot_whose_pages_are_gone_says_so() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         for node in world.nodes.values():
             node.retention.set_window(1, 2**63 - 1)
@@ -101,11 +101,11 @@ def test_a_read_snapshot_whose_pages_are_gone_says_so() -> None:
         await seen.close()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_read_snapshot_finds_segments_that_have_moved() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await volume.durable(volume.commit({ONE: page("then")}))
         seen = await view(world, volume.read_point())
@@ -119,4 +119,4 @@ def test_a_read_snapshot_finds_segments_that_have_moved() -> None:
         await seen.close()
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)

@@ -25,7 +25,7 @@ TWO, FAR = PageNumber(2), PageNumber(5000)
 
 
 def test_the_next_writer_finds_all_commits() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         first = await world.open("w1")
         await first.grow(5000)
         first.commit({ONE: page("one"), FAR: page("far")})
@@ -47,11 +47,11 @@ def test_the_next_writer_finds_all_commits() -> None:
         await first.close()
         await second.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_commit_is_durable_once_four_of_six_have_it_however_long_that_takes() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         world.cut("w", "a", "b", "c")
         called = []
@@ -70,11 +70,11 @@ def test_a_commit_is_durable_once_four_of_six_have_it_however_long_that_takes() 
         assert called == [lsn, lsn], "at once, since it is durable"
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_commit_that_changes_nothing_is_durable_with_the_last_one() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         lsn = volume.commit({ONE: page("one")})
         assert volume.commit({ONE: page("one")}) == lsn
@@ -83,11 +83,11 @@ def test_a_commit_that_changes_nothing_is_durable_with_the_last_one() -> None:
         await volume.durable(lsn)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_reads_wait_for_storage_without_limit() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         again = await world.open("w2")
@@ -101,11 +101,11 @@ def test_reads_wait_for_storage_without_limit() -> None:
         await volume.close()
         await again.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_small_cache_and_many_pages() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w", cache_bytes=0)
         content = {PageNumber(number): page(f"page {number}") for number in range(1, 1001)}
         numbers = list(content)
@@ -117,11 +117,11 @@ def test_a_small_cache_and_many_pages() -> None:
         assert volume.cache_bytes < 100_000
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_many_pages_are_read_from_several_nodes() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await volume.read([PageNumber(number) for number in range(1, 3000)])
         served = [node.host.pages_read for node in world.nodes.values()]
@@ -129,11 +129,11 @@ def test_many_pages_are_read_from_several_nodes() -> None:
         assert sum(pages > 0 for pages in served) >= 4
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_waiting_calls_fail_when_the_volume_is_closed() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         world.cut("w", *"abcdef", "control")
         lsn = commit(volume)
@@ -147,13 +147,13 @@ def test_waiting_calls_fail_when_the_volume_is_closed() -> None:
             with pytest.raises(PeerUnavailable, match="closed"):
                 await each
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_bulk_work_waits_while_too_much_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("volume_client.writing.log_writer._UNACKNOWLEDGED_BYTES_MAX", 200)
 
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await volume.room()
         world.cut("w", "a", "b", "c")
@@ -168,11 +168,11 @@ def test_bulk_work_waits_while_too_much_is_not_acknowledged(monkeypatch: pytest.
         await waiting
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_disk_that_loses_synced_data_is_detected() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         kept = world.disks["a"].synced("hot")
@@ -188,11 +188,11 @@ def test_a_disk_that_loses_synced_data_is_detected() -> None:
         await soon(lambda: world.nodes["a"].host.segment(VOLUME, GROUP).chain.durable_scl == volume.vdl)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_the_writer_learns_that_disks_are_nearly_full() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         for name, lacks_room in (("a", False), ("b", False), ("c", True)):
             world.disks[name].faults.full = True
@@ -202,11 +202,11 @@ def test_the_writer_learns_that_disks_are_nearly_full() -> None:
         await soon(lambda: not volume.lacks_room)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_commits_wait_while_disks_are_full_and_continue_when_there_is_room() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
         for name in "abc":
@@ -226,7 +226,7 @@ def test_commits_wait_while_disks_are_full_and_continue_when_there_is_room() -> 
         await world.commit(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_volume_opens_soon_though_a_zone_is_unreachable() -> None:

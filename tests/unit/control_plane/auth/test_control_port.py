@@ -57,7 +57,7 @@ class Leader(World):
         self.stack.push_async_callback(standby.stop)
         return address
 
-    async def from_afar(self, address):
+    async def from_remote_host(self, address):
         """Return an address whose connections reach `address` from the host FAR."""
         loop = asyncio.get_running_loop()
 
@@ -74,7 +74,7 @@ class Leader(World):
         self.stack.callback(server.close)
         return f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
-    async def guest(self, address, token="wrong", host=FAR):
+    async def unauthenticated_client(self, address, token="wrong", host=FAR):
         """Open a connection that has sent its hello. The task completes when the connection closes."""
         options = {"ssl": new_context(None), "local_addr": (host, 0)}
         reader, writer = await asyncio.open_connection(*host_and_port(address), **options)
@@ -104,10 +104,10 @@ async def leader(tmp_path):
 
 
 async def test_the_audit_log_has_the_address_of_a_relayed_caller(leader):
-    relayed = await leader.from_afar(await leader.standby("m2"))
+    relayed = await leader.from_remote_host(await leader.standby("m2"))
     await leader.fail_over(relayed, token=leader.jane)
     await leader.fail_over(relayed, leader.machine("m3"))
-    await leader.fail_over(await leader.from_afar(await leader.standby("m3")), token=leader.jane)
+    await leader.fail_over(await leader.from_remote_host(await leader.standby("m3")), token=leader.jane)
     assert await leader.lines() == [
         ("jane", FAR, "done"),
         ("machine m3", FAR, "done"),
@@ -116,7 +116,7 @@ async def test_the_audit_log_has_the_address_of_a_relayed_caller(leader):
 
 
 async def test_a_relayed_caller_does_not_get_the_relays_role(leader):
-    relayed = await leader.from_afar(await leader.standby("m2"))
+    relayed = await leader.from_remote_host(await leader.standby("m2"))
     with pytest.raises(NotTrusted, match="accepts only TLS"):
         await leader.fail_over(relayed)
     with pytest.raises(NotAllowed, match="does not belong to this deployment"):
@@ -147,9 +147,9 @@ async def test_members_get_in_and_stay_while_unauthenticated_clients_crowd_the_p
     monkeypatch.setattr(stream_server, "_AUTHENTICATED_MAX", 4)
     address = await leader.standby("m2") if is_relayed else leader.address
     await leader.port.metadata.change(lambda state: join_rules.add_token(state, "invited", time.time()))
-    stay = [await leader.guest(address, token) for token in (leader.jane, "invited.hash")]
-    stay.append(await leader.guest(address, host="127.0.0.8"))
-    crowd = [await leader.guest(address) for _ in range(5)]
+    stay = [await leader.unauthenticated_client(address, token) for token in (leader.jane, "invited.hash")]
+    stay.append(await leader.unauthenticated_client(address, host="127.0.0.8"))
+    crowd = [await leader.unauthenticated_client(address) for _ in range(5)]
     await asyncio.wait_for(asyncio.gather(*crowd[:3]), 20)
     await leader.fail_over(address, leader.machine("m3"))
     await leader.fail_over(address, token=leader.jane)
@@ -161,7 +161,7 @@ async def test_an_unauthenticated_client_stays_only_a_short_time(leader, monkeyp
     monkeypatch.setattr(pending_connections, "PENDING_S_MAX", 0.2)
     async with asyncio.timeout(20):
         with suppress(ConnectionError, EOFError):  # on a busy machine, it times out before the welcome
-            await (await leader.guest(leader.address))
+            await (await leader.unauthenticated_client(leader.address))
     (line,) = await leader.port.audit.lines()
     assert line.address == FAR and "no certificate or valid token in time" in line.reason
 
@@ -177,7 +177,7 @@ async def test_a_grpc_client_is_an_unauthenticated_client_until_it_shows_a_token
     ]
     await known.unary_unary(FAILOVER)(b"", timeout=20, metadata=[("authorization", f"Bearer {leader.jane}")])
     await unknown.channel_ready()
-    await leader.guest(leader.address, host="127.0.0.1")
+    await leader.unauthenticated_client(leader.address, host="127.0.0.1")
     await asyncio.wait_for(unknown.wait_for_state_change(grpc.ChannelConnectivity.READY), 20)
     assert known.get_state() is grpc.ChannelConnectivity.READY
     assert [line.count for line in await leader.port.audit.lines() if line.what == "connect"] == [1]

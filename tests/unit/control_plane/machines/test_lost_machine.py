@@ -17,7 +17,7 @@ from tests.unit.control_plane.machines.machine_states import first, joined
 from volume.errors import InvalidRequest
 
 
-class HurriedClock(SkippingClock):
+class NonSleepingClock(SkippingClock):
     async def sleep(self, seconds):
         self.let_pass(seconds)
         await asyncio.sleep(0)
@@ -25,7 +25,7 @@ class HurriedClock(SkippingClock):
 
 @pytest.fixture
 async def control(tmp_path):
-    metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), HurriedClock()
+    metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), NonSleepingClock()
     await metadata.change(lambda _: joined(first(), "az2", "az2"))
     machine_registry = MachineRegistry(metadata, clock, "10.0.0.1:5450")
     yield MachineHandlers(metadata, machine_registry, tmp_path, clock), machine_registry, clock

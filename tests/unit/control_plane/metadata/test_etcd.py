@@ -108,7 +108,7 @@ async def test_all_pages_of_a_read_have_one_revision(etcd_member):
 
 
 async def test_a_leader_that_was_frozen_serves_nothing_from_memory(etcd_member):
-    class Jumping(RealClock):
+    class JumpingClock(RealClock):
         """A real clock whose monotonic time a test can advance."""
 
         ahead_s = 0
@@ -116,7 +116,7 @@ async def test_a_leader_that_was_frozen_serves_nothing_from_memory(etcd_member):
         def monotonic(self):
             return super().monotonic() + self.ahead_s
 
-    store, _ = await leader_on(etcd_member, clock := Jumping())
+    store, _ = await leader_on(etcd_member, clock := JumpingClock())
     await (metadata := Metadata(store)).state()
     clock.ahead_s = LONG_LEASE_S + 1
     with pytest.raises(PeerUnavailable, match="no longer the leader"):

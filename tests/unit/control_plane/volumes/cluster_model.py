@@ -333,7 +333,7 @@ class Cluster:
                 continue
             await self.metadata.change(rules.mark_created, "main", group.id, member.slot, member.node)
 
-    def deliver_a_late_one(self) -> None:
+    def deliver_delayed_request(self) -> None:
         """Deliver a request that timed out long ago."""
         if not self.late:
             return
@@ -475,7 +475,7 @@ class Cluster:
     async def open(self, group: GroupId) -> None:
         opening = await self.begin_opening(group)
         if opening is not None:
-            self.go_on_opening(opening)
+            self.continue_opening(opening)
 
     async def begin_opening(self, group: GroupId) -> Opening | None:
         """Get an epoch and promises, and find the end of the log (volume_client/opening.py)."""
@@ -500,7 +500,7 @@ class Cluster:
         log.cut(opening.epoch, parent, opening.vdl)
         return opening
 
-    def go_on_opening(self, opening: Opening) -> None:
+    def continue_opening(self, opening: Opening) -> None:
         """Install the timeline on four segments, and complete the log there.
 
         An interrupted recovery leaves what it has installed.
@@ -605,7 +605,7 @@ class Cluster:
                     f"pg{group.id}: the writer of epoch {writer.epoch} went on after a newer one"
                 )
 
-    async def is_well(self) -> bool:
+    async def is_healthy(self) -> bool:
         """Does each group have six complete voters that know the membership and are in the newest writer's
         timeline?
         """
@@ -621,7 +621,7 @@ class Cluster:
                     return False
         return True
 
-    async def until_well(self, rounds: int = 200) -> None:
+    async def until_healthy(self, rounds: int = 200) -> None:
         """End all faults, and wait until the cluster is healthy."""
         self.unreliable = self.skipped = 0.0
         self.hidden_from, self.hidden_from_control = {}, set()
@@ -634,7 +634,7 @@ class Cluster:
                     self.write(log.writers[-1])
             self.gossip()
             await self.check()
-            if await self.is_well() and not await self._is_crowded():
+            if await self.is_healthy() and not await self._is_crowded():
                 return
         last = [type(step).__name__ for step in self.steps[-3:]]
         raise AssertionError(f"not well after {rounds} rounds: {await self.describe()}, {last}")

@@ -29,7 +29,7 @@ NODES = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", f"h:{i}") for i in range(6
 SIX = tuple(SlotHolder(slot, node.id) for slot, node in enumerate(NODES))
 
 
-class NodeAgents:
+class ScriptedRpcClients:
     """Scripted RPC clients that count their calls. s2 is unreachable, and the node at h:7 is not a member
     yet.
     """
@@ -58,7 +58,7 @@ class NodeAgents:
         )
 
 
-class LeftOver:
+class LeftoverProcesses:
     """The processes of a loopback deployment in which s7 remains, as if the control plane always died too
     early.
     """
@@ -116,7 +116,7 @@ async def test_members_that_moved_are_announced_as_a_new_membership(store: Metad
 
 
 async def test_a_node_joins(store: Metadata) -> None:
-    edge = server(store, NodeAgents())
+    edge = server(store, ScriptedRpcClients())
     for _ in range(2):
         await edge.add_node(pb.AddNodeRequest(node="s7", az="az1", address="h:7"))
     assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az1", "h:7")
@@ -139,14 +139,14 @@ async def test_a_node_with_another_identity_does_not_join(
     store: Metadata, id: str, az: str, address: str, why: str
 ) -> None:
     with pytest.raises((InvalidRequest, PeerUnavailable), match=why):
-        await server(store, NodeAgents()).add_node(pb.AddNodeRequest(node=id, az=az, address=address))
+        await server(store, ScriptedRpcClients()).add_node(pb.AddNodeRequest(node=id, az=az, address=address))
     assert (await store.state()).nodes == tuple(NODES)
 
 
 async def test_a_node_that_this_control_plane_is_to_start_joins_before_it_answers(
     store: Metadata,
 ) -> None:
-    await server(store, NodeAgents(), LeftOver()).add_node(
+    await server(store, ScriptedRpcClients(), LeftoverProcesses()).add_node(
         pb.AddNodeRequest(node="s7", az="az2", address="h:70")
     )
     assert (await store.state()).nodes[-1] == Node(NodeId("s7"), "az2", "h:70", machine="own")
@@ -163,7 +163,7 @@ async def test_a_drain_says_what_is_left_and_is_undone(store: Metadata) -> None:
 
 
 async def test_a_retry_completes_an_interrupted_removal(store: Metadata) -> None:
-    local = LeftOver()
+    local = LeftoverProcesses()
     edge = server(store, None, local)
     await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
     with pytest.raises(InvalidRequest, match="run `sixfold drain"):
@@ -178,7 +178,7 @@ async def test_a_retry_completes_an_interrupted_removal(store: Metadata) -> None
 
 
 async def test_a_scrub_starts_on_all_nodes_and_unreachable_ones_are_named(store: Metadata) -> None:
-    rpc_clients = NodeAgents()
+    rpc_clients = ScriptedRpcClients()
     reply = await server(store, rpc_clients).scrub(pb.ScrubRequest(start=True))
     found = json.loads(reply.json)
     assert sorted(found) == [node.id for node in NODES]
@@ -197,7 +197,7 @@ async def test_a_scrub_starts_on_all_nodes_and_unreachable_ones_are_named(store:
 
 
 async def test_a_scrub_of_some_nodes_leaves_the_others_alone(store: Metadata) -> None:
-    rpc_clients = NodeAgents()
+    rpc_clients = ScriptedRpcClients()
     edge = server(store, rpc_clients)
     assert list(json.loads((await edge.scrub(pb.ScrubRequest(start=False, node=["s4"]))).json)) == ["s4"]
     assert rpc_clients.started == {"h:3": 0}

@@ -50,7 +50,7 @@ def group_of(words: str, id: int = 0, epoch: int = 1) -> Group:
 
 
 @dataclass
-class Scene:
+class Scenario:
     """The inputs of one round of the repair planner."""
 
     groups: list[Group]
@@ -63,11 +63,11 @@ class Scene:
     unfit: set[str] = field(default_factory=set)
     refusing: set[str] = field(default_factory=set)
 
-    def silent(self, **seconds: float) -> "Scene":
+    def silent(self, **seconds: float) -> "Scenario":
         self.silent_s |= seconds
         return self
 
-    def says(self, node: str, state: str = "ok", *, group: int = 0, **fields: int) -> "Scene":
+    def says(self, node: str, state: str = "ok", *, group: int = 0, **fields: int) -> "Scenario":
         """Set the node's report on its segment of the group."""
         known = self.reports.get((_VOLUME, GroupId(group), NodeId(node))) or _report(group, 0, state)
         said, _, failure = state.partition(": ")
@@ -76,7 +76,7 @@ class Scene:
         )
         return self
 
-    def bad(self, node: str, for_s: float, state: str = "", *, group: int = 0) -> "Scene":
+    def bad(self, node: str, for_s: float, state: str = "", *, group: int = 0) -> "Scenario":
         """The node responds, but its segment failed this long ago.
 
         Without a state, the segment is missing.
@@ -88,7 +88,7 @@ class Scene:
         self.reports.pop(key, None)
         return self
 
-    def fence(self, group: int = 0, *, ago_s: float = LEASE_S, **fields: int | bool) -> "Scene":
+    def fence(self, group: int = 0, *, ago_s: float = LEASE_S, **fields: int | bool) -> "Scenario":
         epoch = self.groups[group].membership_epoch
         known = Fence(epoch, _NOW_S - ago_s, Lsn(90), timeline_epoch=Epoch(0), promised=Epoch(0))
         self.fences[group] = replace(known, **fields)  # type: ignore[arg-type]
@@ -115,7 +115,7 @@ class Scene:
         return plan_membership([volume], facts, RepairTimeouts())
 
 
-def scene(*words: str, epoch: int = 1, loss_accepted: bool = False, **zones: str) -> Scene:
+def scene(*words: str, epoch: int = 1, loss_accepted: bool = False, **zones: str) -> Scenario:
     """Return a scenario whose groups have only healthy members.
 
     `zones` is for the nodes other than A to F.
@@ -123,7 +123,7 @@ def scene(*words: str, epoch: int = 1, loss_accepted: bool = False, **zones: str
     groups = [
         replace(group_of(each, id, epoch), loss_accepted=loss_accepted) for id, each in enumerate(words)
     ]
-    found = Scene(groups, _ZONES | zones)
+    found = Scenario(groups, _ZONES | zones)
     for group in groups:
         for member in group.members:
             state = "filling" if member.filling else "ok"
@@ -224,7 +224,7 @@ def test_a_healthy_group_is_left_alone() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_suspects(why: str, seen: Scene, expected: list[str]) -> None:
+def test_suspects(why: str, seen: Scenario, expected: list[str]) -> None:
     assert seen.plan() == expected
 
 
@@ -373,7 +373,7 @@ _FILLING = "a b c d e f+g"
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
-def test_a_change_continues(why: str, seen: Scene, expected: list[str]) -> None:
+def test_a_change_continues(why: str, seen: Scenario, expected: list[str]) -> None:
     assert seen.plan() == expected
 
 
@@ -391,7 +391,7 @@ def test_a_change_continues(why: str, seen: Scene, expected: list[str]) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_replacement_gets_no_vote_while(why: str, seen: Scene) -> None:
+def test_a_replacement_gets_no_vote_while(why: str, seen: Scenario) -> None:
     assert seen.silent(f=99).plan() == [f"pg0: tell {seen.groups[0].membership_epoch}"]
 
 
@@ -433,7 +433,7 @@ def test_a_segment_of_another_group_is_not_dropped() -> None:
 # Moves
 
 
-def _drained(node: str, seen: Scene) -> Scene:
+def _drained(node: str, seen: Scenario) -> Scenario:
     return replace(seen, draining={node})
 
 
@@ -465,7 +465,7 @@ def _drained(node: str, seen: Scene) -> Scene:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_moves(why: str, seen: Scene, expected: list[str]) -> None:
+def test_moves(why: str, seen: Scenario, expected: list[str]) -> None:
     assert seen.plan() == expected
 
 

@@ -63,7 +63,7 @@ def _wipe(cluster: Cluster, *nodes: str) -> None:
 
 
 def test_a_lost_node_is_replaced_while_commits_continue() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
@@ -73,14 +73,14 @@ def test_a_lost_node_is_replaced_while_commits_continue() -> None:
         cluster.gossip()
         await _pass(cluster, LEASE_S + 2)
         assert await cluster.describe() == ["a b c d e i"]
-        await cluster.until_well()
+        await cluster.until_healthy()
         assert await cluster.describe() == ["a b c d e i"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_reports_that_a_frozen_control_plane_missed_make_no_suspect() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         await cluster.round()
         cluster.hidden_from_control = {NodeId("f")}  # its only response since then is late
         await cluster.round(60.0)
@@ -93,36 +93,36 @@ def test_reports_that_a_frozen_control_plane_missed_make_no_suspect() -> None:
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e+i f"], "who stays away is"
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_suspect_that_returns_keeps_its_place_and_the_replacement_goes() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
         _up(cluster, "f")
         await _pass(cluster, 1)
         assert await cluster.describe() == ["a b c d e f"]
-        await cluster.until_well()
+        await cluster.until_healthy()
         assert cluster.segment("i", _GROUP) is None, "it has forgotten its segment"
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_node_that_comes_back_empty_is_filled_again_in_its_own_place() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _wipe(cluster, "f")
         await _pass(cluster, TIMEOUTS.failed_s + 1.5)
         assert await cluster.describe() == ["a b c d e +f"]
-        await cluster.until_well()
+        await cluster.until_healthy()
         assert await cluster.describe() == ["a b c d e f"]
 
-    _with_cluster(story, _SIX)
+    _with_cluster(scenario, _SIX)
 
 
 def test_a_segment_whose_creation_was_not_confirmed_is_refilled_when_it_is_lost() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "a", "b")  # so e and f are needed for four acknowledgements
         cluster.write(cluster.logs[_GROUP].writers[-1])
         assert cluster.logs[_GROUP].acknowledged > 0
@@ -130,25 +130,25 @@ def test_a_segment_whose_creation_was_not_confirmed_is_refilled_when_it_is_lost(
         _up(cluster, "a", "b")
         await _pass(cluster, TIMEOUTS.failed_s + 2.5)
         assert "+e" in (await cluster.describe())[0]
-        await cluster.until_well()
+        await cluster.until_healthy()
         assert await cluster.describe() == ["a b c d e f"]
 
-    _with_cluster(story, _SIX, unheard="ef")
+    _with_cluster(scenario, _SIX, unheard="ef")
 
 
 def test_a_segment_that_its_node_reports_counts_as_created() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         assert [group.created_count for group in await cluster.groups()] == [4]
         await cluster.round()
         assert [group.created_count for group in await cluster.groups()] == [6]
         await _pass(cluster, TIMEOUTS.failed_s + 2.5)
         assert await cluster.describe() == ["a b c d e f"]
 
-    _with_cluster(story, _SIX, unheard="ef")
+    _with_cluster(scenario, _SIX, unheard="ef")
 
 
 def test_a_zone_that_is_gone_is_spread_over_the_others_and_comes_back() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "e", "f", "i")
         for _ in range(4):
             await _pass(cluster, TIMEOUTS.unreachable_s + LEASE_S)
@@ -156,28 +156,28 @@ def test_a_zone_that_is_gone_is_spread_over_the_others_and_comes_back() -> None:
             cluster.gossip()
         assert await cluster.zones() == [{"az1": 3, "az2": 3}]
         _up(cluster, "e", "f", "i")
-        await cluster.until_well()
+        await cluster.until_healthy()
         assert await cluster.zones() == [{"az1": 2, "az2": 2, "az3": 2}]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_drained_node_is_left_by_all_groups() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
-        await cluster.until_well()
+        await cluster.until_healthy()
         for _ in range(80):
             await cluster.round()
             cluster.gossip()
         assert cluster.machines[NodeId("f")].segments == {}
         assert await cluster.zones() == [{"az1": 2, "az2": 2, "az3": 2}] * 3
-        await cluster.until_well()
+        await cluster.until_healthy()
 
-    _with_cluster(story, _NINE, groups=3)
+    _with_cluster(scenario, _NINE, groups=3)
 
 
 def test_a_replacement_takes_over_the_lease_and_need_not_wait_for_its_end() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s)
         before_fence_s = cluster.now_s
@@ -187,11 +187,11 @@ def test_a_replacement_takes_over_the_lease_and_need_not_wait_for_its_end() -> N
         assert await cluster.describe() == ["a b c d e i"]
         assert cluster.machines[NodeId("i")].lease_until_s >= before_fence_s + LEASE_S
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_restarted_control_plane_waits_for_a_lease_that_an_older_node_does_not_take_over() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].keeps_lease = False
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
@@ -203,11 +203,11 @@ def test_a_restarted_control_plane_waits_for_a_lease_that_an_older_node_does_not
         await _pass(cluster, LEASE_S + 1)
         assert await cluster.describe() == ["a b c d e i"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "f")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         assert await cluster.describe() == ["a b c d e f+i"]
@@ -221,12 +221,12 @@ def test_a_replacement_that_fails_before_it_is_confirmed_does_not_block_its_slot
         await _pass(cluster, TIMEOUTS.failed_s + 1)
         assert await cluster.describe() == ["a b c d e f"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 @pytest.mark.parametrize("wiped", [False, True])
 def test_a_node_that_cannot_create_a_segment_is_skipped(wiped: bool) -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         await cluster.add("j", "az3")
         cluster.machines[NodeId("i")].full = True
         cluster.machines[NodeId("f")].full = wiped
@@ -243,11 +243,11 @@ def test_a_node_that_cannot_create_a_segment_is_skipped(wiped: bool) -> None:
             "and that is the end of it"
         )
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_repair_that_can_go_nowhere_else_waits_for_its_node() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].full = True
         _down(cluster, "f")
         for _ in range(20):
@@ -261,12 +261,12 @@ def test_a_repair_that_can_go_nowhere_else_waits_for_its_node() -> None:
             cluster.gossip()
         assert await cluster.describe() == ["a b c d e i"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 @pytest.mark.parametrize("drained", [False, True])
 def test_a_node_without_space_for_a_copy_is_skipped(drained: bool) -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         await cluster.add("j", "az3")
         cluster.machines[NodeId("i")].cramped = True
         if drained:
@@ -278,11 +278,11 @@ def test_a_node_without_space_for_a_copy_is_skipped(drained: bool) -> None:
             cluster.gossip()
         assert await cluster.describe() == ["a b c d e j"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_copy_that_can_go_nowhere_else_waits_for_room() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].cramped = True
         _down(cluster, "f")
         for _ in range(40):
@@ -297,11 +297,11 @@ def test_a_copy_that_can_go_nowhere_else_waits_for_room() -> None:
             cluster.gossip()
         assert await cluster.describe() == ["a b c d e i"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_move_to_a_node_that_cannot_create_the_segment_is_cancelled() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         cluster.machines[NodeId("i")].full = True
         await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
         for _ in range(20):
@@ -313,11 +313,11 @@ def test_a_move_to_a_node_that_cannot_create_the_segment_is_cancelled() -> None:
             cluster.gossip()
         assert await cluster.describe() == ["a b c d e j"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_after_a_start_nothing_is_placed_on_a_node_that_has_not_answered_yet() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "i")
         await _pass(cluster, TIMEOUTS.unreachable_s + 1)
         await cluster.metadata.change(rules.set_draining, NodeId("f"), True)
@@ -328,17 +328,17 @@ def test_after_a_start_nothing_is_placed_on_a_node_that_has_not_answered_yet() -
                 await cluster.round()
                 assert await cluster.describe() == ["a b c d e f"]
         _up(cluster, "i")
-        await cluster.until_well()
+        await cluster.until_healthy()
         for _ in range(20):
             await cluster.round()
             cluster.gossip()
         assert await cluster.describe() == ["a b c d e i"]
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_writer_with_a_stale_membership_is_not_acknowledged_by_informed_members() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         log = cluster.logs[_GROUP]
         old = log.writers[-1]
         _down(cluster, "f")
@@ -350,11 +350,11 @@ def test_a_writer_with_a_stale_membership_is_not_acknowledged_by_informed_member
         cluster.write(old)
         assert old.frontier.vdl == before
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_a_replacement_has_made_the_promises_of_its_group_before_it_votes() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "f")
         opening = await cluster.begin_opening(_GROUP)
         assert opening is not None and opening.epoch == 2  # it has three promises, and then disappears
@@ -367,11 +367,11 @@ def test_a_replacement_has_made_the_promises_of_its_group_before_it_votes() -> N
         assert replacement is not None
         assert (replacement.state, replacement.promised) == ("ok", 2)
 
-    _with_cluster(story, _NINE)
+    _with_cluster(scenario, _NINE)
 
 
 def test_without_three_voters_nothing_changes_unless_the_loss_is_accepted() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "c", "d", "e", "f")
         for _ in range(20):
             await cluster.round()
@@ -384,11 +384,11 @@ def test_without_three_voters_nothing_changes_unless_the_loss_is_accepted() -> N
         assert len(group.voters) == 6 and not group.loss_accepted
         assert {voter.node for voter in group.voters} == set("abhijk")
 
-    _with_cluster(story, _SIX | {"h": "az2", "i": "az3", "j": "az2", "k": "az3"})
+    _with_cluster(scenario, _SIX | {"h": "az2", "i": "az3", "j": "az2", "k": "az3"})
 
 
 def test_one_copy_that_is_left_is_enough_when_the_loss_is_accepted() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "b", "c", "d", "e", "f")
         for _ in range(20):
             await cluster.round()
@@ -400,11 +400,11 @@ def test_one_copy_that_is_left_is_enough_when_the_loss_is_accepted() -> None:
         assert {voter.node for voter in group.voters} == set("aghijk")
         assert not group.loss_accepted
 
-    _with_cluster(story, _SIX | {"g": "az1", "h": "az2", "i": "az3", "j": "az2", "k": "az3"})
+    _with_cluster(scenario, _SIX | {"g": "az1", "h": "az2", "i": "az3", "j": "az2", "k": "az3"})
 
 
 def test_log_on_only_one_of_two_copies_survives_its_brief_outage() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "a")
         cluster.write(cluster.logs[_GROUP].writers[-1])
         assert cluster.logs[_GROUP].acknowledged == 1
@@ -423,15 +423,15 @@ def test_log_on_only_one_of_two_copies_survives_its_brief_outage() -> None:
             cluster.gossip()
             await cluster.open(_GROUP)  # finds what was acknowledged, or nothing at all
         _up(cluster, "b")
-        await cluster.until_well()
+        await cluster.until_healthy()
         await cluster.open(_GROUP)
         assert cluster.logs[_GROUP].acknowledged >= 1
 
-    _with_cluster(story, _SIX | {"h": "az2", "i": "az3", "j": "az2", "k": "az3"})
+    _with_cluster(scenario, _SIX | {"h": "az2", "i": "az3", "j": "az2", "k": "az3"})
 
 
 def test_an_accepted_loss_is_over_once_the_copies_are_back() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "c", "d", "e", "f")
         for _ in range(20):
             await cluster.round()
@@ -439,7 +439,7 @@ def test_an_accepted_loss_is_over_once_the_copies_are_back() -> None:
         _up(cluster, "c", "d", "e", "f")
         await _pass(cluster, 30)
         cluster.gossip()
-        assert await cluster.is_well()
+        assert await cluster.is_healthy()
         for name in "ghij":
             await cluster.add(name, "az1")
         await _pass(cluster, 5)
@@ -455,11 +455,11 @@ def test_an_accepted_loss_is_over_once_the_copies_are_back() -> None:
         assert cluster.logs[_GROUP].acknowledged > before
         assert await cluster.describe() == ["a b c d e f"]
 
-    _with_cluster(story, _SIX)
+    _with_cluster(scenario, _SIX)
 
 
 def test_an_unconfirmed_segment_is_not_recreated_while_lost_ones_are_refilled() -> None:
-    async def story(cluster: Cluster) -> None:
+    async def scenario(cluster: Cluster) -> None:
         _down(cluster, "d", "e")  # so a b c f acknowledge
         cluster.write(cluster.logs[_GROUP].writers[-1])
         assert cluster.logs[_GROUP].acknowledged > 0
@@ -473,13 +473,13 @@ def test_an_unconfirmed_segment_is_not_recreated_while_lost_ones_are_refilled() 
             await cluster.round()
             await cluster.check()
 
-    _with_cluster(story, _SIX, unheard="f")
+    _with_cluster(scenario, _SIX, unheard="f")
 
 
 # Random scenarios
 
 
-class Story:
+class RandomScenario:
     """A random sequence of events. Each scenario has its own probabilities."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
@@ -496,7 +496,7 @@ class Story:
             "drain": 2,
             "undrain": 2,
             "begin_opening": 2,
-            "go_on_opening": 2,
+            "continue_opening": 2,
             "late": 2,
             "restart": 1,
             "two_at_once": 3,
@@ -508,7 +508,7 @@ class Story:
         cluster.unreliable = rng.choice([0.0, 0.0, 0.1, 0.3])
         cluster.skipped = rng.choice([0.0, 0.0, 0.5])
 
-    async def go_on(self) -> None:
+    async def advance(self) -> None:
         (what,) = self._rng.choices(list(self._weights), list(self._weights.values()))
         await getattr(self, f"_{what}")(self._rng.choice(sorted(self._cluster.machines)))
         await self._cluster.check()
@@ -551,13 +551,13 @@ class Story:
         opening = await self._cluster.begin_opening(group)
         self._cluster.openings += [opening] if opening is not None else []
 
-    async def _go_on_opening(self, _: NodeId) -> None:
+    async def _continue_opening(self, _: NodeId) -> None:
         openings = self._cluster.openings
         if openings:
-            self._cluster.go_on_opening(openings.pop(self._rng.randrange(len(openings))))
+            self._cluster.continue_opening(openings.pop(self._rng.randrange(len(openings))))
 
     async def _late(self, _: NodeId) -> None:
-        self._cluster.deliver_a_late_one()
+        self._cluster.deliver_delayed_request()
 
     async def _restart(self, _: NodeId) -> None:
         self._cluster.restart_control()
@@ -585,15 +585,15 @@ def test_random_scenarios_lose_nothing_and_end_healthy(seed: int) -> None:
     groups = rng.choice([1, 1, 2])
 
     async def work(cluster: Cluster) -> None:
-        story = Story(cluster, rng)
+        scenario = RandomScenario(cluster, rng)
         for _ in range(150):
-            await story.go_on()
+            await scenario.advance()
         for machine in cluster.machines.values():
             machine.up = True
             await cluster.metadata.change(rules.set_draining, machine.node.id, False)
         for name, az in _MORE.items():
             await cluster.add(name, az)  # nodes whose segments have failed may wait for each other
-        await cluster.until_well()
+        await cluster.until_healthy()
         assert await cluster.zones() == [{"az1": 2, "az2": 2, "az3": 2}] * groups
 
     unheard = rng.sample(sorted(_NINE), rng.choice([0, 0, 1, 2]))

@@ -73,7 +73,7 @@ class StorageNodes:
     async def close(self) -> None: ...
 
 
-class StandingClock(RealClock):
+class ManualClock(RealClock):
     """A clock that advances only when a test says so."""
 
     at_s = 100.0
@@ -86,7 +86,7 @@ class Cluster:
     """The volume controller with its metadata and storage nodes."""
 
     def __init__(self, path: Path) -> None:
-        self.clock = StandingClock()
+        self.clock = ManualClock()
         self.storage = StorageNodes()
         self.metadata = Metadata(SqliteStore(path))
         rpc_clients = RpcClients(self.storage)

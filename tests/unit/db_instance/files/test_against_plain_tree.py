@@ -140,7 +140,7 @@ class ContentOperations(RuleBasedStateMachine):
         self.histories[ino].add(file.content.ljust(at, b"\0"))
         self.volume.commit_all(self.call(lambda: self.files.sync(ino, own=False)))
         for index in range(len(self.syncs)):
-            self.go_on(index)
+            self.continue_sync(index)
         self.volume.commit_all(self.files.metadata())
         self.call(lambda: self.files.write(ino, at + cut, data[cut:]))
         self.plain.write(file, at, data)
@@ -177,7 +177,7 @@ class ContentOperations(RuleBasedStateMachine):
 
     @precondition(lambda self: self.syncs)
     @rule(which=some)
-    def go_on(self, which: int) -> None:
+    def continue_sync(self, which: int) -> None:
         index = which % len(self.syncs)
         sync, ino, version, shape, _ = self.syncs[index]
         if (pages := sync.take()) is not None:

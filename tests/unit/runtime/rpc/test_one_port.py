@@ -21,7 +21,7 @@ from volume.errors import StaleEpoch
 
 
 @pytest.fixture(autouse=True)
-def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def _short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     for end in (stream_client, stream_server):
         monkeypatch.setattr(end, "CONNECT_TIMEOUT_S", 60)
 

@@ -30,7 +30,7 @@ from volume.redo_record import RedoRecord, encode_record, iter_records
 PAGES = range(1, 6)
 
 
-class Layered:
+class LayeredLog:
     """A log with its layers.
 
     As on a node, records wait in memory and are flushed, and layers are compacted.
@@ -151,7 +151,7 @@ steps = st.one_of(
 )
 
 
-async def _do(layered: Layered, step: tuple[str, int, int]) -> None:
+async def _do(layered: LayeredLog, step: tuple[str, int, int]) -> None:
     match step:
         case ("write", page, gap):
             layered.write(page, gap)
@@ -170,13 +170,13 @@ async def _do(layered: Layered, step: tuple[str, int, int]) -> None:
 
 
 def _played(
-    played: list[tuple[str, int, int]], judge: Callable[[Layered], object], sparse_deltas: int = 3
+    played: list[tuple[str, int, int]], verify: Callable[[LayeredLog], object], sparse_deltas: int = 3
 ) -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for step in played:
             await _do(layered, step)
-        judge(layered)
+        verify(layered)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(coverage, "SPARSE_DELTAS", sparse_deltas)
@@ -190,17 +190,17 @@ def _played(
 def test_a_page_at_any_retained_lsn_is_the_naive_replay(
     played: list[tuple[str, int, int]], sparse_deltas: int
 ) -> None:
-    _played(played, Layered.check, sparse_deltas)
+    _played(played, LayeredLog.check, sparse_deltas)
 
 
-def _lsns(layered: Layered) -> range:
+def _lsns(layered: LayeredLog) -> range:
     return range(layered.log.lsn + 3)
 
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(steps, min_size=10, max_size=50))
 def test_log_and_ends_agree_with_the_list_of_records(played: list[tuple[str, int, int]]) -> None:
-    def judge(layered: Layered) -> None:
+    def verify(layered: LayeredLog) -> None:
         layers, timeline = layered.map, layered.log.timeline
         flushed = layered.in_deltas
         # Annulled records may be gone, together with their layer.
@@ -217,12 +217,12 @@ def test_log_and_ends_agree_with_the_list_of_records(played: list[tuple[str, int
                 counted = (each.lsn for each in flushed if each.lsn <= lsn and timeline.counts(each.lsn))
                 assert layers.last_counted(Lsn(lsn), timeline) == max(counted, default=0)
 
-    _played(played, judge)
+    _played(played, verify)
 
 
 def test_an_image_that_ends_at_an_annulled_lsn_is_no_loss() -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for page in (1, 2, 3):
             layered.write(page)
             await layered.flush()
@@ -243,7 +243,7 @@ def test_the_end_of_a_cut_layer_is_found_without_reading_its_older_pages() -> No
     """After a start, a node does this for each backtrack of each volume."""
 
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for page in PAGES:
             layered.write(page)
         await layered.flush()
@@ -261,7 +261,7 @@ def test_the_end_of_a_cut_layer_is_found_without_reading_its_older_pages() -> No
 
 def test_reads_walk_few_layers_however_long_the_history() -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for turn in range(150):
             layered.write(turn % 5 + 1)
             layered.write(turn % 3 + 1)
@@ -279,7 +279,7 @@ def test_reads_walk_few_layers_however_long_the_history() -> None:
 
 def test_a_pinned_reader_keeps_what_it_reads() -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         floor = 5
         for turn in range(40):
             layered.write(turn % 3 + 1)
@@ -416,7 +416,7 @@ def test_layers_that_are_mostly_waste_are_rewritten() -> None:
 
 def test_emptied_pages_leave_the_disk() -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for page in range(1, 61):
             layered.write(page)
             if page % 15 == 0:
@@ -441,7 +441,7 @@ def test_emptied_pages_leave_the_disk() -> None:
 
 def test_a_pin_does_not_make_compaction_repeat_a_merge() -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for change in (layered.write, layered.empty):
             for page in range(1, 5):
                 change(page)
@@ -456,9 +456,9 @@ def test_a_pin_does_not_make_compaction_repeat_a_merge() -> None:
     run(main())
 
 
-def _with_one_delta(work: Callable[[Layered], Awaitable[None]]) -> None:
+def _with_one_delta(work: Callable[[LayeredLog], Awaitable[None]]) -> None:
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         layered.write(1)
         layered.write(2)
         await layered.flush()
@@ -468,7 +468,7 @@ def _with_one_delta(work: Callable[[Layered], Awaitable[None]]) -> None:
 
 
 def test_a_page_never_written_is_zeros() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         assert layered.read(5, 2) == (LSN_ZERO, ZERO_PAGE)
         assert layered.read(1, 0) == (LSN_ZERO, ZERO_PAGE)
 
@@ -476,7 +476,7 @@ def test_a_page_never_written_is_zeros() -> None:
 
 
 def test_a_corrupt_page_is_refused_and_the_others_are_served() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         path = f"segments/7-0/{layered.map.layers[0].name}"
         content = bytearray(layered.disk.read_all(path))
         content[40] ^= 1
@@ -496,7 +496,7 @@ def test_only_one_record_of_a_hot_page_is_read(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 10)
 
     async def main() -> None:
-        layered = Layered()
+        layered = LayeredLog()
         for _ in range(3):
             for _ in range(30):
                 layered.write(1)
@@ -515,7 +515,7 @@ def test_corruption_in_an_older_layer_does_not_fail_a_flush(monkeypatch: pytest.
     """The next read of the page detects the corruption."""
     monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 2)
 
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         broken = layered.map.layers[0].name
         path = f"segments/7-0/{broken}"
         layered.disk.open(path).truncate(0)
@@ -533,7 +533,7 @@ def test_corruption_in_an_older_layer_does_not_fail_a_flush(monkeypatch: pytest.
 
 
 def test_opening_names_what_is_missing_and_removes_what_is_not_named() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         folder = "segments/7-0"
         layered.disk.open(f"{folder}/delta-0-9-77.layer", create=True).append(b"of a crash")
         layered.disk.open(f"{folder}/manifest", create=True).append(b"stays")
@@ -551,7 +551,7 @@ def test_opening_names_what_is_missing_and_removes_what_is_not_named() -> None:
 
 
 def test_a_layer_is_on_disk_when_writing_it_returns() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         name = layered.map.layers[0].name
         opened = LayerMap(layered.disk.durable_copy(), "segments/7-0")
         assert await opened.open(layered.map.layers) == []
@@ -562,7 +562,7 @@ def test_a_layer_is_on_disk_when_writing_it_returns() -> None:
 
 @pytest.mark.parametrize("why", ["written", "synced", "opened", "waited for"])
 def test_a_layer_that_cannot_be_finished_leaves_no_file(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         disk, before = layered.disk, layered.disk.paths()
         layered.write(1)
         disk.faults.slow_factor = 100.0
@@ -594,7 +594,7 @@ def _refuse(what: str) -> None:
 
 
 def test_a_layer_that_a_peer_copies_stays_until_the_peer_has_it() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         name = layered.map.layers[0].name
         path = f"segments/7-0/{name}"
         content = layered.disk.read_all(path)
@@ -612,7 +612,7 @@ def test_a_layer_that_a_peer_copies_stays_until_the_peer_has_it() -> None:
 
 
 def test_a_layer_that_is_held_and_not_retired_stays() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         name = layered.map.layers[0].name
         layered.map.folder.hold([name])()
         assert layered.map.folder.has(name)
@@ -623,7 +623,7 @@ def test_a_layer_that_is_held_and_not_retired_stays() -> None:
 
 
 def test_a_layer_that_no_peer_copies_is_deleted_at_once() -> None:
-    async def work(layered: Layered) -> None:
+    async def work(layered: LayeredLog) -> None:
         name = layered.map.layers[0].name
         layered.map.folder.hold([name])()
         layered.map.collect([name], LSN_ZERO, frozenset())

@@ -42,7 +42,7 @@ def _one(lsn: int) -> SentCommit:
     return SentCommit(Lsn(lsn), ((GroupId(0), Lsn(lsn)),))
 
 
-class ByHand:
+class NaiveFrontier:
     """The reference model, which recounts all acknowledgements each time."""
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class ByHand:
 def test_the_frontier_agrees_with_a_naive_count(
     described: list[list[GroupId]], heard: list[tuple[GroupId, str, int]], data: st.DataObject
 ) -> None:
-    frontier, by_hand = _frontier(), ByHand()
+    frontier, by_hand = _frontier(), NaiveFrontier()
     to_send = _commits(described)
     for group, node, scl in heard:
         if to_send and data.draw(st.booleans()):
@@ -141,7 +141,7 @@ def test_commits_are_sent_in_order_and_groups_added_once() -> None:
 # Membership changes
 
 
-class Changing:
+class ChangingGroup:
     """One group with commits of one record each. Acknowledgements are written as `a12 b9`."""
 
     def __init__(self, words: str = "a b c d e f", commits: range = range(0)) -> None:
@@ -176,7 +176,7 @@ class Changing:
 
 
 def test_a_slot_with_two_members_counts_only_log_that_both_have() -> None:
-    group = Changing(commits=range(11, 14))
+    group = ChangingGroup(commits=range(11, 14))
     assert group.change("a b c d e f+g") == []
     assert group.hear("a11 b11 c11 f11") == [], "F alone is no slot any more"
     assert group.hear("g11") == [11]
@@ -186,7 +186,7 @@ def test_a_slot_with_two_members_counts_only_log_that_both_have() -> None:
 
 
 def test_the_vdl_does_not_fall_when_new_members_have_less_log() -> None:
-    group = Changing(commits=range(11, 14))
+    group = ChangingGroup(commits=range(11, 14))
     assert group.hear("a12 b12 c12 f12") == [11, 12]
     assert group.change("a b c d e f+g") == []
     assert (group.vdl, group.frontier.pgcl[GroupId(0)], group.frontier.durable_end[GroupId(0)]) == (
@@ -201,7 +201,7 @@ def test_the_vdl_does_not_fall_when_new_members_have_less_log() -> None:
 
 
 def test_a_replacement_on_the_node_of_the_segment_that_is_gone_begins_with_nothing() -> None:
-    group = Changing(commits=range(11, 12))
+    group = ChangingGroup(commits=range(11, 12))
     group.hear("f11")
     group.change("a b c d e +f")
     assert group.scl == {"a": 10, "b": 10, "c": 10, "d": 10, "e": 10, "f": 0}
@@ -211,7 +211,7 @@ def test_a_replacement_on_the_node_of_the_segment_that_is_gone_begins_with_nothi
 
 
 def test_a_replacement_keeps_its_scl_when_it_gets_its_vote() -> None:
-    group = Changing(commits=range(11, 12))
+    group = ChangingGroup(commits=range(11, 12))
     group.change("a b c d e f+g")
     assert group.hear("a11 b11 c11 g11") == []
     assert group.change("a b c d e g") == [11]
@@ -219,7 +219,7 @@ def test_a_replacement_keeps_its_scl_when_it_gets_its_vote() -> None:
 
 
 def test_removing_a_member_completes_the_commits_that_waited_for_it() -> None:
-    group = Changing(commits=range(11, 14))
+    group = ChangingGroup(commits=range(11, 14))
     group.change("a b c d e f+g")
     assert group.hear("a12 b12 c12 g12") == []
     assert group.change("a b c d e g") == [11, 12], "F was all that was lacking"
@@ -228,7 +228,7 @@ def test_removing_a_member_completes_the_commits_that_waited_for_it() -> None:
 
 def test_all_scls_are_forgotten_after_a_missed_change_of_members() -> None:
     """F may have lost its segment and been refilled in the meantime, so its earlier SCL is meaningless."""
-    group = Changing(commits=range(11, 13))
+    group = ChangingGroup(commits=range(11, 13))
     assert group.hear("a12 b12 c11 d11 f12") == [11]
     group.epoch = 2  # `a b c d e +f`, which the writer has missed
     assert group.change("a b c d e f") == []
@@ -239,7 +239,7 @@ def test_all_scls_are_forgotten_after_a_missed_change_of_members() -> None:
 
 
 def test_acknowledgements_of_a_replaced_member_are_ignored() -> None:
-    group = Changing(commits=range(11, 12))
+    group = ChangingGroup(commits=range(11, 12))
     group.change("a b c d e g")
     assert group.hear("a11 b11 c11 f11") == []
     assert "f" not in group.scl
@@ -247,7 +247,7 @@ def test_acknowledgements_of_a_replaced_member_are_ignored() -> None:
 
 
 def test_members_of_an_epoch_that_is_not_newer_are_a_bug() -> None:
-    group = Changing()
+    group = ChangingGroup()
     with pytest.raises(AssertionError):
         group.frontier.change_members(GroupId(0), quorum_set("a b c d e g", 1))
 
@@ -271,7 +271,7 @@ def test_the_vdl_agrees_with_a_naive_count_while_members_change(
     played: list[str | tuple[str, int]],
 ) -> None:
     """The frontier is also never behind a count: it is the maximum of all counts so far."""
-    group = Changing(commits=range(11, 26))
+    group = ChangingGroup(commits=range(11, 26))
     now: QuorumSet = quorum_set("a b c d e f")
     heard = dict.fromkeys("abcdef", 10)
     counted = [_OPENED_AT]
@@ -291,7 +291,7 @@ def test_the_vdl_agrees_with_a_naive_count_while_members_change(
 
 
 def test_log_that_a_disk_has_lost_does_not_count_for_unfinished_commits() -> None:
-    group = Changing(commits=range(11, 12))
+    group = ChangingGroup(commits=range(11, 12))
     frontier, end = group.frontier, Lsn(11)
     assert group.hear("a11 b11 c11") == []
     assert not frontier.on_joined(GroupId(0), "a", Lsn(_OPENED_AT))

@@ -144,13 +144,13 @@ def test_the_older_writer_stops_reading_before_the_newer_one_has_finished_waitin
     """This holds whichever three segments have promised, and however late any response arrives."""
     world = World()
 
-    def go_on(heartbeats: list[tuple[set[str], set[str], float]]) -> None:
+    def advance(heartbeats: list[tuple[set[str], set[str], float]]) -> None:
         for heard_by, gather_responses, on_the_way_s in heartbeats:
             world.send_heartbeat(heard_by, on_the_way_s)
             world.arrive(gather_responses)
 
-    go_on(before)
+    advance(before)
     waits_until_s = world.open_by_a_newer_writer(asked[:READ_QUORUM])
-    go_on(after)
+    advance(after)
     world.arrive(set("abcdef"))
     assert world.lease.until_s <= waits_until_s + 1e-6

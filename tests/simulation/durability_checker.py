@@ -19,7 +19,7 @@ from volume.quorum import WRITE_QUORUM
 from volume.redo_record import COMMIT_STAMP, FLAG_WHOLE_PAGE, RedoRecord, encode_record, iter_records
 
 
-class DiskWatch:
+class DurabilityChecker:
     """The record of which LSNs are durable on which disks."""
 
     def __init__(self, key: Key | None = None) -> None:

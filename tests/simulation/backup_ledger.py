@@ -57,7 +57,7 @@ class CommitLedger:
     def volume_at(self, cluster: str, time_us: int) -> VolumeId:
         return [volume for since_us, volume in self.used[cluster] if since_us < time_us][-1]
 
-    def judge(self, cluster: str, time_us: int, found: Entry) -> None:
+    def verify(self, cluster: str, time_us: int, found: Entry) -> None:
         """Check the commit that a restore to this time has produced."""
         volume = self.volume_at(cluster, time_us)
         self.note_durable(volume, found)

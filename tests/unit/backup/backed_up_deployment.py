@@ -72,7 +72,7 @@ class MemoryStore:
         return sorted(name for name in self.stored if name.startswith(folder and f"{folder}/"))
 
 
-class BackedUp:
+class BackedUpDeployment:
     """A deployment with backup enabled, and the ledger of its commits."""
 
     def __init__(self, world: World) -> None:
@@ -173,7 +173,7 @@ def backed_up(scene):
     """Turn a scenario into a test. The scenario starts with a volume that has some commits."""
 
     async def run(world: World) -> None:
-        it = BackedUp(world)
+        it = BackedUpDeployment(world)
         it.volume = await world.open("w1")
         await it.write(3)
         it.ledger.clear()

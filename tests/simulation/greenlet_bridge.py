@@ -15,24 +15,24 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class _Ended(NamedTuple):
+class _Result(NamedTuple):
     """The function's result. Everything else that a greenlet yields is an awaitable."""
 
     value: Any
     error: BaseException | None
 
 
-def _call(function: Callable[..., Any], args: Any, kwargs: Any) -> _Ended:
+def _call(function: Callable[..., Any], args: Any, kwargs: Any) -> _Result:
     try:
-        return _Ended(function(*args, **kwargs), None)
+        return _Result(function(*args, **kwargs), None)
     except BaseException as error:
-        return _Ended(None, error)
+        return _Result(None, error)
 
 
 def park(awaitable: Awaitable[T]) -> T:
     """Wait for the awaitable, from inside a function that `run` started."""
     task_side = greenlet.getcurrent().parent
-    assert task_side is not None, "a statement that may wait runs inside parking.run"
+    assert task_side is not None, "a statement that may wait runs inside greenlet_bridge.run"
     result: T = task_side.switch(awaitable)
     return result
 
@@ -42,7 +42,7 @@ async def run(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     statement = greenlet.greenlet(_call)
     cancelled: asyncio.CancelledError | None = None
     result: Any = statement.switch(function, args, kwargs)
-    while type(result) is not _Ended:
+    while type(result) is not _Result:
         try:
             value = await result
         except BaseException as error:

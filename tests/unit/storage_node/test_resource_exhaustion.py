@@ -26,7 +26,7 @@ from volume.ids import LSN_ZERO, Epoch, Lsn, SegmentId
 _ONE = Epoch(1)
 
 
-class _Babbler:
+class _GarbageTransport:
     """A transport whose peers send undecodable responses."""
 
     async def call(self, *_: object, **__: object) -> bytes:
@@ -35,7 +35,7 @@ class _Babbler:
 
 def _node(folder: Path) -> tuple[RealDisk, StorageNode]:
     disk = RealDisk(folder)
-    return disk, StorageNode("n", "az1", disk, cast(Any, _Babbler()), RealClock(), random.Random(1))
+    return disk, StorageNode("n", "az1", disk, cast(Any, _GarbageTransport()), RealClock(), random.Random(1))
 
 
 class _World:
@@ -58,7 +58,7 @@ class _World:
         frames = [framed([self.log.write(1)], _ONE)]
         await self.node.host.sync_segments(await self.node.append(VOLUME, _ONE, frames, Lsn(0), Lsn(0)))
 
-    async def anew(self) -> SegmentStore:
+    async def reopen(self) -> SegmentStore:
         """Reopen the node, as the next process would."""
         await self.node.stop()
         _, self.node = _node(self.folder)
@@ -106,7 +106,7 @@ async def test_a_promise_that_could_not_be_saved_is_never_given(
             await world.segment.promise(Epoch(5))
     with pytest.raises(SegmentFailed):
         await world.segment.promise(Epoch(5))
-    assert (await world.anew()).chain.promised == _ONE
+    assert (await world.reopen()).chain.promised == _ONE
 
 
 async def test_the_log_continues_in_its_last_file_if_no_new_one_can_be_opened(
@@ -154,7 +154,7 @@ async def test_layers_that_cannot_be_opened_for_lack_of_descriptors_do_not_count
         _, another = _node(world.folder)
         with pytest.raises(OSError, match="Too many open files"):
             await another.open()
-    assert (await world.anew()).state == "ok"
+    assert (await world.reopen()).state == "ok"
 
 
 async def test_the_log_is_read_back_from_the_medium(world: _World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,7 +169,7 @@ async def test_the_log_is_read_back_from_the_medium(world: _World, monkeypatch: 
 
     monkeypatch.setattr(RealFile, "forget", noted)
     size = world.node.host.log.size_bytes
-    await world.anew()
+    await world.reopen()
     assert forgotten >= set(range(size))
 
 

@@ -6,7 +6,7 @@ from typing import Any, cast
 import pytest
 
 from tests.simulation import virtual_loop
-from tests.simulation.parking import park, run
+from tests.simulation.greenlet_bridge import park, run
 
 
 async def _later(value: int, seconds: float = 1.0) -> int:
@@ -110,5 +110,5 @@ def test_a_cancelled_task_stays_cancelled_whatever_the_call_raises() -> None:
 
 
 def test_parking_outside_of_run_is_an_error() -> None:
-    with pytest.raises(AssertionError, match=r"inside parking\.run"):
+    with pytest.raises(AssertionError, match=r"inside greenlet_bridge\.run"):
         park(cast(Any, None))

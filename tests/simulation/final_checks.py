@@ -20,32 +20,32 @@ _VOLUME: Final = VolumeId(1)
 _PAGES_A_READ: Final = 64
 
 
-async def judge_at_rest(world: World) -> Volume:
+async def check_final_state(world: World) -> Volume:
     """Raise AssertionError for data that is lost, partial, or differs between copies.
 
     Returns the last writer's volume.
     """
     await _serving_writer(world)
-    await _whole_again(world)
+    await _until_repaired(world)
     if world.bits_flipped or world.disks_unreadable:
         await _scrubbed(world)
-        await _whole_again(world)
+        await _until_repaired(world)
     before = len(world.ledger.acknowledged)
     writer = await _serving_writer(world)
     while len(world.ledger.acknowledged) < before + 5:
         await asyncio.sleep(_POLL_S)
         writer = await _serving_writer(world)  # a delayed effect of a fault may still stop a writer
     await world.end_clients(writer)
-    await world.judge_rows(writer)
-    world.histories.judge()
+    await world.check_rows(writer)
+    world.histories.verify()
     await world.end_cleanly(writer)
-    await world.judge_files(writer)
+    await world.check_files(writer)
     assert writer.instance.volume is not None
     await _compare_copies(world, writer.instance.volume)
     return writer.instance.volume
 
 
-async def judge_damaged_layers(world: World, volume: Volume) -> None:
+async def check_corrupt_layers(world: World, volume: Volume) -> None:
     """Corrupt every blob in the layers of one copy. A read there must then fail, or return the same as
     before.
 
@@ -72,7 +72,7 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
         for offset in offsets:
             node.disk.flip_bit(path, head_bytes + offset)
     reads = DirectReads(
-        world.network.host("judge", Process("judge")), _VOLUME, volume.epoch, timeline_epoch=volume.epoch
+        world.network.host("checker", Process("checker")), _VOLUME, volume.epoch, timeline_epoch=volume.epoch
     )
     try:
         with suppress(VolumeError):
@@ -85,7 +85,7 @@ async def judge_damaged_layers(world: World, volume: Volume) -> None:
         await reads.close()
 
 
-async def _whole_again(world: World) -> None:
+async def _until_repaired(world: World) -> None:
     """Wait until no segment is being replaced, and every group has six healthy ones."""
     while not all(_is_whole(world, group) for group in world.control.groups()):
         await asyncio.sleep(_POLL_S)
@@ -145,7 +145,7 @@ async def _serving_writer(world: World) -> Writer:
             await world.stop_writer(writer)
         if serving:
             return serving[0]
-        for writer in [writer for writer in world.writers if _is_outrun(world, writer)]:
+        for writer in [writer for writer in world.writers if _has_stale_epoch(world, writer)]:
             await world.stop_writer(writer)
         if not world.writers:
             await world.start_writer()
@@ -156,7 +156,7 @@ def _serves(world: World, writer: Writer) -> bool:
     return world.is_newest(writer.instance) and writer.opened.is_set() and writer.instance.state == "serving"
 
 
-def _is_outrun(world: World, writer: Writer) -> bool:
+def _has_stale_epoch(world: World, writer: Writer) -> bool:
     """Does it serve in an older epoch than the last granted one, which only a duplicated request received?"""
     volume = writer.instance.volume
     return volume is not None and writer.opened.is_set() and volume.epoch < world.control.newest_epoch
@@ -201,8 +201,8 @@ async def _read(
 
     Returns None if the node no longer hosts the group, because segments move to nodes that have space again.
     """
-    judge = world.network.host("judge", Process("judge"))
-    reads = DirectReads(judge, _VOLUME, volume.epoch, timeline_epoch=volume.epoch)
+    checker = world.network.host("checker", Process("checker"))
+    reads = DirectReads(checker, _VOLUME, volume.epoch, timeline_epoch=volume.epoch)
     required = volume.read_point().group_ends[group]
     try:
         while True:

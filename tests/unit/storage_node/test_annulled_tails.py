@@ -22,7 +22,7 @@ from volume.redo_record import RedoRecord
 _PAGES = 3
 
 
-class _Story:
+class _RandomScenario:
     """One random scenario: a segment, and the model of its log."""
 
     def __init__(self, rng: random.Random, disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
@@ -36,7 +36,7 @@ class _Story:
         rng, log = self._rng, self._log
         new = [log.write(rng.randint(1, _PAGES)) for _ in range(rng.randint(2, 12))]
         await self._take(new[: rng.randint(0, len(new))])
-        self._judge()
+        self._verify()
         old, end = log.timeline, log.lsn
         known = max(self._store.chain.known_vdl, new[0].group_prev_lsn)
         vdls = [known, *(record.lsn for record in new)]
@@ -55,7 +55,7 @@ class _Story:
             store.chain.known_vdl = Lsn(max(store.chain.known_vdl, min(vdl, store.chain.scl)))
             store.retention.read_floor = store.chain.known_vdl
             await self._compact()
-        self._judge()
+        self._verify()
         if rng.random() < 0.3:
             self._store = await SegmentStore.load(self._disk, NODE, FOLDER)
             assert self._store.failed is None
@@ -72,7 +72,7 @@ class _Story:
             self._store.chain.on_synced(self._store.chain.scl)
             records = records[count:]
             await self._background()
-            self._judge()
+            self._verify()
 
     async def _background(self) -> None:
         if self._rng.random() < 0.5:
@@ -88,7 +88,7 @@ class _Story:
             with image_of(self._store.layers, wanted, self._store.chain.timeline) as image:
                 await layer_changes.finish(self._store, wanted, image)
 
-    def _judge(self) -> None:
+    def _verify(self) -> None:
         """Check that all valid log is present, reads correctly, and is reported to a recovery."""
         store, log = self._store, self._log
         scl = store.chain.scl
@@ -107,8 +107,8 @@ class _Story:
 def test_valid_log_is_read_and_reported_whatever_was_annulled_meanwhile(seed: int) -> None:
     async def main() -> None:
         disk, log = SimDisk(random.Random(1)), GroupLog()
-        story = _Story(random.Random(seed), disk, log, await opened_store(disk, log))
+        scenario = _RandomScenario(random.Random(seed), disk, log, await opened_store(disk, log))
         for _ in range(3):
-            await story.round()
+            await scenario.round()
 
     run(main())

@@ -11,12 +11,12 @@ from backup import pruning, restore_plan, retention
 from backup.chunks import decode_chunk
 from backup.store import BackupStore
 from control_plane.backup import log_chain
-from tests.simulation.archives import simulate
-from tests.simulation.hunter import hunt
+from tests.simulation.backups import simulate
+from tests.simulation.mutation_runner import run_bugs
 from volume.errors import StoreUnavailable
 
 
-def a_piece_is_missing() -> None:
+def a_log_chunk_is_missing() -> None:
     """The uploader continues as if a failed request had stored its log chunk."""
     write = log_chain.LogChain._write
 
@@ -37,7 +37,7 @@ def a_conflict_counts_as_stored() -> None:
     BackupStore.create = lambda self, name, data: self.objects.put(name, data)
 
 
-def an_old_header_is_believed() -> None:
+def a_stale_header_is_used() -> None:
     """A restore takes the end of a group's log from the previous chunk's header, and so loses the last
     records.
     """
@@ -53,7 +53,7 @@ def an_old_header_is_believed() -> None:
     restore_plan._commit_within = believing
 
 
-def log_above_the_vdl_counts_as_archived() -> None:
+def log_above_the_vdl_counts_as_backed_up() -> None:
     known_end = log_chain.known_end
 
     async def eager(nodes: Any, volume: Any, start: Any) -> Any:
@@ -75,15 +75,15 @@ def layers_of_an_unfinished_base_are_deleted() -> None:
     pruning.unused = impatient
 
 
-ARCHIVE_BUGS: Final = (
-    a_piece_is_missing,
+BACKUP_BUGS: Final = (
+    a_log_chunk_is_missing,
     a_conflict_counts_as_stored,
-    an_old_header_is_believed,
-    log_above_the_vdl_counts_as_archived,
+    a_stale_header_is_used,
+    log_above_the_vdl_counts_as_backed_up,
     a_layer_is_deleted_too_early,
     layers_of_an_unfinished_base_are_deleted,
 )
 
 
 if __name__ == "__main__":
-    sys.exit(hunt(ARCHIVE_BUGS, simulate, "python -m tests.simulation.archive_bugs"))
+    sys.exit(run_bugs(BACKUP_BUGS, simulate, "python -m tests.simulation.backup_bugs"))

@@ -45,7 +45,7 @@ async def second_uploader_is_paused(m: FaultInjector) -> None:
             process.resume()
 
 
-async def uploader_dies_at_work(m: FaultInjector) -> None:
+async def uploader_dies_during_a_round(m: FaultInjector) -> None:
     await m.world.stores["main"].until_asked()
     if m.world.control.serves:
         await m.world.control.stop()
@@ -62,5 +62,5 @@ class BackupFaultInjector(ForkFaultInjector):
             (store_misbehaves, 16),
             (second_uploader_comes_or_dies, 6),
             (second_uploader_is_paused, 8),
-            (uploader_dies_at_work, 6),
+            (uploader_dies_during_a_round, 6),
         )

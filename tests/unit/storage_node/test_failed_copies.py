@@ -18,7 +18,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GROUP, VOLUME, GroupLog, framed
 from tests.unit.storage_node.reading import reach_of
-from tests.unit.storage_node.seven_nodes import FILLING, Seven, with_seven
+from tests.unit.storage_node.seven_nodes import FILLING, SevenNodes, with_seven
 from tests.unit.storage_node.single_store import FOLDER, copy_layers, opened_store, with_store
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptPage, VolumeBusy, VolumeError
@@ -63,7 +63,7 @@ def _open_below(folder: Path) -> list[str]:
 
 
 async def test_a_failed_copy_keeps_no_file_open(tmp_path: Path) -> None:
-    seven = Seven()
+    seven = SevenNodes()
     await seven.start()
     layers = seven.segment("a").layers
     seven.disks["a"]._names[f"segments/7-0/{layers.layers[0].name}"].data[40] ^= 1
@@ -82,7 +82,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
 ) -> None:
     monkeypatch.setattr(server, "LAYER_CHUNK_BYTES", 64)
 
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         node, disk, log = seven.nodes["g"], seven.disks["g"], GroupLog()
         await node.create_segment(VOLUME, SegmentId(_OTHER, 5), quorum_set("a b c d e g"))
         serving = node.host.segment(VOLUME, _OTHER)
@@ -115,7 +115,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
 def test_two_concurrent_copies_share_the_free_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "LAYER_CHUNK_BYTES", 64)
 
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         for name in "abcdef":
             layers = seven.segment(name).layers
             layers.layers = layers.layers[:1]  # one layer each, so the space is not rechecked halfway
@@ -138,7 +138,7 @@ def test_two_concurrent_copies_share_the_free_space(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_replacement_that_has_no_room_says_so_until_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def work(seven: Seven) -> None:
+    async def work(seven: SevenNodes) -> None:
         monkeypatch.setattr(SegmentHost, "spare_bytes", 0)
         await seven.begin()
         await seven.until(lambda: seven.segment("g").state == SegmentState.LACKS_ROOM)

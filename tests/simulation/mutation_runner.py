@@ -95,7 +95,7 @@ def _failure_without_a_bug(simulate: Simulate, seed: int) -> Verdict | None:
     return _first_failure(simulate, [seed])
 
 
-def judge(bug: Bug, simulate: Simulate, seeds_max: int, first_seed: int = 1) -> Verdict:
+def evaluate(bug: Bug, simulate: Simulate, seeds_max: int, first_seed: int = 1) -> Verdict:
     others = [seed for seed in range(1, seeds_max + 1) if seed != first_seed]
     cores = len(os.sched_getaffinity(0))
     rounds = [[first_seed], *(others[at : at + cores] for at in range(0, len(others), cores))]
@@ -111,12 +111,12 @@ def judge(bug: Bug, simulate: Simulate, seeds_max: int, first_seed: int = 1) -> 
     return found
 
 
-def hunt(all_bugs: Sequence[Bug], simulate: Simulate, program: str) -> int:
+def run_bugs(all_bugs: Sequence[Bug], simulate: Simulate, program: str) -> int:
     """Run the command line for a list of bugs. Returns its exit status."""
-    return hunt_all(dict.fromkeys(all_bugs, simulate), program)
+    return run_all_bugs(dict.fromkeys(all_bugs, simulate), program)
 
 
-def hunt_all(all_bugs: Mapping[Bug, Simulate], program: str) -> int:
+def run_all_bugs(all_bugs: Mapping[Bug, Simulate], program: str) -> int:
     by_name = {bug.__name__: bug for bug in all_bugs}
     parser = argparse.ArgumentParser(prog=program, description=__doc__)
     parser.add_argument("--only", nargs="+", choices=by_name, metavar="NAME", help="these bugs")
@@ -126,7 +126,7 @@ def hunt_all(all_bugs: Mapping[Bug, Simulate], program: str) -> int:
     counts = Counter[str]()
     for name in arguments.only or by_name:
         started, bug = time.monotonic(), by_name[name]
-        kind, reason, seed = judge(bug, all_bugs[bug], arguments.seeds, remembered().get(name, 1))
+        kind, reason, seed = evaluate(bug, all_bugs[bug], arguments.seeds, remembered().get(name, 1))
         counts[kind] += 1
         print(
             f"{name:42} {kind}, {time.monotonic() - started:.0f} s: {' '.join(reason.split())[:130]}",

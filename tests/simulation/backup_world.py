@@ -18,8 +18,8 @@ from control_plane.volumes.forks import Forks
 from control_plane.volumes.restore_rules import give_name
 from runtime.objects.keyring import Keyring
 from tests.simulation import control
-from tests.simulation.archive_ledger import CommitLedger, Entry
-from tests.simulation.forks import PageWriter, Past, UnwatchedWorld
+from tests.simulation.backup_ledger import CommitLedger, Entry
+from tests.simulation.forks import PageHistory, PageWriter, UncheckedWorld
 from tests.simulation.process import Process
 from tests.simulation.sim_clock import SimClock
 from tests.simulation.sim_objects import SimObjects
@@ -57,7 +57,7 @@ class _MetadataView:
         return self._world.state
 
 
-class BackupWorld(UnwatchedWorld):
+class BackupWorld(UncheckedWorld):
     """The simulated deployment of the backup simulation."""
 
     writers: list[PageWriter]  # type: ignore[assignment]
@@ -138,7 +138,7 @@ class BackupWorld(UnwatchedWorld):
     async def start_writer(self, cluster: str = "main") -> PageWriter:  # type: ignore[override]
         self.openings += 1
         name = f"w{self.openings}"
-        writer = PageWriter(name, Past(cluster), Process(name), SimClock())
+        writer = PageWriter(name, PageHistory(cluster), Process(name), SimClock())
         self.trace.note("start", writer=name, volume=cluster)
         writer.task = self.run_in(writer.process, lambda: self._write(writer))
         if cluster == "main":

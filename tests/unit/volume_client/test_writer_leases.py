@@ -13,7 +13,7 @@ from volume.limits import BUSY_HEARTBEAT_S, HEARTBEAT_S, LEASE_S, STALL_TOLERANC
 
 
 def test_a_partitioned_writer_stops_responding_and_continues_when_it_is_back() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await soon(lambda: holds(volume))
         world.cut("w", *"abcdef", "control")
@@ -27,7 +27,7 @@ def test_a_partitioned_writer_stops_responding_and_continues_when_it_is_back() -
         await soon(lambda: holds(volume))
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_a_partitioned_writer_stops_responding_and_continues_when_it_is_back() -
 def test_a_lease_lasts_while_storage_or_the_control_plane_confirms_it(
     why: str, cut: list[str], lasts: bool
 ) -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await soon(lambda: holds(volume))
         world.cut("w", *cut)
@@ -53,11 +53,11 @@ def test_a_lease_lasts_while_storage_or_the_control_plane_confirms_it(
         assert holds(volume) == lasts
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_while_a_segment_of_group_0_is_replaced_both_confirm() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.begin(5, "g")
         await world.tell()
@@ -70,11 +70,11 @@ def test_while_a_segment_of_group_0_is_replaced_both_confirm() -> None:
         assert not holds(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_members_that_have_not_confirmed_it_end_a_lease_at_once() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         volume = await world.open("w")
         world.cut("w", "b", "c", "control")
         await asyncio.sleep(3 * LEASE_S)
@@ -83,12 +83,12 @@ def test_members_that_have_not_confirmed_it_end_a_lease_at_once() -> None:
         assert not holds(volume)
         await volume.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 @pytest.mark.parametrize("confirmed_by", ["storage", "control"])
 def test_a_newer_writer_is_alone_once_the_older_one_has_stopped_responding(confirmed_by: str) -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         old = await world.open("w")
         await world.commit(old)
         if confirmed_by == "control":
@@ -102,14 +102,14 @@ def test_a_newer_writer_is_alone_once_the_older_one_has_stopped_responding(confi
         await old.close()
         await new.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 @pytest.mark.parametrize(("commits", "heartbeat_s"), [(True, BUSY_HEARTBEAT_S), (False, HEARTBEAT_S)])
 def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
     commits: bool, heartbeat_s: float
 ) -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         old, left_s = await world.open("w"), []
         for _ in range(80):
             await asyncio.sleep(0.05)
@@ -125,11 +125,11 @@ def test_a_lease_outlasts_a_standstill_and_a_newer_writer_waits_no_longer(
         await old.close()
         await new.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_new_writer_does_not_wait_if_the_older_one_has_no_lease() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         old = await world.open("w")
         await old.close()
         await asyncio.sleep(2 * LEASE_S)
@@ -138,11 +138,11 @@ def test_a_new_writer_does_not_wait_if_the_older_one_has_no_lease() -> None:
         assert asyncio.get_running_loop().time() - began < 0.5 * LEASE_S
         await new.close()
 
-    in_world(story)
+    in_world(scenario)
 
 
 def test_a_writer_learns_of_a_newer_epoch_from_the_control_plane() -> None:
-    async def story(world: World) -> None:
+    async def scenario(world: World) -> None:
         old = await world.open("w")
         world.cut("w", *"abcdef")
         await world.metadata.change(rules.grant_epoch, "main", "w2")
@@ -152,4 +152,4 @@ def test_a_writer_learns_of_a_newer_epoch_from_the_control_plane() -> None:
         assert not holds(old)
         await old.close()
 
-    in_world(story)
+    in_world(scenario)

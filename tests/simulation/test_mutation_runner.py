@@ -12,7 +12,7 @@ import pytest
 import volume.quorum
 from storage_node.segment.chain import Chain
 from tests.simulation.all_bugs import ALL_BUGS
-from tests.simulation.hunter import Simulate, judge, remembered
+from tests.simulation.mutation_runner import Simulate, evaluate, remembered
 from tests.simulation.patches import Bug, StalePatch, applied
 from tests.simulation.simulation import simulate
 from tests.simulation.world import World
@@ -120,5 +120,5 @@ def worker() -> Iterator[ProcessPoolExecutor]:
 def test_verdicts(
     worker: ProcessPoolExecutor, bug: Bug, run: Simulate, seeds: int, first: int, expected: tuple[str, int]
 ) -> None:
-    verdict = worker.submit(judge, bug, run, seeds, first).result()
+    verdict = worker.submit(evaluate, bug, run, seeds, first).result()
     assert (verdict.kind, verdict.seed) == expected, verdict.reason

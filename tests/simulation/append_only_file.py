@@ -17,7 +17,7 @@ _PATH: Final = "/notes"
 
 
 @dataclass(slots=True)
-class Notes:
+class AppendOnlyFile:
     """The model of the file, and the program that writes it."""
 
     written: bytes = b""
@@ -27,14 +27,14 @@ class Notes:
     """Whether the program has stopped writing."""
     _successor_saw: bytes | None = None
 
-    def hand_over(self, found: bytes) -> "Notes":
+    def for_next_writer(self, found: bytes) -> "AppendOnlyFile":
         """Return the model for the next writer, based on what it finds.
 
         Raises AssertionError if a crash must not leave that.
         """
         self._successor_saw = found
         self.synced(self.durable)
-        return Notes(found, len(found))
+        return AppendOnlyFile(found, len(found))
 
     def synced(self, size: int) -> None:
         self.durable = max(self.durable, size)
