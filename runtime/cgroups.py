@@ -67,8 +67,8 @@ def _with_ancestors(controller: str, proc: Path) -> Iterator[Path]:
 
 
 def _numbers(file: Path) -> list[int]:
-    """Read the limits in a cgroup file, omitting "max" and -1 (no limit). A file of the other cgroup version yields
-    none."""
+    """Read the limits in a cgroup file, omitting "max" and -1 (no limit).
+    A file of the other cgroup version yields none."""
     try:
         return [int(word) for word in file.read_text().split() if word.isdigit()]
     except OSError:

@@ -37,8 +37,8 @@ OnSynced = Callable[[BaseException | None], None]
 
 
 class KernelIo:
-    """The AIO context of one event loop. The constructor raises OSError if the kernel lacks AIO, or a container forbids
-    it."""
+    """The AIO context of one event loop. The constructor raises OSError if the kernel lacks AIO, or
+    a container forbids it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         if sys.platform != "linux" or platform.machine() not in _CALLS:

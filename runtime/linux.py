@@ -1,5 +1,5 @@
-"""Linux calls that Python's standard library lacks: namespaces, mounts, the parent-death signal, pidfds and POSIX
-timers."""
+"""Linux calls that Python's standard library lacks: namespaces, mounts, the parent-death signal,
+pidfds and POSIX timers."""
 
 import ctypes
 import os

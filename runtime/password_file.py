@@ -30,8 +30,8 @@ def write_password(path: Path, password: str) -> None:
 
 
 def password_in_environment() -> str:
-    """Return SIXFOLD_PASSWORD without what `$(cat FILE)` adds to it, or "" if it is unset or blank. Raises
-    InvalidRequest."""
+    """Return SIXFOLD_PASSWORD without what `$(cat FILE)` adds to it, or "" if it is unset or blank.
+    Raises InvalidRequest."""
     given = os.environ.get("SIXFOLD_PASSWORD", "").removeprefix("\ufeff").strip("\r\n\t")
     return _checked(given.removesuffix(_KEEP_SPACES), "SIXFOLD_PASSWORD") if given.strip() else ""
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 _GENERATIONS: Final = 4
-"""The depth of an instance's process tree: watchdog, init, engine and backends. A backend's children count once they
-exit."""
+"""The depth of an instance's process tree: watchdog, init, engine and backends.
+A backend's children count once they exit."""
 
 _CPUCLOCK_SCHED: Final = 2
 
@@ -48,8 +48,8 @@ def children_of(pid: str) -> list[str]:
 
 
 def _ticks(pid: str, generations: int) -> int:
-    """Sum the CPU ticks of a process tree. Children are listed last, so one that exits meanwhile is missed once, but
-    never counted twice."""
+    """Sum the CPU ticks of a process tree. Children are listed last, so one that exits meanwhile is
+    missed once, but never counted twice."""
     own = sum(map(int, _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[11:15]))
     children = children_of(pid) if generations else []
     return own + sum(_ticks(child, generations - 1) for child in children)

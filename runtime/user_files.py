@@ -91,8 +91,8 @@ class UserFile:
 
 
 def _split_head(chunks: Iterable[bytes]) -> tuple[bytes, Iterator[bytes]]:
-    """Split off enough bytes to detect the format. A short line suffices, because its writer may be waiting for a
-    response."""
+    """Split off enough bytes to detect the format.
+    A short line suffices, because its writer may be waiting for a response."""
     head, rest = b"", iter(chunks)
     for chunk in rest:
         if len(head := head + chunk) >= _HEAD_BYTES or (head.endswith(b"\n") and b"\0" not in head):

@@ -167,8 +167,8 @@ class Compressor:
             self._remove_unfinished()
 
     async def _distribute(self, key: _LayerKey, crc: int) -> None:
-        """Switch all current holders of the layer to the new file, including forks that were created while it was
-        written."""
+        """Switch all current holders of the layer to the new file, including forks that were
+        created while it was written."""
         segments = [each for each in self._host.segments.values() if each.id.group == key[0]]
         holders = [
             holder

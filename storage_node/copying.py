@@ -39,8 +39,8 @@ _SLEEP_FACTOR: Final = 7
 """While clients are served, copying sleeps seven times as long as it works."""
 
 _SYNC_BYTES: Final = 2 * MIB
-"""While clients are served, a layer is synced at this interval: one sync of the whole layer would delay the hot log's
-syncs."""
+"""While clients are served, a layer is synced at this interval: one sync of the whole layer would
+delay the hot log's syncs."""
 
 _SYNC_AHEAD_BYTES: Final = 32 * MIB
 """While no client is served, a layer is synced at this larger interval, concurrently with receiving the next part."""

@@ -9,14 +9,14 @@ from storage_node.manifest import MANIFEST
 
 
 def disk_for(bare: Disk, key: Key | None) -> Disk:
-    """Return the disk to use. A wrong key raises InvalidRequest before any change, or the node would drop its data as
-    corrupt."""
+    """Return the disk to use. A wrong key raises InvalidRequest before any change, or the node
+    would drop its data as corrupt."""
     check_key(bare, _key_probe_files(bare), key)
     return bare if key is None else EncryptedDisk(bare, key)
 
 
 def _key_probe_files(disk: Disk) -> Iterator[str]:
-    """Yield files that are written atomically, and so show the key reliably. The manifests decide if the file `node` is
-    lost."""
+    """Yield files that are written atomically, and so show the key reliably.
+    The manifests decide if the file `node` is lost."""
     yield "node"
     yield from (f"segments/{name}/{MANIFEST}" for name in disk.list("segments"))

@@ -39,8 +39,8 @@ idle node flushes all segments if the files are this much larger than the log in
 
 _MEMORY_WAIT_S: Final = 5.0
 _CHECK_EVERY_BYTES: Final = MIB
-"""The node recomputes its segments' total memory after this much log. With many segments, doing so per frame would be
-slow."""
+"""The node recomputes its segments' total memory after this much log.
+With many segments, doing so per frame would be slow."""
 
 
 class Flusher:

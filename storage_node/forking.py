@@ -47,8 +47,8 @@ def _check_source(source: SegmentStore, origin: SegmentOrigin) -> None:
 
 
 async def prepare_source(source: SegmentStore, origin: SegmentOrigin, flusher: Flusher) -> None:
-    """Ensure that the source's layers contain all log up to the fork point. Raises NotYetComplete, StaleTimeline,
-    LsnCollected."""
+    """Ensure that the source's layers contain all log up to the fork point.
+    Raises NotYetComplete, StaleTimeline, LsnCollected."""
     for _ in range(_POLLS):  # the writer may be deferring this node's last frames
         if source.chain.durable_scl >= origin.end:
             break

@@ -197,8 +197,8 @@ class Gossip:
                 return
 
     async def _ask(self, node: str, address: str, segments: list[SegmentStore]) -> bool:
-        """Ask the peer once, and apply its reply. Return True if that made progress, and the peer has more log that we
-        need."""
+        """Ask the peer once, and apply its reply. Return True if that made progress, and the peer
+        has more log that we need."""
         asks = [
             pb.GossipAsk(
                 volume=segment.volume,
@@ -257,14 +257,14 @@ class Gossip:
         return bool(answer.frames) and segment.chain.scl > before
 
     def on_peer_request(self, node: str, layer_format: int) -> None:
-        """Learn a peer's format from its request. A peer that started after us counts as unresponsive, so we rarely ask
-        it."""
+        """Learn a peer's format from its request. A peer that started after us counts as
+        unresponsive, so we rarely ask it."""
         if any(peer.node == node for s in self._host.segments.values() for peer in s.group_slot.peers):
             self._host.formats.hear(node, layer_format)
 
     def answer(self, asks: "list[pb.GossipAsk]") -> pb.GossipReply:
-        """Answer a peer's request. The first segments get as much log as fits into the reply, and the others only our
-        SCLs."""
+        """Answer a peer's request. The first segments get as much log as fits into the reply, and
+        the others only our SCLs."""
         reply = pb.GossipReply(layer_format=LAYER_FORMAT)
         room = GOSSIP_REPLY_BYTES_MAX
         for ask in asks:

@@ -72,8 +72,8 @@ class LogFile:
 
 
 class HotLog:
-    """The write-ahead log that all segments of a node share. It replays, appends, syncs in groups, and removes old
-    files."""
+    """The write-ahead log that all segments of a node share.
+    It replays, appends, syncs in groups, and removes old files."""
 
     def __init__(self, disk: Disk, node: str) -> None:
         self._disk = disk
@@ -144,8 +144,8 @@ class HotLog:
         return _HEAD.pack(HOT_LOG_MAGIC, HOT_LOG_FORMAT if bulk else _SHARED_FORMAT, bulk, self._node_crc)
 
     def _has_head(self, name: str, data: bytes) -> bool:
-        """Return False if the file's header is corrupt. Raises UnknownFormat, or CorruptRecord if the file is another
-        node's."""
+        """Return False if the file's header is corrupt.
+        Raises UnknownFormat, or CorruptRecord if the file is another node's."""
         magic, version, _, crc = _HEAD.unpack_from(data)
         own, found = self._head_of(name), data[: _HEAD.size]
         wrong = int.from_bytes(own) ^ int.from_bytes(found)
@@ -362,8 +362,8 @@ class HotLog:
         self._writing = None
 
     def release(self, flushed: Callable[[SegmentKey], Lsn]) -> None:
-        """Remove the files whose frames are all in layers. `flushed` returns the LSN up to which a segment's log is in
-        layers."""
+        """Remove the files whose frames are all in layers.
+        `flushed` returns the LSN up to which a segment's log is in layers."""
         kept = []
         for log in self.files:
             in_use = log is self._writing or log.file in self._dirty or log.file in self._in_sync

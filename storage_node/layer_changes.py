@@ -22,8 +22,8 @@ from volume.timeline import Timeline
 
 
 async def finish(segment: SegmentStore, done: Plan, image: LayerWriter | None) -> None:
-    """Complete a compaction plan: add its image or, without one, remove its inputs. Do nothing if the inputs are
-    already gone."""
+    """Complete a compaction plan: add its image or, without one, remove its inputs.
+    Do nothing if the inputs are already gone."""
     async with segment.lock:
         segment.check_not_dropped()
         if not segment.layers.holds(done.inputs):
@@ -62,8 +62,8 @@ async def replace_file(
 async def inherit(
     segment: SegmentStore, source: SegmentStore, lsn: Lsn, end: Lsn, timeline: Timeline
 ) -> None:
-    """Initialize the segment as a fork (forking.py) of the source at `lsn`, with the last record `end`. Raises
-    CorruptPage, OSError."""
+    """Initialize the segment as a fork (forking.py) of the source at `lsn`, with the last record `end`.
+    Raises CorruptPage, OSError."""
     needed = source.layers.seen_at(end, timeline)
     for info in needed:
         segment.layers.folder.link(source.layers.folder, info.name, info.name)
@@ -101,8 +101,8 @@ async def restore(
     end: Lsn,
     timeline: Timeline,
 ) -> None:
-    """Initialize the segment from a backup (restoring.py) at `lsn`, with the last record `end`. Raises ArchiveDamaged,
-    OSError."""
+    """Initialize the segment from a backup (restoring.py) at `lsn`, with the last record `end`.
+    Raises ArchiveDamaged, OSError."""
     await segment.layers.open_remote(base, retained_from=lsn)
     async for portion in log:
         await segment.layers.write_delta(*portion, timeline)

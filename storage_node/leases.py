@@ -21,8 +21,8 @@ class Leases:
         """For each volume, the epoch that holds the lease, and its expiry."""
 
     def grant(self, volume: VolumeId, epoch: Epoch, lease_s: float = 0.0) -> None:
-        """Grant a lease unless a newer epoch is promised here. Writers of older releases send no `lease_s`. Raises
-        StaleEpoch."""
+        """Grant a lease unless a newer epoch is promised here. Writers of older releases send no `lease_s`.
+        Raises StaleEpoch."""
         for segment in self._host.segments_of(volume):
             if segment.failed is None:
                 segment.chain.check_promised(epoch, "heartbeat")
@@ -40,8 +40,8 @@ class Leases:
         self._granted = {id: last for id, last in self._granted.items() if id in hosted or last[1] > now_s}
 
     def _last(self, volume: VolumeId) -> tuple[Epoch, float]:
-        """Return the last lease's epoch and expiry. After a restart, assume that the longest possible lease was just
-        granted."""
+        """Return the last lease's epoch and expiry. After a restart, assume that the longest
+        possible lease was just granted."""
         return self._granted.get(volume, (Epoch(0), self._opened_s + LEASE_S))
 
     def left_s(self, volume: VolumeId, epoch: Epoch) -> float:
@@ -54,6 +54,6 @@ class Leases:
         return volume in self.writers and self._last(volume)[1] > self._host.clock.monotonic()
 
     def is_overdue(self, volume: VolumeId) -> bool:
-        """Return whether the writer is connected, but has been silent until its lease leaves only time to start another
-        engine."""
+        """Return whether the writer is connected, but has been silent until its lease leaves only
+        time to start another engine."""
         return volume in self.writers and self._last(volume)[1] - self._host.clock.monotonic() < LEASE_S / 3

@@ -1,5 +1,5 @@
-"""Loads _bulk_log.c, which verifies and indexes large amounts of log. If a function returns None, use its Python
-fallback."""
+"""Loads _bulk_log.c, which verifies and indexes large amounts of log.
+If a function returns None, use its Python fallback."""
 
 from types import ModuleType
 
@@ -17,8 +17,8 @@ except ImportError:
 
 
 def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
-    """Decode a log message. The fallback of this name in runtime/rpc/log_messages.py copies each frame four times, and
-    C once."""
+    """Decode a log message. The fallback of this name in runtime/rpc/log_messages.py copies each
+    frame four times, and C once."""
     if native is None or (found := native.read_log(message, BODY_BYTES_MAX)) is None:
         return None
     frames, vdl, read_floor = found

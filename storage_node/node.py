@@ -238,8 +238,8 @@ class StorageNode:
         vdl: Lsn,
         read_floor: Lsn,
     ) -> list[SegmentStore]:
-        """Accept a writer's frames, and return the segments that they are for. The caller makes them durable with
-        `sync_segments`."""
+        """Accept a writer's frames, and return the segments that they are for.
+        The caller makes them durable with `sync_segments`."""
         touched: dict[SegmentKey, SegmentStore] = {}
         for header, frame in frames:
             segment = self.host.segments.get((volume, header.group))

@@ -63,8 +63,8 @@ class Restorer:
     async def make(
         self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: BackupOrigin
     ) -> bool:
-        """Start or poll the restore of a segment. Return True once it exists; otherwise the work continues, and the
-        caller retries."""
+        """Start or poll the restore of a segment. Return True once it exists; otherwise the work
+        continues, and the caller retries."""
         key = volume, id.group
         if key not in self._restoring:
             if key in self._host.segments:
@@ -82,8 +82,8 @@ class Restorer:
         return True
 
     async def abandon(self, key: SegmentKey) -> None:
-        """Wait until no restore writes to this segment's directory, because the control plane drops or recreates the
-        segment."""
+        """Wait until no restore writes to this segment's directory, because the control plane drops
+        or recreates the segment."""
         if (task := self._restoring.pop(key, None)) is not None:
             await asyncio.wait([task])
 

@@ -35,8 +35,8 @@ class LayerSharing:
         self._shared: dict[SegmentStore, _Shared] = {}
 
     def shared_ends(self, segment: SegmentStore) -> frozenset[Lsn]:
-        """For each segment that shares a file with this one, return the LSN up to which it could link an image. Raises
-        CorruptPage."""
+        """For each segment that shares a file with this one, return the LSN up to which it could link an image.
+        Raises CorruptPage."""
         return self._shared_by(segment).ends if _can_share(segment) else frozenset()
 
     async def offer_images(self, owner: SegmentStore) -> None:

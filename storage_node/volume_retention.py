@@ -13,8 +13,8 @@ class VolumeRetention:
         self._host = host
 
     def begin(self, segment: SegmentStore) -> None:
-        """Initialize a segment that was just opened. It retains everything until holders have had time to renew their
-        pins."""
+        """Initialize a segment that was just opened.
+        It retains everything until holders have had time to renew their pins."""
         layers = segment.layers
         segment.retention.begin(
             layers.retained_from, layers.kept_points, self._host.clock.monotonic() + PIN_S

@@ -17,8 +17,8 @@ class PackedPages(NamedTuple):
     """Oldest first. A block may also contain pages that were not requested, and those may be stale."""
     block_crcs: list[int]
     singles: Mapping[PageNumber, PageParts]
-    """The pages that are sent individually. If a page's parts have no image, its records apply to its version in
-    `blocks`."""
+    """The pages that are sent individually. If a page's parts have no image, its records apply to
+    its version in `blocks`."""
 
     def unpack(self, pages: Iterable[PageNumber]) -> list[PageVersion]:
         """Verify and decompress `pages`, which must all have been requested. Raises CorruptPage."""

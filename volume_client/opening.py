@@ -107,8 +107,8 @@ async def _complete(
     scl: dict[GroupId, dict[str, Lsn]],
     install: Callable[[GroupId, Member], Awaitable[TimelineInstalled]],
 ) -> None:
-    """Wait until four slots of each group are complete up to its last record. `install` makes a segment fetch missing
-    log."""
+    """Wait until four slots of each group are complete up to its last record.
+    `install` makes a segment fetch missing log."""
 
     async def complete(group: GroupId, member: Member) -> Lsn:
         reached = scl[group].get(member.node, LSN_ZERO)

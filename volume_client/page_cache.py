@@ -71,8 +71,8 @@ class PageCache:
         return self._pages[page].data
 
     def missing(self, pages: Iterable[PageNumber]) -> list[PageNumber]:
-        """Return the held pages that are not cached, each once. Pages in runs are copied to single pages, which can be
-        held."""
+        """Return the held pages that are not cached, each once.
+        Pages in runs are copied to single pages, which can be held."""
         known = self._pages
         absent = [page for page in dict.fromkeys(pages) if page not in known]
         if not self._runs.size_pages:
@@ -123,8 +123,8 @@ class PageCache:
         return self._runs.find(page) is not None
 
     def run_arrived(self, run: CachedRun, versions: Versions | None) -> None:
-        """Store a run's pages; None means that the read has failed. A short run becomes single pages, which follow LRU
-        order."""
+        """Store a run's pages; None means that the read has failed.
+        A short run becomes single pages, which follow LRU order."""
         if versions is not None and len(run.pages) >= _SCAN_PAGES:
             self._runs.fill(run, versions, self._evictions)
             return

@@ -65,8 +65,8 @@ class AeadCipher:
             return None
 
     def seal_chunks(self, data: bytes, offset: int = 0) -> bytes:
-        """Encrypt data as a sequence of chunks, starting at the plaintext `offset`. Only the sequence's last chunk may
-        be short."""
+        """Encrypt data as a sequence of chunks, starting at the plaintext `offset`.
+        Only the sequence's last chunk may be short."""
         size = self._plain_bytes
         positions = enumerate(range(0, len(data), size), offset // size)
         return b"".join([self.seal(data[at : at + size], number.to_bytes(8)) for number, at in positions])

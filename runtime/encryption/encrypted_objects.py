@@ -11,8 +11,8 @@ from runtime.encryption.ciphers import SEAL_BYTES, AeadCipher, Key
 from runtime.objects.store import ObjectStore
 
 KEY_OBJECT: Final = "key"
-"""The object with the WrappedKey (master_key.py). It is the only one that is not encrypted this way, and listings omit
-it."""
+"""The object with the WrappedKey (master_key.py).
+It is the only one that is not encrypted this way, and listings omit it."""
 
 _CHUNK_BYTES: Final = 16 * 1024
 

@@ -22,8 +22,8 @@ ARCHIVE_KEY: Final = "archive_key"
 """The option of an encrypted backup that holds the encryption key of its objects, in hex."""
 
 CA_BUNDLE: Final = "ca_bundle"
-"""The option of an S3 store that holds the certificates of its private CA, as PEM. Other machines then need no copy of
-the file."""
+"""The option of an S3 store that holds the certificates of its private CA, as PEM.
+Other machines then need no copy of the file."""
 
 _VARIABLES: Final = {
     "s3": {
@@ -65,8 +65,8 @@ class ObjectStoreAccess:
         return self.url.startswith("/") and "\0" not in self.url
 
     def check(self) -> None:
-        """Validate the URL and the options. Raises InvalidRequest, which omits a malformed URL because it may hold a
-        secret."""
+        """Validate the URL and the options. Raises InvalidRequest, which omits a malformed URL
+        because it may hold a secret."""
         if not re.fullmatch("([0-9a-f]{64})?", self.keys.get(ARCHIVE_KEY, "")):
             raise InvalidRequest("the key of the backup's objects is malformed")
         if self.is_folder:

@@ -112,8 +112,8 @@ class Bucket:
 
 
 def _reason(text: str, server: str) -> str:
-    """Reduce obstore's error to one line. Keep only the codes of a server's response, since the rest may quote the
-    request."""
+    """Reduce obstore's error to one line. Keep only the codes of a server's response, since the
+    rest may quote the request."""
     if status := re.search(r"status code: (\d{3}[A-Za-z ]*)", text):
         code = re.search(r"<Code>(\w+)</Code>", text)
         return f"the store answers {status[1].strip()}" + (f" ({code[1]})" if code else "")

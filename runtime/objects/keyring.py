@@ -24,8 +24,8 @@ class Keyring:
         connect: Callable[[ObjectStoreAccess], ObjectStore] = open_objects,
         key: Key | None = None,
     ) -> None:
-        """`folder` is the service's directory, or None to keep credentials in memory only. `key` is the data key, if
-        any."""
+        """`folder` is the service's directory, or None to keep credentials in memory only.
+        `key` is the data key, if any."""
         self._cipher = key and AeadCipher(key.derive(b"keyring"))
         self.connect: Final = connect
         """Opens a store without saving its credentials."""
@@ -57,8 +57,8 @@ class Keyring:
         return self._open[url]
 
     def _load(self) -> dict[str, dict[str, str]]:
-        """Read the saved credentials. A corrupt file must not stop the service, so it reads as empty, and `open` asks
-        for them."""
+        """Read the saved credentials. A corrupt file must not stop the service, so it reads as
+        empty, and `open` asks for them."""
         try:
             data = self._path.read_bytes() if self._path else b""
             stored = json.loads((self._cipher.open(data) or b"") if self._cipher else data)

@@ -1,7 +1,7 @@
 """Unary RPCs, multiplexed over one long-lived stream. A call costs a fraction of a gRPC call in Python.
 
     request   u64 number, u16 size of the method's name, the name, the message
-    cancel    u64 number, u16 0; sent when nobody waits for the answer any more
+    cancel    u64 number, u16 0; sent when the client no longer waits for the answer
     answer    u64 number, u16 0, the message; or u16 1, "ClassName: message" of the VolumeError that the handler raised
 
 Many calls can be in flight, and their responses may arrive in any order.
@@ -83,8 +83,8 @@ class Calls:
     """The client side of one stream of calls. It cannot be reused after the stream has failed or closed for idleness."""
 
     def __init__(self, stream: Stream, unused_s: float = 0.0) -> None:
-        """With `unused_s`, the stream closes after a full period of that length without a call, which also stops its
-        pings."""
+        """With `unused_s`, the stream closes after a full period of that length without a call,
+        which also stops its pings."""
         self._stream = stream
         self._numbers = count()
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
@@ -108,8 +108,8 @@ class Calls:
             asyncio.get_running_loop().call_later(until_tick(every_s), self._close_if_unused, every_s)
 
     async def call(self, method: str, request: bytes, timeout_s: float) -> bytes:
-        """Send a request, and wait for its response. Raises the handler's VolumeError, PeerUnavailable or
-        DeadlineExceeded."""
+        """Send a request, and wait for its response.
+        Raises the handler's VolumeError, PeerUnavailable or DeadlineExceeded."""
         number, name = next(self._numbers), method.encode()
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._in_flight += 1

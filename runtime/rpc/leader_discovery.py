@@ -81,8 +81,8 @@ class LeaderClient:
             watching.cancel()
 
     async def _until_replaced(self, leader: str) -> None:
-        """Return once another control plane leads. The stream alone would detect a partitioned host only after eight
-        seconds."""
+        """Return once another control plane leads. The stream alone would detect a partitioned host
+        only after eight seconds."""
         while True:
             await asyncio.sleep(_TIMEOUT_S)
             if await self._is_alive(leader, _TIMEOUT_S):

@@ -24,15 +24,15 @@ def _varint(value: int) -> bytes:
 
 
 def encode_log(volume: VolumeId, epoch: Epoch, vdl: Lsn, frames: list[bytes]) -> bytes:
-    """Encode an AppendRequest whose read floor is the VDL. `frames` is encoded by hand, since protobuf would copy it
-    twice."""
+    """Encode an AppendRequest whose read floor is the VDL.
+    `frames` is encoded by hand, since protobuf would copy it twice."""
     head = AppendRequest(volume=volume, epoch=epoch, vdl=vdl, read_floor=vdl).SerializeToString()
     return b"".join([head, _FRAMES_KEY, _varint(sum(map(len, frames))), *frames])
 
 
 def read_log(message: bytes) -> tuple[list[tuple[FrameHeader, bytes]], Lsn, Lsn] | None:
-    """Return the verified frames, the VDL and the read floor of an AppendRequest, or None if it has other content or is
-    corrupt."""
+    """Return the verified frames, the VDL and the read floor of an AppendRequest, or None if it has
+    other content or is corrupt."""
     try:
         request = AppendRequest.FromString(message)
         frames = [] if request.beat or request.membership else split_frames(request.frames)

@@ -166,8 +166,8 @@ class SocketStream(asyncio.BufferedProtocol):
         return Channel(fd) if layer is None else Channel(fd, layer.decrypt, layer.encrypt)
 
     def take_back(self, unread: bytes, unsent: bytes) -> None:
-        """Resume after a fast path. It received `unread` but did not process it, and could not send `unsent` (already
-        encrypted)."""
+        """Resume after a fast path. It received `unread` but did not process it, and could not send
+        `unsent` (already encrypted)."""
         assert self._socket is not None
         if unsent and not self._socket.is_closing():
             (self._socket.below if isinstance(self._socket, TlsLayer) else self._socket).write(unsent)
@@ -333,8 +333,8 @@ class SocketStream(asyncio.BufferedProtocol):
         self.resume_writing()
 
     def finish(self, error: VolumeError | None) -> None:
-        """Close the stream after its handler has returned. The peer receives the remaining messages, and the error if
-        any."""
+        """Close the stream after its handler has returned.
+        The peer receives the remaining messages, and the error if any."""
         if error is None:
             self._write(END, b"")
         else:

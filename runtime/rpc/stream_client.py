@@ -82,8 +82,8 @@ class _Handshake(asyncio.BufferedProtocol):
 
 
 async def open_relay(address: str, caller: str, tls: ClientTls, end: asyncio.BaseProtocol) -> None:
-    """Connect `end` to a server that attributes its bytes to the client at the address `caller`. Raises OSError,
-    VolumeError."""
+    """Connect `end` to a server that attributes its bytes to the client at the address `caller`.
+    Raises OSError, VolumeError."""
     handshake = _Handshake(end, hello_for(f"{RELAY_METHOD} {caller}"), tls)
     if await handshake.ask(*host_and_port(address), await tls.client_context(address)) != WELCOME:
         raise PeerUnavailable(f"relay to {address}: the peer closed the connection")

@@ -45,8 +45,8 @@ def hello_for(name: str, deployment: str = "") -> bytes:
 
 
 def read_hello(data: bytes) -> tuple[str, int] | None:
-    """Return the name in a hello and the hello's size, or None if it is incomplete. Raises InvalidRequest,
-    UnknownFormat."""
+    """Return the name in a hello and the hello's size, or None if it is incomplete.
+    Raises InvalidRequest, UnknownFormat."""
     if not any(known.startswith(data[: len(known)]) for known in (_MAGIC, GRPC_CLIENT)):
         raise InvalidRequest("open a stream: the peer does not speak our protocol")
     if len(data) < _HELLO.size:

@@ -130,8 +130,8 @@ class _Accepted(SocketStream):
 
 
 class StreamServer:
-    """The listener and the open streams of one port. `on_grpc_client` receives a gRPC client's connection and first
-    bytes."""
+    """The listener and the open streams of one port.
+    `on_grpc_client` receives a gRPC client's connection and first bytes."""
 
     def __init__(
         self,

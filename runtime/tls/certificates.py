@@ -163,8 +163,8 @@ def _issue(
 
 
 def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
-    """Bootstrap the first machine's TLS directory. The control plane later moves the CA's key from there into the
-    metadata."""
+    """Bootstrap the first machine's TLS directory.
+    The control plane later moves the CA's key from there into the metadata."""
     now, key = time.time(), make_key()
     authority = make_ca("cluster", now)
     write_whole(folder / AUTHORITY_KEY_FILE, authority.key)

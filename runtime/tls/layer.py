@@ -134,8 +134,8 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         return True
 
     def _pass_up(self) -> None:
-        """Deliver plaintext in buffers that are as full as possible: a storage node syncs once for messages that arrive
-        together."""
+        """Deliver plaintext in buffers that are as full as possible: a storage node syncs once for
+        messages that arrive together."""
         read, incoming, more = self._tls.read, self._incoming, True
         while more and not self._socket.is_closing():
             buffer = cast(memoryview, self._reader.get_buffer(-1))

@@ -31,8 +31,8 @@ _CHUNK_BYTES: Final = 32 * KIB
 """A read of one page decompresses a whole chunk. Larger chunks are hardly smaller on disk."""
 
 _PARAMETERS: Final = zstandard.ZstdCompressionParameters.from_level(1, source_size=_CHUNK_BYTES, min_match=4)
-"""Pages are already compressed with lz4, so the remaining matches are short. Level 5 saves 1 % more, for five times the
-CPU."""
+"""Pages are already compressed with lz4, so the remaining matches are short.
+Level 5 saves 1 % more, for five times the CPU."""
 
 _CACHED_CHUNKS: Final = 32
 _HEADER: Final = struct.Struct("<10s2xI")

@@ -45,8 +45,8 @@ class DeltaRecords:
         return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
 
     def last_record(self, name: str, fits: Callable[[RedoRecord], bool]) -> RedoRecord | None:
-        """Return the newest record of a delta layer that satisfies `fits`. Only pages that have changed since then are
-        read."""
+        """Return the newest record of a delta layer that satisfies `fits`.
+        Only pages that have changed since then are read."""
         reader, lsn_of = self._folder.whole(name), attrgetter("lsn")
         last: RedoRecord | None = None
         for entry in sorted(reader.entries(), key=lsn_of, reverse=True):

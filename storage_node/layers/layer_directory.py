@@ -229,8 +229,8 @@ class LayerDirectory:
             reader.close()
 
     def forget(self) -> None:
-        """Close and forget all layers, even held ones, because the caller removes the files. A copying peer then tries
-        another node."""
+        """Close and forget all layers, even held ones, because the caller removes the files.
+        A copying peer then tries another node."""
         self.close()
         self.readers.clear()
         self.remote.clear()

@@ -96,8 +96,8 @@ class Chain:
             self.known_vdl = vdl
 
     def offer(self, header: FrameHeader, frame: bytes) -> AcceptedFrames:
-        """Accept a verified frame. Nothing is appended if it is a duplicate, is annulled, or does not fit into the
-        buffer."""
+        """Accept a verified frame. Nothing is appended if it is a duplicate, is annulled, or does
+        not fit into the buffer."""
         if header.epoch > self.timeline.epoch:
             raise StaleTimeline(
                 f"take frame of epoch {header.epoch}: the timeline is of {self.timeline.epoch}"
@@ -151,8 +151,8 @@ class Chain:
         self.durable_scl = max(self.durable_scl, min(scl, self.scl))
 
     def promise(self, epoch: Epoch) -> bool:
-        """Reject older epochs from now on. Return True if the promise is new; it must then be durable before it is
-        reported."""
+        """Reject older epochs from now on. Return True if the promise is new; it must then be
+        durable before it is reported."""
         self.check_promised(epoch, "promise")
         new = epoch > self.promised
         self.promised = epoch

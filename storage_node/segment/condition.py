@@ -34,8 +34,8 @@ _MAY_BECOME: Final[Mapping[SegmentHealth, frozenset[SegmentHealth]]] = {
     SegmentHealth.FAILED: frozenset({SegmentHealth.DROPPED}),
     SegmentHealth.DROPPED: frozenset(),
 }
-"""The allowed transitions. The first failure sticks, except that a corrupt segment can be repaired or fail in a worse
-way."""
+"""The allowed transitions. The first failure sticks, except that a corrupt segment can be repaired
+or fail in a worse way."""
 
 
 @dataclass(frozen=True, slots=True)

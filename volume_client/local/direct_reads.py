@@ -25,8 +25,8 @@ _MEMORY_BYTES: Final = _SMALL_AREA_BYTES + 32 * _LARGE_BYTES
 
 
 class _Buffers:
-    """Aligned buffers for the reads in flight. They use huge pages if possible, which the kernel pins and transfers
-    whole."""
+    """Aligned buffers for the reads in flight. They use huge pages if possible, which the kernel
+    pins and transfers whole."""
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, _MEMORY_BYTES, mmap.MAP_PRIVATE)

@@ -1,5 +1,5 @@
-"""The volume's side of the writer's fast path (db_instance/fast_commit.py): lends it the log's end, and records its
-commits."""
+"""The volume's side of the writer's fast path (db_instance/fast_commit.py): lends it the log's end,
+and records its commits."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple

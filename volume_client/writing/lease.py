@@ -24,8 +24,8 @@ class Lease:
         self.until_s = 0.0
 
     def on_confirmed(self, node: str, end_us: int, members: QuorumSet) -> None:
-        """Record a node's confirmation of a heartbeat. `end_us` is the expiry that the heartbeat requested, by our
-        clock."""
+        """Record a node's confirmation of a heartbeat.
+        `end_us` is the expiry that the heartbeat requested, by our clock."""
         if end_us > self._confirmed_us.get(node, 0):
             self._confirmed_us[node] = Lsn(end_us)
             if end_us / 1e6 > self.until_s:  # otherwise it cannot extend the lease

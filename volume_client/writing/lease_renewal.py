@@ -44,8 +44,8 @@ class LeaseRenewer:
         return self._pause_s
 
     def wanted(self) -> tuple[int, int]:
-        """Return the lease that a heartbeat requests now: its duration in milliseconds, and its expiry in microseconds
-        of our clock."""
+        """Return the lease that a heartbeat requests now: its duration in milliseconds, and its
+        expiry in microseconds of our clock."""
         length_ms = int(1000 * min(LEASE_S, self._pause_s + STALL_TOLERANCE_S))
         return length_ms, int(1e6 * self._clock.monotonic()) + 1000 * length_ms
 
