@@ -1,1 +1,1 @@
-"""One RPC client for each service: the only place that names the service's methods."""
+"""The RPC clients of all services, and the conversions between messages and our own types."""

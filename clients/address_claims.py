@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from clients.machines import MACHINES
+from clients.services import MACHINES
 from proto import machines_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport

@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Final
 
 from clients.as_json import json_object
-from clients.backup import BACKUP
 from clients.control import CONTROL
 from clients.regions import REGIONS
+from clients.services import BACKUP
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.backup.restore_rpc import restore_status
 from control_plane.backup.rpc import BackupHandlers

@@ -11,12 +11,8 @@ from prometheus_client import CollectorRegistry
 
 from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
-from clients.clusters import CLUSTERS
-from clients.etcd_membership import COUNCIL
-from clients.machines import MACHINES
-from clients.meter import METER
 from clients.pki import TRUST
-from clients.restores import RESTORES
+from clients.services import CLUSTERS, COUNCIL, MACHINES, METER, RESTORES
 from cluster.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from clients.address_claims import claim_addresses
-from clients.machines import MACHINES
 from clients.pki import keep_renewed
+from clients.services import MACHINES
 from launcher.agent import EXPECTED_ERRORS, Agent
 from launcher.assignment import running_of, settings_of, with_assignment
 from launcher.conflict_files import ConflictFiles

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import suppress
 
-from clients.clusters import CLUSTERS
+from clients.services import CLUSTERS
 from proto import clusters_pb2 as pb
 from runtime.rpc.socket_transport import SocketTransport
 from tests.harness.dialects import ERRORS

@@ -7,7 +7,7 @@ from urllib.request import urlopen
 
 import psycopg
 
-from clients.clusters import CLUSTERS
+from clients.services import CLUSTERS
 from cluster.ports import GATEWAY_METRICS_PORT, GATEWAY_PORT
 from endpoints.gateway.postgres.messages import HEAD, OPENING, field, message
 from proto import clusters_pb2

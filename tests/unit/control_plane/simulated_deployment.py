@@ -19,7 +19,7 @@ from typing import Final
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from clients.machines import MACHINES
+from clients.services import MACHINES
 from control_plane import config, service, wiring
 from control_plane.election import leadership
 from control_plane.machines.join_rules import found

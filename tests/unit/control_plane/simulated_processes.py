@@ -15,8 +15,8 @@ from typing import Final
 from clients.capacity import CAPACITIES
 from clients.control import CONTROL
 from clients.instance import INSTANCE
-from clients.machines import MACHINES
 from clients.regions import region_state_from
+from clients.services import MACHINES
 from cluster.regions import Progress
 from db_instance.roles.region import RegionReplication
 from proto import capacity_pb2, control_pb2, instance_pb2, machines_pb2, regions_pb2

@@ -11,8 +11,8 @@ from unittest.mock import ANY
 import pytest
 
 from clients.access import RIGHTS
-from clients.clusters import CLUSTERS
 from clients.control import CONTROL
+from clients.services import CLUSTERS
 from cluster.roles import METHODS, AccessRole, Action, Principal, may
 from control_plane.auth.audit import AuditedRequest
 from control_plane.auth.authentication import local_owners, who_is

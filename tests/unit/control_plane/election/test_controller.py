@@ -12,7 +12,7 @@ from dataclasses import replace
 
 import pytest
 
-from clients.etcd_membership import COUNCIL
+from clients.services import COUNCIL
 from cluster.ports import CONTROL_PORT
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership

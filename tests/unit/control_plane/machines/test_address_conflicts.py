@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from clients.address_claims import claim_addresses
-from clients.machines import MACHINES
+from clients.services import MACHINES
 from control_plane.auth.audit import AuditLog
 from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.machines import address_conflicts
