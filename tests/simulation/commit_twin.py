@@ -171,7 +171,9 @@ class CommitTwin:
         serve_other: Callable[[], Outcome],
         clock: Clock,
     ) -> None:
-        """`attributes`: by window, the answer to GETATTR. `serve_other` serves the request if its file has no window."""
+        """`attributes` has each window's reply to GETATTR. `serve_other` serves a request whose file has no
+        window.
+        """
         self.goes_on = True
         self.waiting_sync = 0
         """The `unique` of an FSYNC that waits for `last_lsn`; else 0."""

@@ -330,7 +330,10 @@ def test_no_files_of_the_runtime_import_each_other() -> None:
 
 _TEST_CODE: Final = sorted(str(path.relative_to(_ROOT)) for path in (_ROOT / "tests").rglob("*.py"))
 _TEST_LIBRARIES: Final = {"harness", "simulation"}
-"""The folders that every test may import. The simulator's disk, clock and network also serve unit tests."""
+"""The directories that every test may import.
+
+The simulator's disk, clock and network also serve unit tests.
+"""
 
 
 def _imported_test_code() -> list[tuple[str, int, list[str]]]:

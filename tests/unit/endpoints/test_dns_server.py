@@ -1,4 +1,4 @@
-"""What the cluster's DNS server answers."""
+"""The responses of the deployment's DNS server."""
 
 import dns.flags
 import dns.message

@@ -81,7 +81,7 @@ def test_a_commit_over_two_groups_is_whole_or_gone() -> None:
 
 
 def test_log_that_one_segment_knows_to_be_durable_is_not_required_of_the_others() -> None:
-    # Slot 0 was told VDL 50 and reports from there; the others lag and report from 0.
+    # Slot 0 knows VDL 50 and reports from there; the others lag and report from 0.
     found = _recover(
         _tail(0, (51, 52), cpls=(52,), base=48, vdl=50),
         _tail(1, (1, 3), (7, 9), cpls=(3, 9)),

@@ -120,7 +120,7 @@ def test_reads_by_key_are_hedged_when_nodes_are_unreachable() -> None:
         await volume.durable(volume.commit({PageNumber(number): page(f"{number}") for number in (1, 2, 3)}))
         seen = await _view(world, volume)
         await seen.read([PageNumber(9)])
-        world.cut("r", *"bcd")  # both nodes of the view's zone, and one more
+        world.cut("r", *"bcd")  # both nodes of the reader's zone, and one more
         found = asyncio.Queue[object]()
         for pages in range(1, 2), range(2, 3), range(3, 4):
             seen.runs.prefetch(

@@ -46,7 +46,7 @@ def test_a_writer_that_learns_of_a_replacement_writes_to_both() -> None:
     async def scenario(world: World) -> None:
         volume = await world.open("w")
         await world.commit(volume)
-        world.cut("w", "control")  # storage tells it
+        world.cut("w", "control")  # it learns of the change from storage
         await world.begin(5, "g")
         await world.tell("a", "b", "c")
         await soon(lambda: members(volume).epoch == 2)

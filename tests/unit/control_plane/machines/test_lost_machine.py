@@ -18,6 +18,8 @@ from volume.errors import InvalidRequest
 
 
 class NonSleepingClock(SkippingClock):
+    """A clock whose `sleep` advances the time instead of waiting."""
+
     async def sleep(self, seconds):
         self.let_pass(seconds)
         await asyncio.sleep(0)

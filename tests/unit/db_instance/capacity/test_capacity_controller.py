@@ -1,4 +1,4 @@
-"""When the controller limits an engine. A folder stands in for the cgroup, and a shell for the engine."""
+"""When the controller limits an engine. A directory replaces the cgroup, and a shell the engine."""
 
 import asyncio
 import subprocess

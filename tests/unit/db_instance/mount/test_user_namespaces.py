@@ -1,4 +1,4 @@
-"""What a user is told when the kernel restricts user namespaces."""
+"""The error message when the kernel restricts user namespaces."""
 
 import pytest
 

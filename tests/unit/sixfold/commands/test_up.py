@@ -128,7 +128,7 @@ def test_the_suggested_commands_name_the_directory_unless_it_is_the_default(tmp_
 
 
 def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, monkeypatch, capsys) -> None:
-    """The machine's process runs, and no control plane answers."""
+    """The machine's process runs, but no control plane responds."""
     folder, base_port = DataDirectory(tmp_path), free_ports(20)
     prepare(folder, Settings(base_port=base_port))
     machine_up.found(folder, Settings(listen="127.0.0.1"))
