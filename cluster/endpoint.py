@@ -57,7 +57,7 @@ class Endpoint:
     """The endpoint routes to this cluster's instances only."""
     spread: BalancingPolicy = BalancingPolicy.READERS_FIRST
     gateway: bool = False
-    """True if a gateway listens there instead of a relay. This and `engine` are set only in the address book."""
+    """True if a gateway listens there instead of a relay. This and `engine` are set only in the routing table."""
     engine: EngineName = EngineName.POSTGRES
 
 
