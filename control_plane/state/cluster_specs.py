@@ -78,16 +78,16 @@ def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
         return change_profile(state, name, expires_s=0.0)
     if name == MAIN_VOLUME:
         raise InvalidRequest("main cannot be deleted, so it cannot have a time to live")
-    end_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
+    expiry_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
     # A protected source outlives its expiry time, which must not delete a new copy at once.
-    return _end_at(state, name, min(end_s, source_s) if source_s > now_s else end_s)
+    return _end_at(state, name, min(expiry_s, source_s) if source_s > now_s else expiry_s)
 
 
-def _end_at(state: State, name: str, end_s: float) -> State:
-    state = change_profile(state, name, expires_s=end_s)
+def _end_at(state: State, name: str, expiry_s: float) -> State:
+    state = change_profile(state, name, expires_s=expiry_s)
     for copy, record in state.named().items():
-        if record.profile.expires_s > end_s and state.source_of(copy) == name:
-            state = _end_at(state, copy, end_s)
+        if record.profile.expires_s > expiry_s and state.source_of(copy) == name:
+            state = _end_at(state, copy, expiry_s)
     return state
 
 

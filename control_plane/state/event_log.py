@@ -22,8 +22,8 @@ _EventText = Iterator[tuple[str, str]]
 
 def with_events(old: State, new: State, now_s: float) -> State:
     """Return the new state with the events that led to it. New volumes get their creation time."""
-    if born := new.records.keys() - old.records.keys():
-        dated = {id: _dated(new.records[id], now_s) for id in born}
+    if created := new.records.keys() - old.records.keys():
+        dated = {id: _dated(new.records[id], now_s) for id in created}
         new = replace(new, records={**new.records, **dated})
     if not (found := list(_events(old, new, now_s))):
         return new
@@ -42,14 +42,14 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
         if before.get(name) is not after.get(name):
             kind = "cluster" if old.is_cluster(name) or new.is_cluster(name) else "snapshot"
             if name not in before:
-                told = _of_creation(kind, new.source_of(name))
+                texts = _of_creation(kind, new.source_of(name))
             elif name not in after:
-                told = _of_deletion(kind, before[name], now_s)
+                texts = _of_deletion(kind, before[name], now_s)
             else:
-                told = _of_cluster(before[name], after[name])
+                texts = _of_cluster(before[name], after[name])
             if new.has_group(name):  # the members of a multi-writer cluster join and leave without a failover
-                told = (each for each in told if each[0] != "failover")
-            yield from (Event(now_s, kind, name, *each) for each in told)
+                texts = (each for each in texts if each[0] != "failover")
+            yield from (Event(now_s, kind, name, *each) for each in texts)
     earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
     for id in earlier | later:
         yield from (
