@@ -59,9 +59,9 @@ class SimEngine:
     async def mark(self) -> str:
         return self._stored["mark"]
 
-    async def set_mark(self, mark: str, *, parts: bool, loses_commits: bool = False) -> None:
+    async def set_mark(self, mark: str, *, diverges: bool, loses_commits: bool = False) -> None:
         if mark != await self.mark():
-            await self.store(mark=mark, divergence=await self.final_position() if parts else "")
+            await self.store(mark=mark, divergence=await self.final_position() if diverges else "")
 
     async def can_follow(self, divergences: Sequence[str]) -> bool:
         return all(len(self.rows) <= int(each) for each in divergences)
@@ -155,6 +155,9 @@ class SimInstance:
             self._region = RegionReplication(region_state, SimClock())
             self._set_serves(False)
             self._role_task = self._process.spawn(self._run_writer if writes else self._run_reader)
+            self._role_task.add_done_callback(
+                lambda task: task.cancelled() or task.result()
+            )  # report a crash
         self._region.accept(region_state)
 
     def _set_serves(self, serves: bool) -> None:
