@@ -46,7 +46,7 @@ class AuthInterceptor(AdmissionPolicy):
         self._handlers = {**handlers.unary, **own.unary}
         return Handlers({method: partial(self._handle, method) for method in self._handlers})
 
-    def knows(self, who: Caller) -> bool:
+    def is_authenticated(self, who: Caller) -> bool:
         state, now_s = self._metadata.known, self._clock.now()
         is_invited = token_of(state, who.token.partition(".")[0], now_s) is not None
         return is_invited or who_is(who, state, self._owners, now_s).right is not None

@@ -16,7 +16,7 @@ class AdmissionPolicy:
     admits_unauthenticated = False
     """Whether a client may use TLS without a certificate. If so, the handlers must check its token."""
 
-    def knows(self, who: Caller) -> bool:
+    def is_authenticated(self, who: Caller) -> bool:
         """Return whether this admitted caller is authenticated. If not, its connection remains pending."""
         return True
 

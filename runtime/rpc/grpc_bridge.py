@@ -102,7 +102,7 @@ class GrpcBridge:
         if (
             end in pending_connections
             and len(self._authenticated) < _AUTHENTICATED_MAX
-            and self._admission.policy.knows(who)
+            and self._admission.policy.is_authenticated(who)
         ):
             pending_connections.leave(end)
             self._authenticated.add(client)

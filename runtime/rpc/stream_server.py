@@ -81,7 +81,7 @@ class _Accepted(SocketStream):
 
     def _serve(self, connection: asyncio.Transport, name: str, token: str) -> None:
         self._admission.admit(connection, who := caller_at(connection, token))
-        if self._admission.policy.knows(who):
+        if self._admission.policy.is_authenticated(who):
             self._server.add_authenticated(self)
         self._write(PING, b"")
         self._server.begin(self, name, who)
