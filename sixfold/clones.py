@@ -19,7 +19,7 @@ from sixfold.engines import writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
 from sixfold.options import control_address
-from sixfold.parsing.times import format_time, format_time_us, moment_us
+from sixfold.parsing.times import format_time, format_time_us, parse_time_us
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
 
@@ -59,7 +59,7 @@ def clone_and_report(
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
         catch_up(client, source, at)
         request = MakeClusterRequest(
-            name=new, source=source, at=Moment(time_us=moment_us(at)), ttl_s=ttl_s, capacity=capacity
+            name=new, source=source, at=Moment(time_us=parse_time_us(at)), ttl_s=ttl_s, capacity=capacity
         )
         created = make_cluster(client, request)
         expiry_times = (

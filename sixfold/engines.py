@@ -134,17 +134,17 @@ def connection_lines(engine: EngineName, address: str, login: Login, data_dir: D
     ]
 
 
-def _machine_connection_lines(found: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
+def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
     """Return connection instructions. Every machine routes the endpoint's port to the writer, so a client
     needs only one reachable machine.
     """
     engine, login, port = (
-        engine_called(found.engine),
-        login_of(found.instances),
-        host_and_port(found.endpoint)[1],
+        engine_called(status.engine),
+        login_of(status.instances),
+        host_and_port(status.endpoint)[1],
     )
     addresses = [
-        address_at(each.host, port) for each in found.machines if each.state not in ("leaving", "lost")
+        address_at(each.host, port) for each in status.machines if each.state not in ("leaving", "lost")
     ]
     lines = CLIENTS[engine].lines_for_machines(addresses, login, bindir_of(data_dir, engine))
     where = (
@@ -168,8 +168,10 @@ def use_password(data_dir: DataDirectory) -> None:
             os.environ.setdefault("PGSSLMODE", "require")
 
 
-def writer_connection_lines(found: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
+def writer_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
     """How to connect to the writer of this cluster."""
-    if found.machines and found.endpoint:
-        return _machine_connection_lines(found, data_dir)
-    return connection_lines(engine_called(found.engine), found.endpoint, login_of(found.instances), data_dir)
+    if status.machines and status.endpoint:
+        return _machine_connection_lines(status, data_dir)
+    return connection_lines(
+        engine_called(status.engine), status.endpoint, login_of(status.instances), data_dir
+    )

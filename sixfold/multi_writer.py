@@ -84,10 +84,10 @@ def check_tables(client: ControlClient) -> None:
         )
 
 
-def writer_summary(found: pb.ClusterStatus) -> str:
-    if found.HasField("writer_group"):
-        return f"writers {' '.join(found.writer_group.writing) or 'none'}"
-    return "paused" if found.paused else f"writer {found.writer or 'none'}"
+def writer_summary(status: pb.ClusterStatus) -> str:
+    if status.HasField("writer_group"):
+        return f"writers {' '.join(status.writer_group.writing) or 'none'}"
+    return "paused" if status.paused else f"writer {status.writer or 'none'}"
 
 
 def members_table(instances: Sequence[pb.Instance]) -> Table:

@@ -22,7 +22,7 @@ from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.local.readiness import wait_until_ready
 from sixfold.options import control_address
-from sixfold.parsing.times import format_time_us, moment_us
+from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.errors import VolumeError
 
 TTL_S: Final = 3600
@@ -67,7 +67,9 @@ def temporary_clone(source: str, at: str, dir: Path, control: str | None) -> Ite
     name = f"{source}-at-{secrets.token_hex(6)}"
     with ControlClient(control_address(dir, control)) as client, _deleted_at_exit(client, name, dir, control):
         catch_up(client, source, at)
-        request = MakeClusterRequest(name=name, source=source, at=Moment(time_us=moment_us(at)), ttl_s=TTL_S)
+        request = MakeClusterRequest(
+            name=name, source=source, at=Moment(time_us=parse_time_us(at)), ttl_s=TTL_S
+        )
         created = make_cluster(client, request)
         with redirect_stdout(sys.stderr):
             wait_until_ready(DataDirectory(dir), created.instance, client, name)

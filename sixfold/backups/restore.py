@@ -36,7 +36,7 @@ from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
 from sixfold.master_key import backup_access, key_source_of, use_master_key
 from sixfold.options import INTERRUPTED, control_address
-from sixfold.parsing.times import format_time_us, moment_us
+from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
 
@@ -67,7 +67,7 @@ def restore_from(
         raise CommandFailed(
             "omit the master key: this backup needs none, and a running deployment accepts none"
         )
-    time_us = moment_us(at) if at else None
+    time_us = parse_time_us(at) if at else None
     if time_us is not None and time_us > 1e6 * time.time():
         raise CommandFailed(
             f"{format_time_us(time_us)} is in the future; omit --at to restore to the latest restorable time"

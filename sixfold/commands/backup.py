@@ -188,16 +188,16 @@ def _configure(
         )
 
 
-def _print_status(cluster: str, old_url: str, found: pb.BackupStatus, *, has_just_begun: bool) -> None:
-    if old_url not in ("", found.url):
+def _print_status(cluster: str, old_url: str, status: pb.BackupStatus, *, has_just_begun: bool) -> None:
+    if old_url not in ("", status.url):
         console.out(f"Stopped the backup to {old_url}. Its data was not deleted.")
     if has_just_begun:
         console.out(
-            f"Started the continuous backup of {cluster} to {found.url}. `sixfold status` shows its progress."
+            f"Started the continuous backup of {cluster} to {status.url}. `sixfold status` shows its progress."
         )
-        console.out(f"The backup's retention period is {format_duration(found.keep_s)}.")
+        console.out(f"The backup's retention period is {format_duration(status.keep_s)}.")
     else:
-        console.print(backup_line(found), soft_wrap=True)
+        console.print(backup_line(status), soft_wrap=True)
 
 
 def _run_action(

@@ -61,12 +61,12 @@ def capacity(
         )
 
 
-def _summary(found: ClusterStatus) -> list[str]:
-    range = found.capacity
+def _summary(status: ClusterStatus) -> list[str]:
+    range = status.capacity
     limit = f"{range.min_acu:g} to {range.max_acu:g} ACUs" if range.max_acu else "unlimited"
     return [
-        f"Capacity of {found.cluster}: {limit}.",
+        f"Capacity of {status.cluster}: {limit}.",
         *([] if range.HasField("pause_after_s") else ["Auto-pause is disabled."]),
-        *pause_lines(found),
-        *([] if found.gateway.at_endpoint else ["The gateway is disabled."]),
+        *pause_lines(status),
+        *([] if status.gateway.at_endpoint else ["The gateway is disabled."]),
     ]

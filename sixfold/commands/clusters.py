@@ -34,7 +34,7 @@ from sixfold.engines import fetch_for, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, until_writer_serves
 from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, control_address
-from sixfold.parsing.times import format_duration, format_time, format_time_us, moment_us, parse_duration
+from sixfold.parsing.times import format_duration, format_time, format_time_us, parse_duration, parse_time_us
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
@@ -115,7 +115,7 @@ def snapshot(
     with ControlClient(control_address(dir, control)) as client, explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
         # MakeSnapshot has no point in time. An older control plane would ignore a new field for it.
-        request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=moment_us(at)))
+        request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=parse_time_us(at)))
         restore_point = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
     console.out(f"Created snapshot {name} of {cluster} as of {format_time_us(restore_point)}.")
 
@@ -156,7 +156,7 @@ def backtrack(
     must be rebuilt. Subscriptions are disabled, because they would skip the
     undone rows.
     """
-    time_us, started_s = moment_us(to), time.monotonic()
+    time_us, started_s = parse_time_us(to), time.monotonic()
     if dry_run and as_json:
         raise typer.BadParameter("--json cannot be combined with --dry-run")
     with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):

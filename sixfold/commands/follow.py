@@ -184,5 +184,5 @@ def _wait_for_replication(dir: Path, primary: Region) -> None:
         )
 
 
-def _is_replicating(found: pb.GlobalStatus) -> bool:
-    return any(each.name == found.own and each.state == "ok" for each in found.members)
+def _is_replicating(status: pb.GlobalStatus) -> bool:
+    return any(each.name == status.own and each.state == "ok" for each in status.members)

@@ -162,18 +162,18 @@ def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
         time.sleep(POLL_S)
 
 
-def progress(node_status: pb.Node, found: pb.ClusterStatus) -> str:
-    changes = [each for each in found.changes if each.from_ == node_status.id]
+def progress(node_status: pb.Node, status: pb.ClusterStatus) -> str:
+    changes = [each for each in status.changes if each.from_ == node_status.id]
     moves = ", ".join(f"{segment_name(each)} -> {each.to}: {copy_progress(each)}" for each in changes)
-    return f"{counted(node_status.segments, 'segment')} left on {node_status.id}. {moves or waiting_for(node_status.id, found)}"
+    return f"{counted(node_status.segments, 'segment')} left on {node_status.id}. {moves or waiting_for(node_status.id, status)}"
 
 
-def waiting_for(node: str, found: pb.ClusterStatus) -> str:
+def waiting_for(node: str, status: pb.ClusterStatus) -> str:
     """Return why no segment is moving at the moment."""
-    groups = {each.group for each in found.segments if each.node == node}
+    groups = {each.group for each in status.segments if each.node == node}
     unhealthy = [
         f"{segment_name(each)} on {each.node} is {each.state}"
-        for each in found.segments
+        for each in status.segments
         if each.group in groups and each.state not in ("ok", "behind")
     ]
     return (

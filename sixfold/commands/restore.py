@@ -26,7 +26,7 @@ from sixfold.master_key import (
     key_source_of,
 )
 from sixfold.options import DEFAULT_DIR, At, Control, Dir
-from sixfold.parsing.times import format_time_us, moment_us
+from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.ids import MAIN_VOLUME
 
 
@@ -74,7 +74,7 @@ def restore(
         clone_and_report(names[0], names[1], dir, control, as_json=as_json)
     elif not names:
         access = backup_access(url, key or key_source_of(DataDirectory(dir)))
-        asyncio.run(inspect_backup(access, moment_us(at) if at else None, ""))
+        asyncio.run(inspect_backup(access, parse_time_us(at) if at else None, ""))
     else:
         started_s = time.monotonic()
         with text_output(as_json=as_json):
@@ -84,10 +84,10 @@ def restore(
             print_json(names[-1], found.restore.time_us, found)
 
 
-def _print_result(new: str, found: ClusterStatus, elapsed_s: float, dir: Path, control: str | None) -> None:
-    cluster, login = found.volume.name, login_of(found.instances)
-    console.out(f"Restored {new} to {format_time_us(found.restore.time_us)} in {elapsed_s:.1f} s.")
-    if found.restore.state != "complete":
+def _print_result(new: str, status: ClusterStatus, elapsed_s: float, dir: Path, control: str | None) -> None:
+    cluster, login = status.volume.name, login_of(status.instances)
+    console.out(f"Restored {new} to {format_time_us(status.restore.time_us)} in {elapsed_s:.1f} s.")
+    if status.restore.state != "complete":
         watch = command("status", dir=dir, control=control, cluster=cluster)
         console.out(
             f"The remaining data is fetched in the background. Keep the backup until `{watch}` no"
@@ -96,10 +96,10 @@ def _print_result(new: str, found: ClusterStatus, elapsed_s: float, dir: Path, c
     console.out(
         f"The new cluster has no backup. Start one with `{command('backup', 'URL', dir=dir, control=control, cluster=cluster)}`."
     )
-    print_disabled(found)
+    print_disabled(status)
     data_dir = DataDirectory(dir)
     is_first = cluster == MAIN_VOLUME and control is None
     for line in (
-        what_next(data_dir.load(), data_dir, login) if is_first else writer_connection_lines(found, data_dir)
+        what_next(data_dir.load(), data_dir, login) if is_first else writer_connection_lines(status, data_dir)
     ):
         console.out(line)

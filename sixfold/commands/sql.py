@@ -111,7 +111,7 @@ def _connection_target(
 
 
 def _check_listener(
-    data_dir: DataDirectory, found: ClusterStatus, cluster: str, instance: str | None
+    data_dir: DataDirectory, status: ClusterStatus, cluster: str, instance: str | None
 ) -> None:
     """Raise CommandFailed unless a process of this data directory owns the SQL address.
 
@@ -123,8 +123,8 @@ def _check_listener(
         owners = [each.id for each in spec.instances if each.id == instance]
     else:
         owners = [each.id for each in spec.instances_of(cluster)]
-        is_relayed = found.gateway.at_endpoint or found.HasField("writer_group") or is_secondary(found)
-        if is_relayed or found.control_plane == "down":
+        is_relayed = status.gateway.at_endpoint or status.HasField("writer_group") or is_secondary(status)
+        if is_relayed or status.control_plane == "down":
             owners += [each.id for each in spec.of_role("endpoints")]
     if owners and not any(pids.search(data_dir, id) for id in owners):
         address = spec.endpoint_of(cluster) if instance is None else spec.process(instance).sql
@@ -135,35 +135,35 @@ def _check_listener(
             )
 
 
-def _best_address(found: ClusterStatus, data_dir: DataDirectory) -> str:
+def _best_address(status: ClusterStatus, data_dir: DataDirectory) -> str:
     """Return the writer's address if it serves. Otherwise return an endpoint, which waits for a writer or
     routes to the primary region.
     """
-    for each in found.instances:
-        if each.id == found.writer and each.report.serves and not each.report.follows:
+    for each in status.instances:
+        if each.id == status.writer and each.report.serves and not each.report.follows:
             return each.report.sql_address
     machine = data_dir.load().machine if data_dir.exists() else None
-    is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in found.machines)
+    is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in status.machines)
     return (
-        machine.at(host_and_port(found.endpoint)[1])
-        if machine and is_here and found.endpoint
-        else found.endpoint
+        machine.at(host_and_port(status.endpoint)[1])
+        if machine and is_here and status.endpoint
+        else status.endpoint
     )
 
 
-def _add_own_machine(found: ClusterStatus, data_dir: DataDirectory) -> None:
+def _add_own_machine(status: ClusterStatus, data_dir: DataDirectory) -> None:
     """Complete the status from this machine. Without a control plane, its endpoint still routes to the last
     known writer.
     """
     spec = data_dir.load()
-    if not any(each.pid for each in found.processes):
+    if not any(each.pid for each in status.processes):
         raise CommandFailed(
             "nothing is running on this machine, and no control plane is responding: start it with"
             " `sixfold up`"
         )
-    found.instances.extend(ask_instances(data_dir, found.cluster))
-    writers = [each.report.sql_address for each in found.instances if each.report.role == "writer"]
-    found.endpoint = next(iter(writers), spec.endpoint if found.cluster == MAIN_VOLUME else "")
+    status.instances.extend(ask_instances(data_dir, status.cluster))
+    writers = [each.report.sql_address for each in status.instances if each.report.role == "writer"]
+    status.endpoint = next(iter(writers), spec.endpoint if status.cluster == MAIN_VOLUME else "")
 
 
 def _status_after_resume(

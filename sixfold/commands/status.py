@@ -36,50 +36,50 @@ def status(
         print_status(found)
 
 
-def status_object(found: pb.ClusterStatus) -> dict[str, Any]:
+def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
     """What `--json` prints. Fields that only the control plane knows are left out while it is down."""
-    shown = json_object(found)
-    if found.control_plane == "down":
+    shown = json_object(status)
+    if status.control_plane == "down":
         del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"]
         for process in shown["processes"]:
             del process["crashes"], process["last_exit"]
     return shown
 
 
-def print_status(found: pb.ClusterStatus) -> None:
+def print_status(status: pb.ClusterStatus) -> None:
     parts = [
-        f"cluster [bold]{found.cluster}[/]",
-        engine_called(found.engine).label,
-        writer_summary(found),
+        f"cluster [bold]{status.cluster}[/]",
+        engine_called(status.engine).label,
+        writer_summary(status),
     ]
-    parts += [f"epoch {found.epoch}", f"vdl {found.vdl}"] if found.HasField("epoch") else []
-    parts += [encryption_label(found.master_key)] if found.encrypted else []
+    parts += [f"epoch {status.epoch}", f"vdl {status.vdl}"] if status.HasField("epoch") else []
+    parts += [encryption_label(status.master_key)] if status.encrypted else []
     console.print("   ".join(parts))
-    if not any(process.pid for process in found.processes):
+    if not any(process.pid for process in status.processes):
         console.print("The deployment is not running. Start it with `sixfold up`.")
-    elif found.control_plane == "down":
+    elif status.control_plane == "down":
         console.print("The control plane is down. This status comes from pid files and the instances.")
-    if found.HasField("volume"):
-        console.out(volume_size_line(found.volume))
-        console.print(backup_line(found.backup), soft_wrap=True)
-    for line in pause_lines(found):
+    if status.HasField("volume"):
+        console.out(volume_size_line(status.volume))
+        console.print(backup_line(status.backup), soft_wrap=True)
+    for line in pause_lines(status):
         console.out(line)
-    for warning in warnings(found):
+    for warning in warnings(status):
         console.print(warning, soft_wrap=True)
-    if found.machines:
-        console.print(machines_table(found.machines))
-        console.out(metadata_line(found.metadata))
-    console.print(processes_table(found.processes, found.nodes))
-    if found.instances and found.HasField("writer_group"):
-        console.print(members_table(found.instances))
-    elif found.instances:
-        console.print(instances_table(found.instances, engine_called(found.engine)))
-    if found.HasField("regions"):
-        console.print(regions_table(found.regions))
-    if found.segments:
-        console.print(segments_table(found.segments))
-    if found.changes:
-        console.print(changes_table(found.changes))
+    if status.machines:
+        console.print(machines_table(status.machines))
+        console.out(metadata_line(status.metadata))
+    console.print(processes_table(status.processes, status.nodes))
+    if status.instances and status.HasField("writer_group"):
+        console.print(members_table(status.instances))
+    elif status.instances:
+        console.print(instances_table(status.instances, engine_called(status.engine)))
+    if status.HasField("regions"):
+        console.print(regions_table(status.regions))
+    if status.segments:
+        console.print(segments_table(status.segments))
+    if status.changes:
+        console.print(changes_table(status.changes))
 
 
 def volume_size_line(volume: pb.VolumeSize) -> str:

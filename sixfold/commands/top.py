@@ -40,17 +40,17 @@ def top(dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control
             time.sleep(REFRESH_S)
 
 
-def render(found: pb.ClusterStatus, changes_per_s: float) -> Group:
-    parts = [writer_summary(found), f"{changes_per_s:.0f} page changes/s"]
-    for az in sorted({process.az for process in found.processes if process.az}):
-        runs = [process.state == "running" for process in found.processes if process.az == az]
+def render(status: pb.ClusterStatus, changes_per_s: float) -> Group:
+    parts = [writer_summary(status), f"{changes_per_s:.0f} page changes/s"]
+    for az in sorted({process.az for process in status.processes if process.az}):
+        runs = [process.state == "running" for process in status.processes if process.az == az]
         parts.append(f"{az} {sum(runs)}/{len(runs)}")
-    free = [node.free_bytes for node in found.nodes if node.HasField("free_bytes")]
+    free = [node.free_bytes for node in status.nodes if node.HasField("free_bytes")]
     if free:
         parts.append(f"{size_text(min(free))} free on the fullest disk")
     tables = (
-        *([machines_table(found.machines)] if found.machines else []),
-        processes_table(found.processes, found.nodes),
-        instances_table(found.instances, engine_called(found.engine)),
+        *([machines_table(status.machines)] if status.machines else []),
+        processes_table(status.processes, status.nodes),
+        instances_table(status.instances, engine_called(status.engine)),
     )
-    return Group(Text("   ".join(parts)), *warnings(found), *tables)
+    return Group(Text("   ".join(parts)), *warnings(status), *tables)

@@ -18,15 +18,15 @@ AsJson = Annotated[
 ]
 
 
-def disabled_in(found: ClusterStatus) -> list[Disabled]:
+def disabled_in(status: ClusterStatus) -> list[Disabled]:
     """Return what the cluster's writer reports as disabled. All writers of a multi-writer cluster report the
     same.
     """
-    return next((list(each.report.disabled) for each in found.instances if each.report.disabled), [])
+    return next((list(each.report.disabled) for each in status.instances if each.report.disabled), [])
 
 
-def print_disabled(found: ClusterStatus) -> None:
-    for each in disabled_in(found):
+def print_disabled(status: ClusterStatus) -> None:
+    for each in disabled_in(status):
         console.out(" ".join(_sentences(each)))
 
 
@@ -49,11 +49,11 @@ def text_output(*, as_json: bool) -> AbstractContextManager[object]:
     return redirect_stdout(sys.stderr) if as_json else nullcontext()
 
 
-def print_json(cluster: str, time_us: int, found: ClusterStatus) -> None:
+def print_json(cluster: str, time_us: int, status: ClusterStatus) -> None:
     """Print the JSON result. `time_us` is the restore point."""
-    disabled = [json_object(each) for each in disabled_in(found)]
+    disabled = [json_object(each) for each in disabled_in(status)]
     typer.echo(
         json.dumps(
-            {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": found.endpoint, "disabled": disabled}
+            {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
         )
     )

@@ -53,11 +53,11 @@ def _to_move(machine: pb.Machine) -> str:
     return f"{left} to move" if left else ""
 
 
-def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
+def conflict_notes(status: pb.ClusterStatus) -> list[Text]:
     """Return warnings about addresses of this deployment that another deployment uses or claims."""
     lines = []
-    for host in found.foreign_hosts:
-        name = next((it.name for it in found.machines if it.host == host and it.state != "lost"), "")
+    for host in status.foreign_hosts:
+        name = next((it.name for it in status.machines if it.host == host and it.state != "lost"), "")
         advice = (
             f"To replace it, run `sixfold leave {name} --lost` here, which prints the next steps."
             if name
@@ -69,20 +69,20 @@ def conflict_notes(found: pb.ClusterStatus) -> list[Text]:
             " has probably lost its data directory, and `sixfold up` has created an empty database there."
             f" Stop its service, or run `sixfold down` there, so that no client writes to it. {advice}"
         )
-    if found.claimed_by:
+    if status.claimed_by:
         lines.append(
-            f"{' and '.join(found.claimed_by)}: a member of another deployment says that one of our addresses is its"
+            f"{' and '.join(status.claimed_by)}: a member of another deployment says that one of our addresses is its"
             " own. This cannot be verified, so nothing was stopped. If `sixfold status` there says the same, clients of"
             " that deployment may be writing to this one."
         )
     return [Text(line, style="red") for line in lines]
 
 
-def replacement_advice(lost: pb.Machine, found: pb.ClusterStatus) -> list[str]:
+def replacement_advice(lost: pb.Machine, status: pb.ClusterStatus) -> list[str]:
     """Return the steps for replacing a machine after `leave --lost`."""
-    others = [each for each in found.machines if each.name != lost.name and each.state == "running"]
+    others = [each for each in status.machines if each.name != lost.name and each.state == "running"]
     host = next((each.host for each in others if each.runs_control), "ADDRESS")
-    control = next((each.address for each in found.processes if each.role == "control"), "")
+    control = next((each.address for each in status.processes if each.role == "control"), "")
     base_port = host_and_port(control)[1] - CONTROL_PORT if control else BASE_PORT
     address = host if base_port in BASE_PORTS.values() else address_at(host, base_port)
     lines = [

@@ -5,14 +5,14 @@ from sixfold.display.output import counted
 from sixfold.parsing.times import format_duration, format_time
 
 
-def pause_lines(found: ClusterStatus) -> list[str]:
+def pause_lines(status: ClusterStatus) -> list[str]:
     """Return the lines. They contain names that clients have chosen."""
     lines = (
-        _auto_pause_lines(found.capacity, paused=found.paused)
-        if found.capacity.HasField("pause_after_s")
+        _auto_pause_lines(status.capacity, paused=status.paused)
+        if status.capacity.HasField("pause_after_s")
         else []
     )
-    return lines + ([_gateway_lines(found.gateway)] if found.HasField("gateway") else [])
+    return lines + ([_gateway_lines(status.gateway)] if status.HasField("gateway") else [])
 
 
 def _auto_pause_lines(capacity: CapacityStatus, *, paused: bool) -> list[str]:

@@ -10,16 +10,16 @@ from proto.regions_pb2 import GlobalStatus
 from proto.status_pb2 import ClusterStatus
 
 
-def is_secondary(found: ClusterStatus) -> bool:
-    return found.regions.own != found.regions.primary
+def is_secondary(status: ClusterStatus) -> bool:
+    return status.regions.own != status.regions.primary
 
 
-def is_halted(found: ClusterStatus) -> bool:
+def is_halted(status: ClusterStatus) -> bool:
     """Return whether a secondary region's instances may be waiting for an operator, or for a promoted region
     that does not serve yet.
     """
-    regions = found.regions
-    return is_secondary(found) and bool(
+    regions = status.regions
+    return is_secondary(status) and bool(
         regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
     )
 

@@ -27,29 +27,29 @@ _ACCEPTS_PLAIN: Final = (
 )
 
 
-def warnings(found: pb.ClusterStatus) -> list[Text]:
+def warnings(status: pb.ClusterStatus) -> list[Text]:
     return [
-        *conflict_notes(found),
-        *(Text(line, style="red") for line in _failures(found)),
-        *(Text(line, style="yellow") for line in _crashes(found.processes)),
-        *(Text(line, style="yellow") for line in _missing_copies(found.segments)),
-        *([Text(_ACCEPTS_PLAIN, style="yellow")] if found.accepts_plain else []),
-        *(Text(line, style="yellow") for line in clock_warnings(found.clock)),
-        *capacity_notes(found.instances),
-        *machine_notes(found.machines),
-        *region_notes(found.regions),
-        *_restore_lines(found.restore),
-        *(note for each in found.instances for note in _instance_notes(each)),
-        *_short_history(found.volume),
-        *_without_fast_path(found),
+        *conflict_notes(status),
+        *(Text(line, style="red") for line in _failures(status)),
+        *(Text(line, style="yellow") for line in _crashes(status.processes)),
+        *(Text(line, style="yellow") for line in _missing_copies(status.segments)),
+        *([Text(_ACCEPTS_PLAIN, style="yellow")] if status.accepts_plain else []),
+        *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
+        *capacity_notes(status.instances),
+        *machine_notes(status.machines),
+        *region_notes(status.regions),
+        *_restore_lines(status.restore),
+        *(note for each in status.instances for note in _instance_notes(each)),
+        *_short_history(status.volume),
+        *_without_fast_path(status),
     ]
 
 
-def _failures(found: pb.ClusterStatus) -> list[str]:
-    lines = [found.trouble] if found.trouble else []
-    lines += restore_advice(found)
-    lines += [without_read_quorum(group) for group in found.without_read_quorum]
-    return lines + [f"{each.id}: {each.failure}" for each in found.instances if each.failure]
+def _failures(status: pb.ClusterStatus) -> list[str]:
+    lines = [status.trouble] if status.trouble else []
+    lines += restore_advice(status)
+    lines += [without_read_quorum(group) for group in status.without_read_quorum]
+    return lines + [f"{each.id}: {each.failure}" for each in status.instances if each.failure]
 
 
 def _missing_copies(segments: Sequence[pb.Segment]) -> Iterator[str]:
@@ -100,9 +100,9 @@ def _short_history(volume: pb.VolumeSize) -> list[Text]:
     return [Text(line, style="yellow")]
 
 
-def _without_fast_path(found: pb.ClusterStatus) -> list[Text]:
-    ids = [each.id for each in found.nodes if each.lacks_fast_path]
-    ids += [each.id for each in found.instances if each.report.lacks_fast_path]
+def _without_fast_path(status: pb.ClusterStatus) -> list[Text]:
+    ids = [each.id for each in status.nodes if each.lacks_fast_path]
+    ids += [each.id for each in status.instances if each.report.lacks_fast_path]
     line = (
         f"Commits are slower, because {', '.join(ids)} run without the C extensions. Install a C compiler and"
         " Python's headers (Debian: gcc, python3-dev), then install Sixfold again and restart it."
@@ -125,11 +125,11 @@ def _restore_lines(restore: pb.RestoreStatus) -> list[Text]:
     return [Text(f"restore from {restore.url}: {how_far}", style="yellow"), *problem]
 
 
-def restore_advice(found: pb.ClusterStatus) -> list[str]:
+def restore_advice(status: pb.ClusterStatus) -> list[str]:
     """Return a line that recommends a restore if copies are lost and a backup exists."""
-    backup = found.backup
+    backup = status.backup
     is_unfinished = backup.HasField("restorable") and not backup.restorable
-    if is_unfinished or not backup.url or all(each.loss_accepted for each in found.without_read_quorum):
+    if is_unfinished or not backup.url or all(each.loss_accepted for each in status.without_read_quorum):
         return []
     return [
         "If the missing copies are permanently lost, restoring the backup is safer, because it contains"

@@ -187,7 +187,7 @@ def format_time(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s):%Y-%m-%d %H:%M:%S}"
 
 
-def moment_us(text: str | None) -> int:
+def parse_time_us(text: str | None) -> int:
     """Parse a point in time into microseconds since 1970.
 
     Without a time, return 0, which means the latest.

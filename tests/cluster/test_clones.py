@@ -13,7 +13,7 @@ import pytest
 from control_plane.config import instance_of
 from proto.control_pb2 import AddInstanceRequest, BacktrackRequest
 from sixfold.control_client import ControlClient
-from sixfold.parsing.times import moment_us
+from sixfold.parsing.times import parse_time_us
 from sixfold.testing.commands import SIXFOLD
 from tests.harness.real_cluster import Cluster
 from volume.errors import InvalidRequest
@@ -164,7 +164,7 @@ def test_a_backtrack_fences_an_old_writer_that_the_control_plane_cannot_reach(cl
     old_writer = instance_of(cluster.spec().process("db1"))
     with ControlClient(cluster.spec().control.address) as control, cluster.connect() as left_behind:
         control.change(_registration(old_writer, "127.0.0.11:1"))
-        control.change(BacktrackRequest(time_us=moment_us(full)))
+        control.change(BacktrackRequest(time_us=parse_time_us(full)))
         cluster.must("add-reader")
         assert _ids(cluster.dsn) == [1, 2, 3]
         with pytest.raises(psycopg.OperationalError):
