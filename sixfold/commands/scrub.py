@@ -75,7 +75,7 @@ def _wait_until_done(started: Replies, control: ControlClient, bars: Progress) -
         _show_progress(replies, bars, tasks)
         time.sleep(POLL_S)
         now = time.monotonic()
-        for node, reply in _poll(control, list(responded_s)).items():
+        for node, reply in _poll(control, sorted(responded_s)).items():
             if reply.error:
                 if now - responded_s[node] > RESPONSE_TIMEOUT_S:
                     replies[node] = reply
