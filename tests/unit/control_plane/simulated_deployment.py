@@ -5,6 +5,7 @@ sockets are replaced. Tests drive it through its RPCs, and observe the processes
 """
 
 import asyncio
+import gc
 import inspect
 import random
 import tempfile
@@ -313,11 +314,13 @@ def simulated(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     def run_test(**parameters: object) -> None:
         trace = Trace(echo=True)  # pytest shows it if the test fails
         trace.capture_events()
+        gc.disable()  # collections during the run would take a fifth of its time
         try:
             with tempfile.TemporaryDirectory(prefix="sixfold-", dir=_IN_MEMORY) as path, replaced(_SIMULATED):
                 world = World(Path(path))
                 run(main(world, parameters))
         finally:
+            gc.enable()
             stop_capturing()
         assert not [*world.violations, *world.network.bugs, *trace.bugs]
 
