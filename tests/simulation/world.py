@@ -105,7 +105,7 @@ class Writer:
     clock: SimClock
     opened: asyncio.Event = field(default_factory=asyncio.Event)
     programs: Programs | None = None
-    notes: AppendOnlyFile | None = None
+    append_only: AppendOnlyFile | None = None
     logs: LogPrograms | None = None
     running: list[asyncio.Task[None]] = field(default_factory=list)
     """The tasks of the programs, which are also in `clients`."""
@@ -145,7 +145,7 @@ class World:
         self.histories = Histories(self.rng)
         self.programs = Model({}, {})
         """The model of the programs' directory."""
-        self.notes = AppendOnlyFile()
+        self.append_only = AppendOnlyFile()
         self.logs = LogModel(POSTGRES if seed % 2 else MYSQL)
         self.has_fast_paths = has_fast_paths(seed)
         self.counts = Counter[str]()
@@ -413,7 +413,7 @@ class World:
             self.ledger.settle(seen, before)
             self.programs = self.programs.for_next_writer(files)
             writer.programs = Programs(instance.files, self.programs, self.rng)
-            self.notes = writer.notes = self.append_only_file.for_next_writer(written)
+            self.append_only = writer.append_only = self.append_only.for_next_writer(written)
             self.logs = self.logs.for_next_writer(logs)
             writer.logs = LogPrograms(self._mount(writer), self.logs, self.rng)
         writer.opened.set()
@@ -421,9 +421,9 @@ class World:
         work = [self.bank.client(instance) for _ in range(3)]
         work += [self.bank.reader(instance), self.histories.client(instance)]
         writer.clients = [asyncio.create_task(each) for each in work]
-        if writer.programs is not None and writer.notes is not None:
+        if writer.programs is not None and writer.append_only is not None:
             running = [writer.programs.run("a"), writer.programs.run("b")]
-            running.append(writer.append_only_file.run(instance.files, self.rng))
+            running.append(writer.append_only.run(instance.files, self.rng))
             writer.running = [asyncio.create_task(each) for each in running]
             writer.running.append(writer.process.spawn(writer.logs.run, outside=True))
             writer.clients += writer.running
@@ -513,7 +513,7 @@ class World:
 
     async def end_cleanly(self, writer: Writer) -> None:
         """Stop the instance cleanly, which also makes unsynced data durable."""
-        assert writer.programs is not None and writer.notes is not None
+        assert writer.programs is not None and writer.append_only is not None
         _end_programs(writer)
         await asyncio.wait(writer.running)
         writer.instance.stop()
@@ -522,7 +522,7 @@ class World:
             self.stopped_cleanly += 1
             writer.programs.all_synced()
             writer.logs.model.all_synced()
-            writer.append_only_file.synced(len(writer.append_only_file.written))
+            writer.append_only.synced(len(writer.append_only.written))
 
     async def check_files(self, writer: Writer) -> None:
         """Check the files that the next writer would find, using the volume of a stopped writer."""
@@ -534,7 +534,7 @@ class World:
             files = OpenFiles(opened, self.rng, 1 << 30)
             self.logs.for_next_writer(await log_programs.look(files, engine))
             self.programs.verify(await programs.look(files))
-            self.append_only_file.for_next_writer(await append_only_file.look(files))
+            self.append_only.for_next_writer(await append_only_file.look(files))
 
         await writer.process.spawn(look)
 
@@ -553,8 +553,8 @@ class World:
 
 
 def _end_programs(writer: Writer) -> None:
-    if writer.programs is not None and writer.notes is not None:
-        writer.programs.closed = writer.append_only_file.closed = True
+    if writer.programs is not None and writer.append_only is not None:
+        writer.programs.closed = writer.append_only.closed = True
         writer.logs.close()
 
 
