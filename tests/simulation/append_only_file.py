@@ -59,7 +59,7 @@ class AppendOnlyFile:
             return
 
 
-async def look(files: OpenFiles) -> bytes:
+async def read_back(files: OpenFiles) -> bytes:
     """Read the file as a new writer finds it."""
     if not await files.exists(_PATH):
         return b""

@@ -196,13 +196,13 @@ class Bank:
         owed = self._ledger.owed()  # also at a writer that was replaced, because its lease has expired then
         async with instance.session(DATABASE) as session:
             await session.run("BEGIN")
-            seen = await self.look(session)
+            seen = await self.read_ledger(session)
             await asyncio.sleep(self._rng.uniform(0, 0.1))
-            assert await self.look(session) == seen, "a snapshot changed"
+            assert await self.read_ledger(session) == seen, "a snapshot changed"
             await session.run("ROLLBACK")
         self._ledger.verify(seen, owed)
 
-    async def look(self, session: Session) -> set[int]:
+    async def read_ledger(self, session: Session) -> set[int]:
         """Return the visible transactions, and check that each is whole. Call this inside a transaction."""
         balances = dict(await session.run("SELECT id, balance FROM account"))
         rows = await session.run("SELECT id, source, target, amount FROM ledger")

@@ -34,7 +34,7 @@ class DurabilityChecker:
         self._frames: dict[bytes, list[Lsn]] = {}
         """The content of each frame seen so far. A frame is on six disks, but is decoded only once."""
 
-    def look(self, node: str, disk: SimDisk) -> None:
+    def attach(self, node: str, disk: SimDisk) -> None:
         """Watch the node's disk from now on, including what survived the last power cut."""
 
         def on_durable(path: str, data: bytes) -> None:

@@ -41,7 +41,7 @@ from tests.simulation.command_line import main
 from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.forks import UncheckedWorld
 from tests.simulation.lineage import Append, Lineage, VolumeHistory
-from tests.simulation.log_server import LogServer, ServerGone, Site, lsn_of
+from tests.simulation.log_server import LogServer, ServerGone, SimEnvironment, lsn_of
 from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles, compare_with_storage
@@ -93,7 +93,7 @@ class FailoverWorld(UncheckedWorld):
             model.Instance(each.name, each.az, f"{each.name}:1", f"{each.name}:{each.port}", tier)
             for tier, each in enumerate(self.machines)
         ]
-        self.site = Site(self.rng, self._reaches, self._on_ended)
+        self.site = SimEnvironment(self.rng, self._reaches, self._on_ended)
         self.lineage = Lineage()
         self.closed = False
         self.acknowledged = self.reads = self.backtracked = 0

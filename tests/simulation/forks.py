@@ -135,7 +135,7 @@ class HeldPin:
 class _NoDurabilityChecker:
     """A disabled durability checker. The one of simulation.py supports only one volume."""
 
-    def look(self, node: str, disk: SimDisk) -> None: ...
+    def attach(self, node: str, disk: SimDisk) -> None: ...
 
 
 class UncheckedWorld(World):

@@ -57,7 +57,7 @@ class Histories:
     async def client(self, instance: Instance) -> None:
         while not self.closed:
             await asyncio.sleep(self._rng.expovariate(4.0))
-            work = self._rng.choice([self._append, self._look, self._register])
+            work = self._rng.choice([self._append, self._read_lists, self._register])
             await work(instance)
 
     # Lists
@@ -92,7 +92,7 @@ class Histories:
         done.append(append)  # before the request, because it may take effect whatever the outcome
         await session.run("INSERT INTO list (key, value) VALUES (?, ?)", (key, append.value))
 
-    async def _look(self, instance: Instance) -> None:
+    async def _read_lists(self, instance: Instance) -> None:
         """Read some lists in one snapshot."""
         begin, outcome = _now(), Outcome.FAILED
         done: list[Append | Read] = []

@@ -197,7 +197,7 @@ class LogPrograms:
         assert found == content[offset:], f"{layout.path.format(number)} reads other bytes at {offset}"
 
 
-async def look(files: OpenFiles, engine: Engine) -> list[bytes]:
+async def read_back(files: OpenFiles, engine: Engine) -> list[bytes]:
     """Read the logs as a new writer finds them."""
     found = []
     for layout in engine.layouts:

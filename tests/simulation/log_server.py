@@ -74,7 +74,7 @@ class SimulatedMount:
 
 
 @dataclass(slots=True)
-class Site:
+class SimEnvironment:
     """The environment of simulated instances. It replaces PostgreSQL's programs and the kernel."""
 
     rng: random.Random
@@ -93,7 +93,7 @@ class Site:
         return self.mounts[folder]
 
     @property
-    def kind(self) -> EngineKind["Site"]:
+    def kind(self) -> EngineKind["SimEnvironment"]:
         return EngineKind(
             "LogServer", FILE_NAMES, lambda _: self, lambda *_: None, lambda *_: asyncio.sleep(0.1), LogServer
         )
@@ -103,7 +103,7 @@ class LogServer:
     """One run of the simulated database server. It implements `Engine`."""
 
     def __init__(
-        self, place: EngineEnvironment, site: Site, _settings: Mapping[str, str], clock: Clock
+        self, place: EngineEnvironment, site: SimEnvironment, _settings: Mapping[str, str], clock: Clock
     ) -> None:
         self.ended: asyncio.Future[EngineExit] = asyncio.get_running_loop().create_future()
         self.writes = False

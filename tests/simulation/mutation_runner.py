@@ -52,12 +52,12 @@ def _run(simulate: Simulate, seed: int) -> Verdict | None:
     World.newest = None
     deadline_s = time.process_time() + _SEED_S_MAX
 
-    def look(number: int, frame: object) -> None:
+    def on_timer(number: int, frame: object) -> None:
         if _crash_behind(None) or time.process_time() > deadline_s:
             # The timer repeats, because Python drops an error that is raised in a finalizer.
             raise _Interrupted(f"seed {seed}: it stands still for {_SEED_S_MAX} s")
 
-    signal.signal(signal.SIGVTALRM, look)
+    signal.signal(signal.SIGVTALRM, on_timer)
     signal.setitimer(signal.ITIMER_VIRTUAL, _LOOK_S, _LOOK_S)
     try:
         try:

@@ -197,7 +197,7 @@ class Programs:
         if self._rng.random() < 0.6:
             await self._sync(inode, file)
         await reading
-        await self._look(name, inode, file)
+        await self._check_read_back(name, inode, file)
         await self._files.close(inode)
 
     async def _read_along(self, inode: int) -> None:
@@ -241,7 +241,7 @@ class Programs:
             self._model.done = state
         if self._rng.random() < 0.5:
             await self._sync_names()
-        await self._look(name, inode, file)
+        await self._check_read_back(name, inode, file)
         await self._files.close(inode)
 
     def _begin(self, new: Names, without: str = "") -> int:
@@ -266,7 +266,7 @@ class Programs:
         await self._files.sync_folder(FOLDER)
         self._model.names_synced(state)
 
-    async def _look(self, name: str, inode: int, file: File) -> None:
+    async def _check_read_back(self, name: str, inode: int, file: File) -> None:
         """Check that the program reads what it wrote last."""
         blocks = decode(name, await self._files.read(inode, 0, _FILE_BLOCKS_MAX * BLOCK))
         newest = [file.versions[place][-1] for place in range(file.size)]
@@ -286,7 +286,7 @@ def decode(name: str, data: bytes) -> list[Block]:
     return blocks
 
 
-async def look(files: OpenFiles) -> Seen:
+async def read_back(files: OpenFiles) -> Seen:
     """Read the directory as a new writer finds it."""
     if not await files.exists(FOLDER):
         await files.make_folder(FOLDER)

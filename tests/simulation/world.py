@@ -157,7 +157,7 @@ class World:
         }
         self.nodes = {name: Node(name, SimDisk(self.rng)) for name in self.zones}
         for name, node in self.nodes.items():
-            self.watch.look(name, node.disk)
+            self.watch.attach(name, node.disk)
         self.writers: list[Writer] = []
         """The live writers, in the order of their start."""
         self.openings = 0
@@ -335,7 +335,7 @@ class World:
             self.disks_lost += 1
         else:
             node.disk = node.disk.crash() if power_cut else node.disk.kill()
-        self.watch.look(name, node.disk)
+        self.watch.attach(name, node.disk)
         process, node.process, node.service = node.process, None, None
         await process.kill()
 
@@ -404,11 +404,11 @@ class World:
         instance = writer.instance
         assert instance.files is not None
         owed = self.ledger.owed()
-        seen = await self._look(instance)
+        seen = await self._read_ledger(instance)
         self.ledger.verify(seen, owed)
-        files = await programs.look(instance.files)
-        written = await append_only_file.look(instance.files)
-        logs = await log_programs.look(instance.files, self.logs.engine)
+        files = await programs.read_back(instance.files)
+        written = await append_only_file.read_back(instance.files)
+        logs = await log_programs.read_back(instance.files, self.logs.engine)
         if self.is_newest(instance):
             self.ledger.settle(seen, before)
             self.programs = self.programs.for_next_writer(files)
@@ -483,16 +483,16 @@ class World:
 
     async def check_rows(self, writer: Writer) -> None:
         """Check the rows against the ledger, and run SQLite's integrity check."""
-        task = writer.process.spawn(lambda: self._look(writer.instance, integrity=True))
+        task = writer.process.spawn(lambda: self._read_ledger(writer.instance, integrity=True))
         self.ledger.verify(await task, self.ledger.owed())
 
-    async def _look(self, instance: Instance, *, integrity: bool = False) -> set[int]:
+    async def _read_ledger(self, instance: Instance, *, integrity: bool = False) -> set[int]:
         for database in (bank.DATABASE, histories.DATABASE) if integrity else ():
             async with instance.session(database) as session:
                 assert await session.run("PRAGMA integrity_check") == [("ok",)]
         async with instance.session(bank.DATABASE) as session:
             await session.run("BEGIN")
-            return await self.bank.look(session)
+            return await self.bank.read_ledger(session)
 
     def _check_durable(self, instance: Instance, lsn: Lsn | None = None) -> None:
         """After a commit was acknowledged, check that every LSN up to this one, or the VDL, is on four disks."""
@@ -527,16 +527,16 @@ class World:
     async def check_files(self, writer: Writer) -> None:
         """Check the files that the next writer would find, using the volume of a stopped writer."""
 
-        async def look() -> None:
+        async def check() -> None:
             assert writer.instance.volume is not None
             engine = self.logs.engine
             opened = volume_files(writer.instance.volume, writer.clock, engine.file_names)
             files = OpenFiles(opened, self.rng, 1 << 30)
-            self.logs.for_next_writer(await log_programs.look(files, engine))
-            self.programs.verify(await programs.look(files))
-            self.append_only.for_next_writer(await append_only_file.look(files))
+            self.logs.for_next_writer(await log_programs.read_back(files, engine))
+            self.programs.verify(await programs.read_back(files))
+            self.append_only.for_next_writer(await append_only_file.read_back(files))
 
-        await writer.process.spawn(look)
+        await writer.process.spawn(check)
 
     async def stop_writer(self, writer: Writer) -> None:
         if writer not in self.writers:

@@ -32,7 +32,7 @@ _PAGES = 40
 _ONE = Epoch(1)
 
 
-class Six:
+class SixNodes:
     """A group on six nodes with identical content."""
 
     def __init__(self, seed: int = 1) -> None:
@@ -102,9 +102,9 @@ class Six:
             assert read(segment, page, end, end) == self.log.page_at(page, end)
 
 
-def _with_six(work: Callable[[Six], Awaitable[None]], seed: int = 1) -> None:
+def _with_six(work: Callable[[SixNodes], Awaitable[None]], seed: int = 1) -> None:
     async def main() -> None:
-        six = Six(seed)
+        six = SixNodes(seed)
         await six.start()
         await six.fill()
         await work(six)
@@ -114,7 +114,7 @@ def _with_six(work: Callable[[Six], Awaitable[None]], seed: int = 1) -> None:
 
 
 def test_a_scrub_of_healthy_disks_reads_everything_and_finds_nothing() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         report = await six.scrubbed("s1")
         stored = [*six.files("s1", ".layer"), *six.files("s1", ".log")]
         assert report.bytes_total == sum(len(six.disks["s1"].read_all(path)) for path in stored)
@@ -129,7 +129,7 @@ def test_a_scrub_of_healthy_disks_reads_everything_and_finds_nothing() -> None:
 @pytest.mark.parametrize("seed", seeds(12, by_default=4))
 @pytest.mark.parametrize("kind", [".layer", ".log", "manifest", "node"])
 def test_a_flipped_bit_is_detected_reported_and_repaired(kind: str, seed: int) -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         path = six.rng.choice(six.files("s1", kind))
         six.disks["s1"].flip_bit(path)
         report = await six.scrubbed("s1")
@@ -146,7 +146,7 @@ def test_a_flipped_bit_is_detected_reported_and_repaired(kind: str, seed: int) -
 
 
 def test_a_corrupt_layer_costs_the_segment_until_a_peers_layers_are_there() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         layer = six.files("s3", ".layer")[0]
         six.disks["s3"].flip_bit(layer)
         report = await six.scrubbed("s3")
@@ -158,7 +158,7 @@ def test_a_corrupt_layer_costs_the_segment_until_a_peers_layers_are_there() -> N
 
 
 def test_corruption_appears_in_the_metrics() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         registry = registry_of(six.nodes["s1"])
         assert registry.get_sample_value("sixfold_scrub_bytes_total") == 0
         six.disks["s1"].flip_bit(six.files("s1", "manifest")[0])
@@ -171,7 +171,7 @@ def test_corruption_appears_in_the_metrics() -> None:
 
 
 def test_a_corrupt_log_file_goes_once_all_of_it_is_in_layers() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         (damaged,) = six.files("s1", ".log")
         six.disks["s1"].flip_bit(damaged)
         await six.scrubbed("s1")
@@ -184,7 +184,7 @@ def test_a_corrupt_log_file_goes_once_all_of_it_is_in_layers() -> None:
 
 
 def test_a_layer_that_is_not_there_is_corruption_as_well() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         for layer in six.files("s1", ".layer"):
             six.disks["s1"].remove(layer)
         report = await six.scrubbed("s1")
@@ -195,7 +195,7 @@ def test_a_layer_that_is_not_there_is_corruption_as_well() -> None:
 
 
 def test_a_new_manifest_still_names_corrupt_layers() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         six.disks["s1"].open(six.files("s1", ".layer")[0]).truncate(100)
         for name in _NAMES[1:]:
             six.network.kill(name)
@@ -211,7 +211,7 @@ def test_a_new_manifest_still_names_corrupt_layers() -> None:
 
 
 def test_a_manifest_that_was_never_written_is_detected() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         (path,) = six.files("s1", "manifest")
         old = six.disks["s1"].read_all(path)
         await six.segment("s1").promise(Epoch(2))
@@ -231,7 +231,7 @@ def test_scrubs_on_all_nodes_leave_the_group_its_quorum(monkeypatch: pytest.Monk
     """
     monkeypatch.setattr(scrub, "_NO_PROGRESS_S", 5.0)
 
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         for name in _NAMES:
             six.disks[name].flip_bit(six.files(name, ".layer")[0])
         scrubs = asyncio.gather(*(six.scrubbed(name) for name in _NAMES))
@@ -246,7 +246,7 @@ def test_scrubs_on_all_nodes_leave_the_group_its_quorum(monkeypatch: pytest.Monk
 def test_corruption_is_left_in_service_while_too_few_others_serve(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "_NO_PROGRESS_S", 2.0)
 
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         for name in ("s4", "s5"):
             six.network.kill(name)
         six.disks["s1"].flip_bit(six.files("s1", ".layer")[0])
@@ -260,7 +260,7 @@ def test_corruption_is_left_in_service_while_too_few_others_serve(monkeypatch: p
 
 
 def test_a_segment_that_cannot_be_repaired_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         six.segment("s1").fail("hot log: [Errno 5] Input/output error")
         report = await six.scrubbed("s1")
         assert report.found == [
@@ -277,7 +277,7 @@ def test_nothing_that_is_being_written_is_taken_for_corruption(
 ) -> None:
     monkeypatch.setattr(hot_log, "_FILE_BYTES", 3_000)
 
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         async def load() -> None:
             for _ in range(40):
                 await six.append(*six.rng.sample(range(1, _PAGES + 1), 5))
@@ -300,7 +300,7 @@ def test_nothing_that_is_being_written_is_taken_for_corruption(
 def test_a_scrub_starts_automatically_once_a_day(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "EVERY_S", 10.0)
 
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         await asyncio.sleep(45)
         assert all(3 <= node.scrub.report.number <= 5 for node in six.nodes.values())
 
@@ -308,7 +308,7 @@ def test_a_scrub_starts_automatically_once_a_day(monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_running_scrub_is_not_restarted() -> None:
-    async def work(six: Six) -> None:
+    async def work(six: SixNodes) -> None:
         node = six.nodes["s1"]
         node.scrub.start()
         node.scrub.start()

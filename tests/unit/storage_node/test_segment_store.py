@@ -255,7 +255,7 @@ steps = st.one_of(
 )
 
 
-class Driven:
+class DrivenSegment:
     """A segment under random operations, with the model of its log."""
 
     def __init__(self, disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
@@ -345,7 +345,7 @@ def test_a_segment_reads_gossips_and_reports_its_log_after_any_operations(
     played: list[tuple[str, int, int]],
 ) -> None:
     async def work(disk: SimDisk, log: GroupLog, store: SegmentStore) -> None:
-        driven = Driven(disk, log, store)
+        driven = DrivenSegment(disk, log, store)
         for step in played:
             await driven.do(step)
         driven.check_reads()

@@ -12,7 +12,7 @@ from db_instance.parameter_applier import ParameterApplier
 from db_instance.roles.role import InstanceContext
 from db_instance.roles.writer import Writer
 from db_instance.usage_counters import UsageCounters
-from tests.simulation.log_server import LogServer, Site
+from tests.simulation.log_server import LogServer, SimEnvironment
 from tests.simulation.process import Process
 from tests.simulation.sim_cache import SimCacheFiles
 from tests.simulation.sim_clock import SimClock
@@ -22,7 +22,7 @@ from volume_client.local.cache import LocalCache
 
 
 def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
-    site = Site(world.rng, lambda _one, _other: True, lambda _task: None)
+    site = SimEnvironment(world.rng, lambda _one, _other: True, lambda _task: None)
     config = InstanceConfig(
         id="w1",
         az="az1",
