@@ -22,10 +22,12 @@ _AHEAD: Final = 8
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
     which = parser.add_mutually_exclusive_group(required=True)
-    which.add_argument("--seed", type=int, help="this one, with all that happens")
-    which.add_argument("--seeds", metavar="FIRST-LAST", help="these, one line each")
-    which.add_argument("--forever", action="store_true", help="new ones until stopped")
-    parser.add_argument("--seconds", type=float, default=SECONDS, help="of faults, in simulated time")
+    which.add_argument("--seed", type=int, help="replay this seed, with its trace")
+    which.add_argument("--seeds", metavar="FIRST-LAST", help="run these seeds, with one line each")
+    which.add_argument("--forever", action="store_true", help="run new seeds until stopped")
+    parser.add_argument(
+        "--seconds", type=float, default=SECONDS, help="the duration of the faults, in virtual time"
+    )
     parser.add_argument("--quiet", action="store_true", help="no trace")
     found = parser.parse_args()
     if found.seed is not None:

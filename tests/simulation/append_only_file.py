@@ -40,8 +40,10 @@ class AppendOnlyFile:
         self.durable = max(self.durable, size)
         found = self._successor_saw
         if found is not None:
-            assert self.written.startswith(found), f"notes end with {found[-40:]!r}, which was never written"
-            assert len(found) >= self.durable, f"notes have {len(found)} bytes instead of {self.durable}"
+            assert self.written.startswith(found), (
+                f"the file ends with {found[-40:]!r}, which was never written"
+            )
+            assert len(found) >= self.durable, f"the file has {len(found)} bytes instead of {self.durable}"
 
     async def run(self, files: OpenFiles, rng: random.Random) -> None:
         """Append lines until the writer stops."""

@@ -38,7 +38,9 @@ class CommitLedger:
 
     def identify(self, what: str, pages: Mapping[PageNumber, int]) -> Entry:
         entry = self.entries[max(pages.values(), default=0)]
-        assert pages == entry.pages, f"{what} has {pages}, a state that never was; {entry} has {entry.pages}"
+        assert pages == entry.pages, (
+            f"{what} has {pages}, a state that never existed; {entry} has {entry.pages}"
+        )
         return entry
 
     def at_lsn(self, volume: VolumeId, lsn: Lsn) -> Entry:

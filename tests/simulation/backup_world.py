@@ -209,5 +209,5 @@ def _page_of(number: int) -> bytes:
 
 def _number_in(page: bytes) -> int:
     number = int.from_bytes(page[:8])
-    assert page == _page_of(number), f"nobody wrote the page {page[:24]!r}"
+    assert page == _page_of(number), f"no commit wrote the page {page[:24]!r}"
     return number

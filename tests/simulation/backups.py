@@ -292,13 +292,15 @@ class RestoreChecker:
         for span in index.spans:
             start = span.bases[0].lsn if span.bases else span.start.lsn
             needed |= {chunk.name async for chunk in chunks_from(archive, span, start)}
-            assert all(base.time_us > too_old_us for base in span.bases[1:]), f"an old base stays: {span}"
+            assert all(base.time_us > too_old_us for base in span.bases[1:]), (
+                f"an old base backup was not pruned: {span}"
+            )
         young = ("index/", f"layers/{index.generation}/", f"bases/{index.generation}/")
         left = {name for name in await archive.objects.sizes() if not name.startswith(young)} - needed
         if left and not index.holds:
             await asyncio.sleep(2 * PACE.prune_s)
             left &= self.world.stores[index.cluster].stored.keys()
-            assert not left, f"nobody needs {sorted(left)[:3]}"
+            assert not left, f"unused objects were not pruned: {sorted(left)[:3]}"
 
 
 def simulate(seed: int, *, echo: bool = False) -> dict[str, int]:
@@ -323,7 +325,7 @@ async def _run_seed(seed: int, trace: Trace) -> dict[str, int]:
             await world.until_failure(_scenario(world, users))
     except TimeoutError:
         troubles = {name: each.errors for name, each in world.backups.uploaders.items()}
-        raise AssertionError(f"not at rest: {troubles}\n  {world.describe()}") from None
+        raise AssertionError(f"not quiescent: {troubles}\n  {world.describe()}") from None
     await world.control.stop()
     world.control.close()
     del users.counts["names"]

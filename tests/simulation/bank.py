@@ -63,11 +63,11 @@ class Ledger:
     def verify(self, seen: set[int], owed: set[int]) -> None:
         """Check the rows that a reader saw, given those that it was required to see when it started."""
         lost = owed - seen
-        assert not lost, f"acknowledged and not there: {sorted(lost)}"
+        assert not lost, f"acknowledged but missing: {sorted(lost)}"
         ghosts = seen & (self.refused | self.gone)
         assert not ghosts, f"refused and there: {sorted(ghosts)}"
         unknown = seen - self.acknowledged - self.in_doubt - self.decided
-        assert not unknown, f"there and never asked for: {sorted(unknown)}"
+        assert not unknown, f"present but never requested: {sorted(unknown)}"
         self.decided |= seen & self.in_doubt
 
     def settle(self, seen: set[int], before: set[int]) -> None:
@@ -213,5 +213,5 @@ class Bank:
         for _, source, target, amount in rows:
             expected[source] -= amount
             expected[target] += amount
-        assert balances == expected, f"half a transaction: {balances} instead of {expected}"
+        assert balances == expected, f"a partial transaction: {balances} instead of {expected}"
         return {row[0] for row in rows}

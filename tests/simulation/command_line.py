@@ -9,8 +9,8 @@ def main(simulate: Callable[..., Any], module: str, description: str | None) -> 
     """Run the command line, and return the exit status."""
     parser = argparse.ArgumentParser(prog=f"python -m tests.simulation.{module}", description=description)
     which = parser.add_mutually_exclusive_group(required=True)
-    which.add_argument("--seed", type=int, help="this one, with all that happens")
-    which.add_argument("--seeds", help="these, one line each: FIRST-LAST")
+    which.add_argument("--seed", type=int, help="replay this seed, with its trace")
+    which.add_argument("--seeds", help="run these seeds, with one line each: FIRST-LAST")
     arguments = parser.parse_args()
     if arguments.seed is not None:
         print(simulate(arguments.seed, echo=True))

@@ -449,7 +449,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
             await world.until_failure(world.check_final_state())
     except TimeoutError:
         raise AssertionError(
-            f"not at rest {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
+            f"not quiescent {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
         ) from None
     world.closed = True
     await asyncio.wait(clients)

@@ -80,7 +80,7 @@ async def check_corrupt_layers(world: World, volume: Volume) -> None:
             wrong = [
                 page for page, one, other in zip(pages, before, after, strict=True) if one[1] != other[1]
             ]
-            assert not wrong, f"{name} has served damaged pages {wrong}"
+            assert not wrong, f"{name} has served corrupt pages {wrong}"
     finally:
         await reads.close()
 
@@ -95,7 +95,7 @@ async def _scrubbed(world: World) -> None:
     """Scrub every node to repair the remaining corruption. A second scrub must find nothing."""
     await _scrub_all(world)
     found = await _scrub_all(world)
-    assert not found, f"still damaged after a scrub: {found}"
+    assert not found, f"still corrupt after a scrub: {found}"
 
 
 async def _scrub_all(world: World) -> list[str]:

@@ -511,7 +511,7 @@ class ForkWorld(UncheckedWorld):
             for each in held:
                 assert not each.pin.lost.done(), f"the pin of {each.moment.name} is lost without a fault"
                 assert await self._compare_pinned_state(each.moment, _QUIET_S), (
-                    f"nobody has {each.moment.name}"
+                    f"no node can serve {each.moment.name}"
                 )
         for each in held:
             await each.release()
@@ -700,7 +700,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
             await world.until_failure(_end(world, using))
     except TimeoutError:
         raise AssertionError(
-            f"not at rest {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
+            f"not quiescent {_QUIET_S:.0f} s after the last fault\n  {world.describe()}"
         ) from None
     world.check_bugs()
     outcome = Outcome(

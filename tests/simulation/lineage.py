@@ -60,7 +60,7 @@ class Lineage:
         volume = self.appends[seen[-1]].volume
         past = self.pasts[volume]
         for mine, known in zip(seen, past.longest, strict=False):
-            assert mine == known, f"a wrong history: {mine} in the place of {known} on volume {volume}"
+            assert mine == known, f"a wrong history: {mine} instead of {known} on volume {volume}"
         if len(seen) > len(past.longest):
             self._check_origin(volume, past, [each for each in seen if self.appends[each].volume != volume])
             past.longest = list(seen)
@@ -76,6 +76,6 @@ class Lineage:
         """
         past = self.pasts[volume]
         lost = past.owed().keys() - set(seen)
-        assert not lost, f"acknowledged on volume {volume} and not there: {sorted(lost)[:5]}"
+        assert not lost, f"acknowledged on volume {volume} but missing: {sorted(lost)[:5]}"
         self._check_origin(volume, past, [each for each in seen if self.appends[each].volume != volume])
         self.verify(seen)

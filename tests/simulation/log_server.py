@@ -274,7 +274,7 @@ class LogServer:
         tree, call = self._files.tree, self._files.call
         size = (await call(tree.attributes, self._inode)).size
         data = await call(tree.read, self._inode, 0, size)
-        assert len(data) % _ROW.size == 0, f"the log has {len(data)} bytes: half a row"
+        assert len(data) % _ROW.size == 0, f"the log has {len(data)} bytes: a torn row"
         return [Row(*_ROW.unpack_from(data, at)) for at in range(0, len(data), _ROW.size)]
 
     async def _add(self, row: Row) -> None:

@@ -55,7 +55,7 @@ def _run(simulate: Simulate, seed: int) -> Verdict | None:
     def on_timer(number: int, frame: object) -> None:
         if _crash_behind(None) or time.process_time() > deadline_s:
             # The timer repeats, because Python drops an error that is raised in a finalizer.
-            raise _Interrupted(f"seed {seed}: it stands still for {_SEED_S_MAX} s")
+            raise _Interrupted(f"seed {seed}: no progress for {_SEED_S_MAX} s")
 
     signal.signal(signal.SIGVTALRM, on_timer)
     signal.setitimer(signal.ITIMER_VIRTUAL, _LOOK_S, _LOOK_S)
@@ -120,7 +120,9 @@ def run_all_bugs(all_bugs: Mapping[Bug, Simulate], program: str) -> int:
     by_name = {bug.__name__: bug for bug in all_bugs}
     parser = argparse.ArgumentParser(prog=program, description=__doc__)
     parser.add_argument("--only", nargs="+", choices=by_name, metavar="NAME", help="these bugs")
-    parser.add_argument("--seeds", type=int, default=_SEEDS_MAX, help="to try at most (default %(default)s)")
+    parser.add_argument(
+        "--seeds", type=int, default=_SEEDS_MAX, help="the most seeds to try (default %(default)s)"
+    )
     parser.add_argument("--remember", action="store_true", help=f"write the seeds to {CAUGHT_BY.name}")
     arguments = parser.parse_args()
     counts = Counter[str]()

@@ -275,12 +275,12 @@ class Programs:
 
 
 def decode(name: str, data: bytes) -> list[Block]:
-    assert len(data) % BLOCK == 0, f"{name} has {len(data)} bytes: half a block"
+    assert len(data) % BLOCK == 0, f"{name} has {len(data)} bytes: a torn block"
     blocks = []
     for at in range(0, len(data), BLOCK):
         block = Block(*_HEAD.unpack_from(data, at))
         assert block.encode() == data[at : at + BLOCK], (
-            f"{name}: half a block at byte {at}, begins with {block}"
+            f"{name}: a torn block at byte {at}, begins with {block}"
         )
         blocks.append(block)
     return blocks

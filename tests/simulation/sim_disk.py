@@ -127,7 +127,7 @@ class SimFile:
 
     def truncate(self, size: int) -> None:
         self._disk.check(self._path, writes=True)
-        assert size <= self.size, "the services only ever cut"
+        assert size <= self.size, "the services only ever shrink a file"
         self._inode.truncate(size)
         self.size = size
 

@@ -87,7 +87,7 @@ class Outcome:
         assert self.acknowledged, "nothing was acknowledged"
         assert self.checked_lsns and self.pages_compared, "nothing was compared"
         if not (self.disks_lied or self.bits_flipped):
-            assert not self.lost_log, "a disk is told to be a liar, and is none"
+            assert not self.lost_log, "a healthy disk was reported to have lost log"
 
 
 def simulate(seed: int, *, echo: bool = False, seconds: float = SECONDS) -> Outcome:
@@ -133,7 +133,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
             volume = await world.until_failure(check_final_state(world))
     except TimeoutError:
         raise AssertionError(
-            f"not at rest {QUIET_S:.0f} s after the last fault\n  {world.describe()}"
+            f"not quiescent {QUIET_S:.0f} s after the last fault\n  {world.describe()}"
         ) from None
     world.check_bugs()
     for writer in list(world.writers):

@@ -117,7 +117,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         while timers and timers[0][0] <= self.now:
             ready.append(heappop(timers)[2])
         if self._turns > _TURNS_WITHOUT_TIME_MAX:
-            raise Livelock(f"t={self.now:.6f}: {self._turns} turns of the loop and no time has passed")
+            raise Livelock(f"t={self.now:.6f}: {self._turns} loop iterations without any time passing")
         for _ in range(len(ready)):
             handle = ready.popleft()
             if not handle._cancelled and (  # type: ignore[attr-defined]
@@ -163,7 +163,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self.created
 
     def run_in_executor(self, *_: Any) -> Any:  # type: ignore[override]
-        raise AssertionError("a thread is no part of a replay")
+        raise AssertionError("threads would make a replay nondeterministic")
 
     def _write_to_self(self) -> None:
         pass

@@ -370,7 +370,7 @@ class World:
             if self.has_high_pages:
                 await high_pages.make_sparse(volume)
             found = await _examine_files(volume, high_pages.USABLE if self.has_high_pages else ())
-            assert not found, f"the file system contradicts itself: {found[:3]}"
+            assert not found, f"the file system is inconsistent: {found[:3]}"
             await instance.open_files(self.logs.engine.file_names)
         except VolumeError as error:
             self.trace.note("ended", writer=writer.name, reason=error)
@@ -472,7 +472,7 @@ class World:
         if self.broken.done():
             self.broken.result()
         bugs = [*self.network.bugs, *self.trace.bugs]
-        assert not bugs, f"a service met a bug of its own: {bugs[:3]}"
+        assert not bugs, f"a service had an unexpected error: {bugs[:3]}"
 
     async def end_clients(self, writer: Writer) -> None:
         """Let each client finish its current operation."""
@@ -579,4 +579,4 @@ class _PagesRead:
         return self.found.get(page) if page <= self._size else ZERO_PAGE
 
     def put_temporary(self, page: PageNumber, data: bytes) -> None:
-        raise AssertionError("an examination changes nothing")
+        raise AssertionError("a consistency check must not write")
