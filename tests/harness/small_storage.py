@@ -38,7 +38,7 @@ _ENOUGH_TO_STALL: Final = COPIES - WRITE_QUORUM + 1
 
 
 class SkippingClock(RealClock):
-    """Real time, of which some may pass at once: between two writers, until the first one's lease is over."""
+    """A real clock that can skip ahead, so that a test need not wait for a writer's lease to expire."""
 
     def __init__(self) -> None:
         self._passed_s = 0.0
@@ -51,6 +51,8 @@ class SkippingClock(RealClock):
 
 
 class SmallStorage:
+    """The storage nodes and the control plane of one volume."""
+
     def __init__(self, *, group_bytes: int = 64 * MIB) -> None:
         self.clock = SkippingClock()
         self.rng = random.Random(1)
@@ -64,7 +66,7 @@ class SmallStorage:
         for name in ZONES:
             await self._start_node(name)
         await self._start_control()
-        self.clock.let_pass(LEASE_S)  # nobody remembers what was granted before a start
+        self.clock.let_pass(LEASE_S)  # a new control plane waits for leases that it cannot know
 
     async def stop(self) -> None:
         self.heal()
