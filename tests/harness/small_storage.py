@@ -133,7 +133,7 @@ class SmallStorage:
         await host.serve(
             _CONTROL,
             server.handlers(
-                ClusterController(self._metadata, clusters, no_machines(), self._observer.deployment_clock)
+                ClusterController(self._metadata, clusters, no_machines(), self._poller.deployment_clock)
             ),
         )
         await self._poller.look(1.0)
