@@ -35,7 +35,7 @@ _MORE_SEEDS: Final = range(50, 110)
 
 _FAULTS_MIN: Final = {
     "bits_flipped": 1,
-    "damage_told": 4,
+    "corruption_reports": 4,
     "reopened": 9,
     "statements_cancelled": 11,
     "writers_died_halfway": 1,
@@ -44,7 +44,7 @@ _FAULTS_MIN: Final = {
     "engines": 2,
     "splits": 101,
     "disks_unreadable": 1,
-    "copies_troubled": 1,
+    "faults_during_copies": 1,
     "replaced": 3,
     "cancelled": 1,
     "disks_lost": 2,
