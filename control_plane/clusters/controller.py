@@ -22,7 +22,7 @@ from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
 
 events = get_logger("control.upkeep")
 
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 
 
 class ClusterController:
@@ -35,34 +35,34 @@ class ClusterController:
         self._clusters = clusters
         self._machines = machines
         self._clock = clock
-        self._unsettled: set[str] = set()
+        self._dirty: set[str] = set()
         """Clusters whose processes may not match the metadata."""
 
     async def run(self) -> None:
         """Reconcile the clusters, and delete those that are due, until cancelled."""
         state = await self._metadata.state()
-        self._unsettled |= {name for name in state.named() if state.is_cluster(name)}
+        self._dirty |= {name for name in state.named() if state.is_cluster(name)}
         await run_loop(
-            self._reconcile, lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _LOOK_S)
+            self._reconcile, lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _POLL_S)
         )
 
     async def _reconcile(self) -> None:
         for name in self._due(await self._metadata.state()):
             with ErrorLog("upkeep.put_off", VolumeError, OSError, LocalClusterError, cluster=name):
-                await self._look_after(name)
+                await self._reconcile_cluster(name)
 
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()
         ended = (each.volume.name for each in state.records.values() if each.profile.is_over(now_s))
         over = {name for name in ended if self._is_due(state, name)}
-        return [name for name in sorted(over | self._unsettled) if not self._clusters.lock(name).locked()]
+        return [name for name in sorted(over | self._dirty) if not self._clusters.lock(name).locked()]
 
     def _is_due(self, state: State, name: str) -> bool:
         history = self._clock.history()
         is_delayed = state.phase(name) is not Phase.DELETING and history.delays_end(state.profile(name))
         return is_due(state, name, history.now_s) and not is_delayed
 
-    async def _look_after(self, name: str) -> None:
+    async def _reconcile_cluster(self, name: str) -> None:
         if self._machines.ending:
             return
         async with self._clusters.lock(name):
@@ -92,7 +92,7 @@ class ClusterController:
                 self._check_droppable(state, name, id)
                 is_writer = [each.writer for each in state.appointments(name)[:1]] == [id]
                 if is_writer and state.profile(name).runs:
-                    await self._hand_over(state, name)
+                    await self._try_switchover(state, name)
             await self._metadata.change(
                 lambda now: cluster_specs.begin_removal(now, id, only_reader=only_reader)
             )
@@ -110,7 +110,7 @@ class ClusterController:
                 " leave` first"
             )
 
-    async def _hand_over(self, state: State, name: str) -> None:
+    async def _try_switchover(self, state: State, name: str) -> None:
         """Try a switchover.
 
         If no other instance responds now, a failover follows once the writer is removed.
@@ -124,7 +124,7 @@ class ClusterController:
 
     async def settle(self, name: str) -> None:
         """Make the cluster's processes match its spec. The caller must hold the cluster's lock."""
-        self._unsettled.add(name)
+        self._dirty.add(name)
         self._clusters.wake()
         state = await self._metadata.state()
         instances, phase = state.instances_of(name), state.phase(name)
@@ -142,4 +142,4 @@ class ClusterController:
         self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])
         self._clusters.routing_table.note_change()
         self._clusters.wake()
-        self._unsettled.discard(name)
+        self._dirty.discard(name)
