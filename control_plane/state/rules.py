@@ -172,7 +172,7 @@ def change_profile(state: State, name: str, **fields: Any) -> State:
     return _with(state, replace(record, profile=replace(record.profile, **fields)))
 
 
-def transition(state: State, name: str, event: Transition, **fields: Any) -> State:
+def transition(state: State, name: str, event: Transition, /, **fields: Any) -> State:
     """Move a cluster to its next phase, and set these fields of its spec with it.
 
     Nothing changes if the transition has no effect in the current phase.
