@@ -21,7 +21,8 @@ from control_plane.clusters.legacy_rpc import LegacyHandlers
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.machines.address_conflicts import AddressConflicts
-from control_plane.machines.interface import Machines, start_node
+from control_plane.machines.operations import start_node
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import is_open_to_all
 from control_plane.probes.deployment_clock import DeploymentClock
@@ -61,7 +62,7 @@ class ControlServer:
         poller: NodePoller,
         rpc_clients: RpcClients,
         clusters: Clusters,
-        machines: Machines,
+        machines: MachineRegistry,
         end: Callable[[], None],
         backup: BackupHandlers | None = None,
         regions: RegionHandlers | None = None,

@@ -8,7 +8,7 @@ import asyncio
 import random
 from typing import Final
 
-from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
 from control_plane.probes.health import Health
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.model import NodeId
@@ -41,7 +41,7 @@ class StorageController:
         observer: NodePoller,
         volumes: Volumes,
         repairs: RepairController,
-        machines: Machines,
+        machines: MachineRegistry,
         gauges: Gauges,
         segment_size: int | None,
         clock: Clock,

@@ -14,7 +14,7 @@ from cluster.phase import PAUSED_PHASES
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
-from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.health import answers
 from control_plane.probes.node_poller import NodePoller
@@ -54,7 +54,7 @@ class AutoPauseController:
         observer: NodePoller,
         clusters: Clusters,
         controller: ClusterController,
-        machines: Machines,
+        machines: MachineRegistry,
         clock: Clock,
     ) -> None:
         self.awake_because: Final[dict[str, str]] = {}

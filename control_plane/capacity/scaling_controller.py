@@ -8,7 +8,8 @@ from cluster.capacity import CORES_PER_ACU, Load
 from control_plane.capacity.scaling_rules import Add, InstanceLoad, ScalingPolicy, Step, after
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
-from control_plane.machines.interface import Machines, start_instance
+from control_plane.machines.operations import start_instance
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.model import ClusterSpec, Instance, InstanceReport
@@ -63,7 +64,7 @@ class Autoscaler:
         observer: NodePoller,
         clusters: Clusters,
         controller: ClusterController,
-        machines: Machines,
+        machines: MachineRegistry,
         clock: Clock,
     ) -> None:
         self._metadata = metadata

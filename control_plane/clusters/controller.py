@@ -9,7 +9,7 @@ from typing import Final
 from cluster.phase import PAUSED_PHASES, Phase, Transition
 from control_plane.clusters.deletion_rules import is_due
 from control_plane.clusters.lifecycle import Clusters
-from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.state import cluster_specs, rules
@@ -29,7 +29,7 @@ class ClusterController:
     """The controller that applies cluster specs."""
 
     def __init__(
-        self, metadata: Metadata, clusters: Clusters, machines: Machines, clock: DeploymentClock
+        self, metadata: Metadata, clusters: Clusters, machines: MachineRegistry, clock: DeploymentClock
     ) -> None:
         self._metadata = metadata
         self._clusters = clusters

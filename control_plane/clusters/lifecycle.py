@@ -19,7 +19,8 @@ from control_plane.clusters.deletion_rules import begin_deletion
 from control_plane.failover.controller import FailoverController
 from control_plane.failover.multi_writer_controller import MultiWriterController
 from control_plane.failover.rules import Promote
-from control_plane.machines.interface import WITH_WRITER, ClusterStartOptions, Machines, start_cluster
+from control_plane.machines.operations import WITH_WRITER, ClusterStartOptions, start_cluster
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
@@ -57,7 +58,7 @@ class Clusters:
         metadata: Metadata,
         poller: NodePoller,
         forks: Forks,
-        machines: Machines,
+        machines: MachineRegistry,
         clock: Clock,
     ) -> None:
         self.forks: Final = forks

@@ -15,7 +15,8 @@ from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.report import describe_all
 from control_plane.clusters.volume_rpc import bound_of, moment_of
-from control_plane.machines.interface import ClusterStartOptions, Machines, start_instance
+from control_plane.machines.operations import ClusterStartOptions, start_instance
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state import cluster_specs, rules
@@ -40,7 +41,7 @@ class ClusterHandlers:
         poller: NodePoller,
         clusters: Clusters,
         controller: ClusterController,
-        machines: Machines,
+        machines: MachineRegistry,
         clock: Clock,
     ) -> None:
         self._metadata = metadata

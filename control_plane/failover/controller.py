@@ -22,7 +22,8 @@ from control_plane.failover.rules import (
     promotion_order,
 )
 from control_plane.failover.switchover_hold import SwitchoverHold
-from control_plane.machines.interface import Machines, start_instance
+from control_plane.machines.operations import start_instance
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
@@ -61,7 +62,7 @@ class FailoverController:
         rpc_clients: RpcClients,
         metadata: Metadata,
         observer: NodePoller,
-        machines: Machines,
+        machines: MachineRegistry,
         clock: Clock,
         directory: RoutingTable,
         cluster: str = MAIN_VOLUME,

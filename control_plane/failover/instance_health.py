@@ -8,7 +8,7 @@ from cluster.endpoint import Target
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.failover.lease_check import LeaseStatus
 from control_plane.failover.rules import Candidate, Liveness
-from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
 from control_plane.probes.instance_watch import InstanceWatch, PollResult
 from control_plane.state.model import Instance, InstanceReport
 from runtime.clock import Clock
@@ -26,7 +26,7 @@ _STARTING_S: Final = 30.0
 class InstanceHealth:
     """The health checker for the instances of one cluster."""
 
-    def __init__(self, instance_watch: InstanceWatch, machines: Machines, clock: Clock) -> None:
+    def __init__(self, instance_watch: InstanceWatch, machines: MachineRegistry, clock: Clock) -> None:
         self._instance_watch = instance_watch
         self._machines = machines
         self._clock = clock

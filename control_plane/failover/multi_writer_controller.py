@@ -24,7 +24,7 @@ from control_plane.failover.multi_writer_rules import (
     next_step,
 )
 from control_plane.failover.rules import Candidate, Liveness
-from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
@@ -53,7 +53,7 @@ class MultiWriterController:
         rpc_clients: RpcClients,
         metadata: Metadata,
         observer: NodePoller,
-        machines: Machines,
+        machines: MachineRegistry,
         clock: Clock,
         directory: RoutingTable,
         cluster: str,

@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from control_plane.machines.address_conflicts import AddressConflicts
-from control_plane.machines.interface import Machines
+from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from runtime.metrics import memory_metrics
@@ -50,7 +50,7 @@ class Gauges:
                 family.add_metric([of], float(value))
             yield family
 
-    async def update(self, poller: NodePoller, machines: Machines) -> None:
+    async def update(self, poller: NodePoller, machines: MachineRegistry) -> None:
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
         answering, reporting, etcd_members = poller.answering(), machines.heard(), state.council.seats

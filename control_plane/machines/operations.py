@@ -16,8 +16,6 @@ from launcher.data_directory import LocalClusterError
 from volume.errors import InvalidRequest
 from volume.limits import TIER_USUAL
 
-Machines = MachineRegistry
-
 
 class ClusterStartOptions(NamedTuple):
     """The options for starting a new cluster."""
@@ -33,7 +31,7 @@ WITH_WRITER: Final = ClusterStartOptions()
 
 async def start_instance(
     metadata: Metadata,
-    machines: Machines,
+    machines: MachineRegistry,
     cluster: str,
     az: str = "",
     tier: int = TIER_USUAL,
@@ -63,7 +61,11 @@ async def start_instance(
 
 
 async def start_cluster(
-    metadata: Metadata, machines: Machines, name: str, fork: str, start: ClusterStartOptions = WITH_WRITER
+    metadata: Metadata,
+    machines: MachineRegistry,
+    name: str,
+    fork: str,
+    start: ClusterStartOptions = WITH_WRITER,
 ) -> str:
     """Turn the volume `fork` into a cluster, in one transaction.
 
@@ -83,7 +85,7 @@ async def start_cluster(
         return placed.id
 
 
-async def start_node(metadata: Metadata, machines: Machines, az: str) -> Node:
+async def start_node(metadata: Metadata, machines: MachineRegistry, az: str) -> Node:
     """Record a new storage node on one of the metadata's machines, which then starts it."""
     async with machines.placing:
         added = next_node(await metadata.state(), az)
