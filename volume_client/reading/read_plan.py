@@ -17,6 +17,9 @@ _PAGES_OF_A_SMALL_READ: Final = 8
 _FOREIGN_AZ_FACTOR: Final = 1.5
 """A near node is preferred if it takes less than this many times as long as a node in another AZ."""
 
+_SLOW_S: Final = 0.002
+"""A near node is no longer preferred if it takes this much longer than the quickest node."""
+
 _MEAN_MIN_S: Final = 1e-4
 HEDGE_AFTER_MIN_S: Final = 0.02
 HEDGE_AFTER_MAX_S: Final = 1.0
@@ -95,6 +98,12 @@ def best_segments(
     ranks = [(_rank(each, required, own_az, usual_s), each.member) for each in candidates]
     least = min((doubts for (doubts, _), _ in ranks), default=None)
     return [(member, cost_s) for (doubts, cost_s), member in ranks if doubts == least]
+
+
+def preferred_segments(costs: Sequence[tuple[Member, float]], own_az: str) -> list[Member]:
+    """Those of `best_segments` that are near and not slow."""
+    limit_s = min((cost_s for _, cost_s in costs), default=0.0) + _SLOW_S
+    return [member for member, cost_s in costs if member.az == own_az and cost_s < limit_s]
 
 
 def _rank(

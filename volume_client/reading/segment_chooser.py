@@ -20,6 +20,7 @@ from volume_client.reading.read_plan import (
     ReadCandidate,
     best_segments,
     hedge_after,
+    preferred_segments,
     read_order,
 )
 from volume_client.versions import Versions
@@ -32,6 +33,12 @@ _FAILED_S: Final = 0.1
 _RANKING_S: Final = 0.02
 """How long a ranking of a group's segments is reused. Ranking them for each read would cost a fifth of a small read."""
 
+_STRIPE_PAGES: Final = 2048
+"""The preferred segments take turns in stripes of this size. So each node caches other pages and index blocks."""
+
+_QUEUED_READS_MAX: Final = 4
+"""A preferred segment with this many reads under way gets no more."""
+
 
 class _Ranking(NamedTuple):
     """The segments of a group that seem able to answer, each with the time that it takes when it is idle."""
@@ -39,6 +46,7 @@ class _Ranking(NamedTuple):
     required: Lsn
     until_s: float
     costs: list[tuple[Member, float]]
+    preferred: list[Member]
 
 
 @dataclass(slots=True, eq=False)
@@ -104,11 +112,10 @@ class SegmentChooser:
 
     def begin_read(self, wanted: GroupRead, done: Callable[[PagesAnswer], None]) -> None:
         """Like `read`, without a task. `done` is called once, perhaps at once, and must not raise."""
-        now_s = self._clock.monotonic()
-        if (member := self._best(wanted, now_s)) is None:
+        now_s, read = self._clock.monotonic(), _Read(wanted, wanted.weight, done, {})
+        if (member := self._best(wanted, read.weight, now_s)) is None:
             done(QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments"))
             return
-        read = _Read(wanted, wanted.weight, done, {})
         self._reads[read] = None
         self._ask(read, member, now_s)
 
@@ -157,13 +164,19 @@ class SegmentChooser:
 
     # Choosing
 
-    def _best(self, wanted: GroupRead, now_s: float) -> Member | None:
+    def _best(self, wanted: GroupRead, weight: float, now_s: float) -> Member | None:
         ranking = self._rankings.get(wanted.group)
         if ranking is None or ranking.required != wanted.required or ranking.until_s <= now_s:
             candidates = self._candidates(wanted.group)
             usual_s = {each.member.node: self._latencies.of(each.member.node, now_s) for each in candidates}
             costs = best_segments(candidates, wanted.required, self._az, usual_s)
-            ranking = self._rankings[wanted.group] = _Ranking(wanted.required, now_s + _RANKING_S, costs)
+            preferred = preferred_segments(costs, self._az)
+            ranking = _Ranking(wanted.required, now_s + _RANKING_S, costs, preferred)
+            self._rankings[wanted.group] = ranking
+        if preferred := ranking.preferred:
+            member = preferred[wanted.pages[0] // _STRIPE_PAGES % len(preferred)]
+            if self._work[member.node] < _QUEUED_READS_MAX * weight:
+                return member
         best, least_s = None, inf
         for member, cost_s in ranking.costs:
             if (expected_s := cost_s * (1 + self._work[member.node])) < least_s:

@@ -11,7 +11,9 @@ from volume_client.reading.read_plan import (
     HEDGE_AFTER_MIN_S,
     Latencies,
     ReadCandidate,
+    best_segments,
     hedge_after,
+    preferred_segments,
     read_order,
     weight_of,
 )
@@ -102,3 +104,16 @@ def test_the_time_until_a_second_segment_is_asked(
     why: str, usual_s: float, pages: int, asked_before: int, after_s: float
 ) -> None:
     assert hedge_after(usual_s, weight_of(pages), asked_before) == pytest.approx(after_s)
+
+
+@pytest.mark.parametrize(
+    ("why", "scl", "away", "usual_s", "slots"),
+    [
+        ("both near ones", [9] * 6, "", {"n2": 0.003}, [2, 3]),
+        ("not a slow one", [9] * 6, "", {"n2": 0.01}, [3]),
+        ("not one that lacks log, or is unreachable", [9, 9, 4, 9, 9, 9], "3", {}, []),
+    ],
+)
+def test_preferred_segments(why: str, scl: list[int], away: str, usual_s: dict, slots: list[int]) -> None:
+    costs = best_segments(_candidates(scl, away), Lsn(5), "az1", _EVEN | usual_s)
+    assert [member.slot for member in preferred_segments(costs, "az1")] == slots, why
