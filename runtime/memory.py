@@ -1,6 +1,7 @@
-"""Returns the free heap memory of an idle process to the kernel."""
+"""Heap memory: buffers for large messages, and the return of an idle process's free memory to the kernel."""
 
 import asyncio
+import ctypes
 import time
 from typing import Final
 
@@ -15,6 +16,24 @@ _IDLE_CPU_S: Final = 0.1
 _PIECE_BYTES: Final = 8 * MIB
 _KEPT_BYTES: Final = 32 * MIB
 """A busy process keeps this much free memory. Otherwise each large message gets new memory, with a fault for each page."""
+
+_new_bytes: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_void_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
+_view_of: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t, ctypes.c_int)(
+    ("PyMemoryView_FromMemory", ctypes.pythonapi)
+)
+_PYBUF_WRITE: Final = 0x200
+
+
+def unfilled_bytes(size: int) -> tuple[bytes, memoryview]:
+    """Allocate a bytes object without content, and a writable view through which to fill it. This saves a copy.
+
+    The view does not keep the object alive. Fill all of it and drop the view before the object is used.
+    """
+    assert size > 1, "CPython shares shorter bytes objects"
+    data: bytes = _new_bytes(None, size)
+    return data, _view_of(data, size, _PYBUF_WRITE)
 
 
 async def release_when_idle() -> None:

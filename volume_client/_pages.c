@@ -12,6 +12,8 @@
 static int (*lz4_decompress)(const u8 *from, u8 *to, int size, int capacity, const u8 *dictionary, int dictionary_size);
 static u64 (*xxh3)(const void *data, size_t size);
 
+enum { ALIGNED_PAGES_MIN = 32 };
+
 typedef struct {
     Input lsns, image_sizes, image_crcs, records_sizes, parts, pages, blocks, block_crcs;
 } Reply;
@@ -131,6 +133,22 @@ static PyObject *reply_id(PyObject *Py_UNUSED(module), PyObject *message) {
     return PyLong_FromUnsignedLongLong(take_id(&input, &id) ? id : 0);
 }
 
+/* Memory for pages. That of a scan is aligned, so that the local cache can write it with O_DIRECT without a copy. */
+static PyObject *new_content(Py_ssize_t count, u8 **data) {
+    bool aligns = count >= ALIGNED_PAGES_MIN;
+    PyObject *bytes = PyBytes_FromStringAndSize(NULL, (count + aligns) * PAGE_BYTES);
+    if (!bytes) return NULL;
+    *data = (u8 *)PyBytes_AsString(bytes);
+    if (!aligns) return bytes;
+    Py_ssize_t skipped = (Py_ssize_t)(-(uintptr_t)*data % PAGE_BYTES);
+    *data += skipped;
+    PyObject *view = PyMemoryView_FromObject(bytes);
+    PyObject *aligned = view ? PySequence_GetSlice(view, skipped, skipped + count * PAGE_BYTES) : NULL;
+    Py_XDECREF(view);
+    Py_DECREF(bytes);
+    return aligned;
+}
+
 static PyObject *unpack_reply(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *message, *pages;
     Input input;
@@ -139,9 +157,8 @@ static PyObject *unpack_reply(PyObject *Py_UNUSED(module), PyObject *args) {
     Result result = {.content = NULL};
     if (!lz4_decompress || !parse_pages(pages, &result.pages) || !parse_reply(input, &reply)) Py_RETURN_NONE;
     Py_ssize_t count = result.pages.count;
-    PyObject *content = PyBytes_FromStringAndSize(NULL, count * PAGE_BYTES);
+    PyObject *content = new_content(count, &result.content);
     if (!content) return NULL;
-    result.content = (u8 *)PyBytes_AsString(content);
     if (unpack_blocks(reply, &result) && unpack_singles(reply, &result) && !memchr(result.is_found, false, (size_t)count))
         return Py_BuildValue("(y#N)", result.lsns, 8 * count, content);
     Py_DECREF(content);

@@ -18,7 +18,9 @@ class NativePages(Protocol):
     def reply_id(self, message: bytes, /) -> int:
         """Return the `id` of an encoded ReadPagesReply, or 0 if the message does not begin with it."""
 
-    def unpack_reply(self, message: bytes, pages: list[PageNumber], /) -> tuple[bytes, bytes] | None:
+    def unpack_reply(
+        self, message: bytes, pages: list[PageNumber], /
+    ) -> tuple[bytes, bytes | memoryview] | None:
         """Return the LSNs (8 bytes each) and the content of the requested pages, which are ascending.
 
         None leaves the reply to the Python fallback, PackedPages.unpack.

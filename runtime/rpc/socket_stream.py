@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from runtime.clock import until_tick
 from runtime.fast_path import Channel
+from runtime.memory import unfilled_bytes
 from runtime.rpc.stream_format import END, ERROR, HEAD, MESSAGE, PING
 from runtime.rpc.transport import InlineHandler
 from runtime.tls.layer import TlsLayer
@@ -37,9 +38,6 @@ _COPY_BYTES_MAX: Final = 64 * 1024
 _BUFFER_BYTES: Final = 64 * 1024
 """The size of the read buffer. A larger message is read into a separate buffer."""
 
-_spare: Final[deque[bytearray]] = deque(maxlen=2)
-"""A pool of buffers for large messages. Reuse avoids zeroing and page faults. `_check_peer` empties it."""
-
 _due: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, "WeakSet[SocketStream]"]()
 """The streams that each event loop checks at its next tick. They share a timer, because a node may have hundreds."""
 
@@ -61,8 +59,9 @@ class SocketStream(asyncio.BufferedProtocol):
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
         self._filled = 0
         """The buffer begins with this many bytes of an incomplete packet."""
+        self._large_message = b""
+        """A message that is larger than the buffer. `_large_filled` bytes of it have arrived through the view `_large`."""
         self._large: memoryview | None = None
-        """The payload of a message that is larger than the buffer. `_large_filled` bytes of it have arrived."""
         self._large_filled = 0
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
@@ -211,8 +210,7 @@ class SocketStream(asyncio.BufferedProtocol):
         if self._large is not None:
             self._large_filled += size
             if self._large_filled == len(self._large):
-                _spare.append(cast(bytearray, self._large.obj))
-                message, self._large = bytes(self._large), None
+                message, self._large_message, self._large = self._large_message, b"", None
                 self._on_packet(MESSAGE, message)
             return
         end = self._filled + size
@@ -257,8 +255,7 @@ class SocketStream(asyncio.BufferedProtocol):
         return at
 
     def _begin_large(self, length: int, begin: memoryview) -> None:
-        memory = _spare.pop() if _spare else bytearray()
-        self._large = memoryview(memory if len(memory) >= length else bytearray(length))[:length]
+        self._large_message, self._large = unfilled_bytes(length)
         self._large[: len(begin)] = begin
         self._large_filled = len(begin)
         self._filled = 0
@@ -302,7 +299,6 @@ class SocketStream(asyncio.BufferedProtocol):
 
     def _check_peer(self) -> None:
         """Fail the stream if the peer has timed out. Send a keepalive ping if nothing was sent since the last check."""
-        _spare.clear()
         if self._broken is not None:
             return
         silent = self._loop.time() - self._last_received_s

@@ -33,7 +33,7 @@ class EncryptedCacheFiles:
 
     async def write(self, pieces: Sequence[Piece]) -> None:
         seal, place = self._pages.seal_chunks, self._pages.stored_range
-        await self._files.write([(place(at, 0)[0], seal(pages, at)) for at, pages in pieces])
+        await self._files.write([(place(at, 0)[0], seal(bytes(pages), at)) for at, pages in pieces])
 
     async def load_index(self) -> bytes:
         return self._index.open(await self._files.load_index()) or b""

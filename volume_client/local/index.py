@@ -86,17 +86,14 @@ class CacheIndex:
 
     def has(self, run: range) -> bool:
         """Return whether all these pages are cached, in adjacent slots."""
-        slot = run.start % self.slots
-        return self._tags[slot : slot + len(run)] == self._tags_of(run)
+        turn, slot = divmod(run.start, self.slots)
+        return self._tags[slot : slot + len(run)].count(turn + 1) == len(run)
 
     def has_any(self, run: range) -> bool:
         turn, slot = divmod(run.start, self.slots)
         if slot + len(run) > self.slots:
             return bool(self.among(run))
         return turn + 1 in self._tags[slot : slot + len(run)]
-
-    def _tags_of(self, run: range) -> "array[int]":
-        return array("I", [run.start // self.slots + 1]) * len(run)
 
     def among(self, pages: Iterable[int]) -> list[int]:
         """Return those of the pages that are cached."""
@@ -111,7 +108,7 @@ class CacheIndex:
         self._used[slot : slot + len(run)] = b"\1" * len(run)
         return True
 
-    def admit(self, run: range, data: bytes) -> bool:
+    def admit(self, run: range, data: bytes | memoryview) -> bool:
         """Assign slots to a run from `runs_of`. Return False if recently used pages keep the slots this time."""
         first = run.start % self.slots
         slots = slice(first, first + len(run))
@@ -123,7 +120,7 @@ class CacheIndex:
             self._used[slots] = bytes(len(run))
             return False
         self.count += self._tags[slots].count(0)
-        self._tags[slots] = self._tags_of(run)
+        self._tags[slots] = array("I", [run.start // self.slots + 1]) * len(run)
         self._hashes[slots] = array("Q", hash_pages(data))
         self._used[slots] = b"\1" * len(run)
         return True
