@@ -33,11 +33,11 @@ _FAILED_S: Final = 0.1
 _RANKING_S: Final = 0.02
 """How long a ranking of a group's segments is reused. Ranking them for each read would cost a fifth of a small read."""
 
-_STRIPE_PAGES: Final = 2048
-"""The preferred segments take turns in stripes of this size. So each node caches other pages and index blocks."""
+_STRIPE_PAGES: Final = 16_384
+"""The preferred segments serve alternate stripes of this size, so only one node's kernel reads ahead for a scan."""
 
-_QUEUED_READS_MAX: Final = 4
-"""A preferred segment with this many reads under way gets no more."""
+_QUEUED_READS_MAX: Final = 16
+"""While a preferred segment has this many reads in flight, further ones go to the least busy segment."""
 
 
 class _Ranking(NamedTuple):

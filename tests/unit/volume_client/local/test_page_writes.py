@@ -1,5 +1,6 @@
 """Every piece reaches the file of the local cache, with and without O_DIRECT."""
 
+import mmap
 import os
 import random
 from pathlib import Path
@@ -15,8 +16,10 @@ def test_pieces_of_all_sizes_are_written(tmp_path: Path, flags: int) -> None:
     content, pieces, at = bytearray(), [], 0
     rng = random.Random(1)
     for gap, size in [(0, MIB), (0, 512 * KIB), (0, MIB), (4 * KIB, 128 * KIB), (0, 8 * KIB), (28, 200_000)]:
-        pieces.append((at + gap, rng.randbytes(size)))
-        content += bytes(gap) + pieces[-1][1]
+        aligned = mmap.mmap(-1, size)
+        aligned[:] = data = rng.randbytes(size)
+        pieces.append((at + gap, memoryview(aligned) if size >= MIB else data))
+        content += bytes(gap) + data
         at += gap + size
     with (tmp_path / "pages").open("wb") as file:
         try:
