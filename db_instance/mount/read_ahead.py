@@ -2,8 +2,8 @@
 Pure.
 
 Unless the mount could raise that limit, the kernel reads 128 KiB ahead, and waits for storage each time. The mount
-then reads as far ahead as the program has already read sequentially, up to 4 MiB in several requests, which
-different nodes answer in parallel. All files together use a quarter of the page cache, so that the pages are still
+then reads as far ahead as the program has already read sequentially, up to 4 MiB in several requests that are
+in flight together. All files together use a quarter of the page cache, so that the pages are still
 there when the program needs them.
 
 A scan begins with three reads that follow each other closely; index lookups rarely do that by chance. After that, a

@@ -36,7 +36,7 @@ _RANKING_S: Final = 0.02
 _STRIPE_PAGES: Final = 16_384
 """The preferred segments serve alternate stripes of this size, so only one node's kernel reads ahead for a scan."""
 
-_QUEUED_READS_MAX: Final = 16
+_QUEUED_READS_MAX: Final = 8
 """While a preferred segment has this many reads in flight, further ones go to the least busy segment."""
 
 

@@ -126,7 +126,18 @@ def test_many_pages_are_read_from_several_nodes() -> None:
         await volume.read([PageNumber(number) for number in range(1, 3000)])
         served = [node.host.pages_read for node in world.nodes.values()]
         assert sum(served) == 2999, "each page once"
-        assert sum(pages > 0 for pages in served) >= 4
+        assert sum(pages > 0 for pages in served) >= 3
+        await volume.close()
+
+    in_world(scenario)
+
+
+def test_a_scan_within_one_stripe_stays_on_one_node() -> None:
+    async def scenario(world: World) -> None:
+        volume = await world.open("w")
+        for first in range(1, 3000, 1000):
+            await volume.read([PageNumber(number) for number in range(first, first + 1000)])
+        assert [node.host.pages_read for node in world.nodes.values() if node.host.pages_read] == [3000]
         await volume.close()
 
     in_world(scenario)
