@@ -354,3 +354,13 @@ def test_test_folders_share_code_only_through_the_harness() -> None:
         assert parts[0] in {file.split("/")[1], *_TEST_LIBRARIES}, (
             f"{file}:{line} imports from tests/{parts[0]}/: move the shared code to tests/harness/"
         )
+
+
+def test_every_class_has_a_docstring() -> None:
+    missing = [
+        f"{file}:{node.lineno} {node.name}"
+        for file in _FILES
+        for node in ast.walk(ast.parse((_ROOT / file).read_text()))
+        if isinstance(node, ast.ClassDef) and not ast.get_docstring(node)
+    ]
+    assert not missing, "say in a docstring what each of these classes is:\n" + "\n".join(missing)

@@ -27,6 +27,8 @@ HEDGE_AFTER_MAX_S: Final = 1.0
 
 
 class ReadCandidate(NamedTuple):
+    """A segment that a read may be sent to, as the client last saw it."""
+
     member: Member
     connected: bool
     scl: Lsn

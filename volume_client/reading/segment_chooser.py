@@ -74,6 +74,8 @@ class _Read:
 
 
 class SegmentChooser:
+    """Sends each read to the fastest segment that can serve it, and hedges with another one if that is slow."""
+
     def __init__(
         self,
         stream_to: Callable[[str], NodeStream],
