@@ -1,6 +1,6 @@
-"""Chooses the segments to ask for pages. The SCL must cover the read; near, quick and idle nodes come first. Pure.
+"""Ranks the segments for a read. The SCL must cover the read; near, fast and idle nodes come first. Pure.
 
-All times are those of a small read. A read of many pages counts as several small reads.
+All latencies are normalized to a small read. A read of many pages counts as several small reads.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,11 +11,11 @@ from volume.quorum_set import Member
 
 _SMOOTHING: Final = 0.1
 _FORGETTING_S: Final = 5.0
-"""Without new reads, the mean falls to a third in this time. So a node that was slow once is tried again."""
+"""Without new reads, the mean decays to a third in this time, so a node that was slow once is tried again."""
 
 _PAGES_OF_A_SMALL_READ: Final = 8
 _FOREIGN_AZ_FACTOR: Final = 1.5
-"""A near node is preferred if it takes less than this many times as long as a node in another AZ."""
+"""A node in the same AZ is preferred unless it takes this many times as long as a node in another AZ."""
 
 _SLOW_S: Final = 0.002
 """A near node is no longer preferred if it takes this much longer than the quickest node."""
@@ -23,7 +23,7 @@ _SLOW_S: Final = 0.002
 _MEAN_MIN_S: Final = 1e-4
 HEDGE_AFTER_MIN_S: Final = 0.02
 HEDGE_AFTER_MAX_S: Final = 1.0
-"""Limits of the time after which a second segment is asked. Between them, it is four times the usual time."""
+"""The bounds of the hedge delay, after which a second segment is asked. Within them, it is four times the mean latency."""
 
 
 class ReadCandidate(NamedTuple):
@@ -32,17 +32,17 @@ class ReadCandidate(NamedTuple):
     member: Member
     connected: bool
     scl: Lsn
-    """The SCL as last heard. The real one may be higher."""
+    """The last reported SCL. The actual one may be higher."""
 
 
 class GroupRead(NamedTuple):
-    """Pages of one group as of an LSN."""
+    """A read of pages of one group, as of an LSN."""
 
     group: GroupId
     pages: list[PageNumber]
     read_lsn: Lsn
     required: Lsn
-    """The group's last record at or below `read_lsn`: a segment that is complete up to there can answer."""
+    """The group's last record at or below `read_lsn`. A segment whose SCL has reached it can serve the read."""
 
     @property
     def weight(self) -> float:
@@ -50,16 +50,16 @@ class GroupRead(NamedTuple):
 
 
 def weight_of(pages: int) -> float:
-    """The number of small reads that a read of so many pages counts as."""
+    """Return the number of small reads that a read of this many pages counts as."""
     return max(1.0, pages / _PAGES_OF_A_SMALL_READ)
 
 
 class Latencies:
-    """A running mean of each node's answer time, in seconds."""
+    """An exponential moving average of each node's read latency, in seconds."""
 
     def __init__(self) -> None:
         self._seen: dict[str, tuple[float, float]] = {}
-        """By node: the mean, and the time of the last read."""
+        """Each node's mean, and the time of its last read."""
 
     def observe(self, node: str, seconds: float, now_s: float) -> None:
         before = self.of(node, now_s) if node in self._seen else seconds
@@ -70,14 +70,16 @@ class Latencies:
         return max(_MEAN_MIN_S, mean * float(3.0 ** ((seen_s - now_s) / _FORGETTING_S)))
 
     def recent(self, node: str, now_s: float, within_s: float) -> float:
-        """The mean; 0 if the node was not asked lately."""
+        """Return the mean, or 0 if the node has had no read within `within_s`."""
         mean, seen_s = self._seen.get(node, (0.0, 0.0))
         return mean if now_s - seen_s < within_s else 0.0
 
 
 def hedge_after(usual_s: float, weight: float, asked_before: int) -> float:
-    """How long to wait for a node before another one is asked, too. Each further node gets twice as long: if all nodes are
-    busy, more requests would only make them slower."""
+    """Return how long to wait for a node before the read is also sent to another one.
+
+    The delay doubles for each further node: if all nodes are busy, more requests would only slow them down.
+    """
     patience = max(HEDGE_AFTER_MIN_S, 4 * usual_s) * weight * (1 << asked_before)
     return min(HEDGE_AFTER_MAX_S, patience)
 
@@ -85,9 +87,9 @@ def hedge_after(usual_s: float, weight: float, asked_before: int) -> float:
 def read_order(
     candidates: Sequence[ReadCandidate], required: Lsn, own_az: str, expected_s: Mapping[str, float]
 ) -> list[ReadCandidate]:
-    """The segments to ask, best first. Segments that seem to lack log come last, since they may have it by now.
+    """Sort the segments, best first. Those that appear to lack log come last, but are kept: they may have caught up.
 
-    `expected_s`: how long each node will take to answer, with the work that it already has.
+    `expected_s` is each node's expected latency, including its current load.
     """
 
     return sorted(candidates, key=lambda each: (*_rank(each, required, own_az, expected_s), each.member.slot))
@@ -96,7 +98,7 @@ def read_order(
 def best_segments(
     candidates: Sequence[ReadCandidate], required: Lsn, own_az: str, usual_s: Mapping[str, float]
 ) -> list[tuple[Member, float]]:
-    """The segments that may come first in `read_order`, depending on their work. Each has its cost when it is idle."""
+    """Return the segments that may come first in `read_order`, depending on their load, each with its cost when idle."""
     ranks = [(_rank(each, required, own_az, usual_s), each.member) for each in candidates]
     least = min((doubts for (doubts, _), _ in ranks), default=None)
     return [(member, cost_s) for (doubts, cost_s), member in ranks if doubts == least]
@@ -111,6 +113,6 @@ def preferred_segments(costs: Sequence[tuple[Member, float]], own_az: str) -> li
 def _rank(
     candidate: ReadCandidate, required: Lsn, own_az: str, time_s: Mapping[str, float]
 ) -> tuple[tuple[bool, bool], float]:
-    """The reasons to doubt that the segment can answer, and the cost of asking it."""
+    """Return a sort key: whether the segment is behind or disconnected, then the cost of a read from it."""
     distance = 1.0 if candidate.member.az == own_az else _FOREIGN_AZ_FACTOR
     return (candidate.scl < required, not candidate.connected), time_s[candidate.member.node] * distance

@@ -1,4 +1,4 @@
-"""Reads pages from the quickest segment that has them, and asks a second one if the first is slow (read_plan.py)."""
+"""Reads pages from the fastest segment that has them, and hedges to another one if it is slow (read_plan.py)."""
 
 import asyncio
 from collections import defaultdict, deque
@@ -27,7 +27,7 @@ from volume_client.versions import Versions
 
 _RECENT_S: Final = 10.0
 _FAILED_S: Final = 0.1
-"""A failed read counts as at least this slow. Otherwise a dead node, which refuses at once, would rank first."""
+"""A failed read counts as at least this slow. Otherwise a dead node, which refuses immediately, would rank first."""
 
 
 _RANKING_S: Final = 0.02
@@ -41,7 +41,7 @@ _QUEUED_READS_MAX: Final = 8
 
 
 class _Ranking(NamedTuple):
-    """The segments of a group that seem able to answer, each with the time that it takes when it is idle."""
+    """A cached ranking: the segments of a group that appear able to serve reads, each with its cost when idle."""
 
     required: Lsn
     until_s: float
@@ -51,7 +51,7 @@ class _Ranking(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Request:
-    """A read as it was sent to one node."""
+    """One attempt of a read, at one node."""
 
     stream: NodeStream
     began_s: float
@@ -60,17 +60,17 @@ class _Request:
 
 @dataclass(slots=True, eq=False)
 class _Read:
-    """A read that is under way."""
+    """A read in flight, with its attempts."""
 
     wanted: GroupRead
     weight: float
     done: Callable[[PagesAnswer], None]
     asked: dict[str, _Request]
-    """By node: the requests without an answer."""
+    """The unanswered attempts, by node."""
     not_asked: deque[Member] | None = None
-    """Best first. Only listed once a second segment is needed."""
+    """The remaining segments, best first. They are listed only once a second segment is needed."""
     hedge_at: float = inf
-    """In the event loop's time."""
+    """When to hedge, in the event loop's time."""
 
 
 class SegmentChooser:
@@ -92,7 +92,7 @@ class SegmentChooser:
         self._candidates = candidates
         self._latencies = Latencies()
         self._work: defaultdict[str, float] = defaultdict(float)
-        """By node: the weight of the requests that the node has not answered yet."""
+        """Each node's load: the weight of its requests in flight."""
         self._rankings: dict[GroupId, _Ranking] = {}
         self._reads: dict[_Read, None] = {}
         self._loop = asyncio.get_running_loop()
@@ -101,11 +101,11 @@ class SegmentChooser:
         self._timer_at = inf
 
     def recent_us(self, node: str) -> int:
-        """How long the node takes to answer a small read; 0 if nobody has asked it lately."""
+        """Return the node's latency for a small read, or 0 if it has had no recent read."""
         return round(1e6 * self._latencies.recent(node, self._clock.monotonic(), _RECENT_S))
 
     async def read(self, wanted: GroupRead) -> Versions:
-        """If no segment gives the pages, raises the error that came last."""
+        """Read the pages. If no segment returns them, raise the last error."""
         answered: asyncio.Future[PagesAnswer] = self._loop.create_future()
         self.begin_read(wanted, lambda answer: None if answered.done() else answered.set_result(answer))
         if isinstance(answer := await answered, VolumeError):
@@ -113,7 +113,7 @@ class SegmentChooser:
         return answer
 
     def begin_read(self, wanted: GroupRead, done: Callable[[PagesAnswer], None]) -> None:
-        """Like `read`, without a task. `done` is called once, perhaps at once, and must not raise."""
+        """Like `read`, but without a task. `done` is called once, possibly before this returns, and must not raise."""
         now_s, read = self._clock.monotonic(), _Read(wanted, wanted.weight, done, {})
         if (member := self._best(wanted, read.weight, now_s)) is None:
             done(QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments"))
@@ -186,7 +186,7 @@ class SegmentChooser:
         return best
 
     def _others(self, read: _Read) -> deque[Member]:
-        """The segments that were not asked yet. A segment has failed or is slow, so the ranking is out of date."""
+        """Return the segments that were not asked yet. One has failed or is slow, so the cached ranking is discarded."""
         self._rankings.pop(read.wanted.group, None)
         if read.not_asked is None:
             members = (each.member for each in self._order(read.wanted))
@@ -208,7 +208,7 @@ class SegmentChooser:
         return self._streams[address]
 
     def _finish(self, node: str, request: _Request, weight: float, least_s: float) -> None:
-        """The request was answered, or another node was quicker."""
+        """Record the latency of an attempt that was answered, or that another node has overtaken."""
         request.stream.forget(request.id)
         self._work[node] -= weight
         now_s = self._clock.monotonic()
