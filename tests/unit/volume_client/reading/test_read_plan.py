@@ -1,4 +1,4 @@
-"""Which segment pages are asked of, as a table."""
+"""Which segment a read is sent to."""
 
 import pytest
 from hypothesis import given
