@@ -130,3 +130,13 @@ def test_a_file_with_two_names_exists_until_both_are_removed(on_disk: OnDisk) ->
             disk.link("two/other", "one/name")
 
     on_disk(work)
+
+
+@pytest.mark.parametrize(
+    ("sync_times", "is_quick"), [([0.05], True), ([0.05] * 4, False), ([0.2], False)], ids=str
+)
+def test_one_short_stall_does_not_make_a_disk_slow(tmp_path: Path, sync_times, is_quick: bool) -> None:
+    file = RealDisk(tmp_path).open("log", create=True)
+    file.on_appended(0, [0.0003] * 30 + sync_times)
+    assert (file.lend_end() is not None) == is_quick
+    file.close()
