@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from control_plane.state.model import EarlierVolume, Group, Origin, PlacedVolume, SlotHolder
+from control_plane.state.model import Group, Origin, PlacedVolume, RetiredVolume, SlotHolder
 from volume.commit_stamps import Neighbors, wall_us
 from volume.errors import InvalidRequest, QuorumLost
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn
@@ -88,7 +88,7 @@ class LogEnd:
     """No segment has reported log above this."""
 
 
-def volume_at(cluster: str, time_s: float, past: Iterable[EarlierVolume]) -> str:
+def volume_at(cluster: str, time_s: float, past: Iterable[RetiredVolume]) -> str:
     """Return the volume that the cluster used at that time.
 
     That is the first one that it has left since, or else its current one. So a time always means what clients

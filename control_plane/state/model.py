@@ -286,7 +286,7 @@ def segments_by_node(volumes: Iterable[PlacedVolume]) -> Counter[NodeId]:
 
 
 @dataclass(frozen=True, slots=True)
-class EarlierVolume:
+class RetiredVolume:
     """A volume that a cluster used until it was backtracked."""
 
     volume: str

@@ -18,12 +18,12 @@ from control_plane.state.model import (
     ApiRecord,
     Backup,
     ClusterSpec,
-    EarlierVolume,
     Event,
     GroupMember,
     Instance,
     Node,
     PlacedVolume,
+    RetiredVolume,
     WriterGroup,
     WriterTerm,
 )
@@ -213,9 +213,9 @@ class State:
     def appointments(self, name: str) -> tuple[WriterTerm, ...]:
         return self.record(name).appointments
 
-    def past(self) -> tuple[EarlierVolume, ...]:
+    def past(self) -> tuple[RetiredVolume, ...]:
         """The volumes that clusters used before they were backtracked, by time."""
-        found = (EarlierVolume(each.volume.name, *each.left) for each in self.records.values() if each.left)
+        found = (RetiredVolume(each.volume.name, *each.left) for each in self.records.values() if each.left)
         return tuple(sorted(found, key=lambda each: each.until_s))
 
     def database(self, name: str) -> Database:

@@ -1,12 +1,12 @@
 """Which volume a point in time refers to, after any number of backtracks."""
 
 from control_plane.state.fork_points import volume_at
-from control_plane.state.model import EarlierVolume
+from control_plane.state.model import RetiredVolume
 
 _PAST = (
-    EarlierVolume("main~200", "main", 200.0),
-    EarlierVolume("main~100", "main", 100.0),
-    EarlierVolume("dev~150", "dev", 150.0),
+    RetiredVolume("main~200", "main", 200.0),
+    RetiredVolume("main~100", "main", 100.0),
+    RetiredVolume("dev~150", "dev", 150.0),
 )
 
 
