@@ -21,7 +21,7 @@ from api.data.service import DataApi
 from api.errors import ApiError, from_control_error
 from api.query import error_xml
 from api.rds import dispatch
-from cluster.roles import KEY_HOLDER, Principal, key_id_in
+from cluster.roles import ROOT_KEY_PRINCIPAL, Principal, key_id_in
 from runtime import logs
 from runtime.aws_signature import AccessKey, BadSignature, SignatureScope, check_request
 from volume.errors import VolumeError
@@ -95,7 +95,9 @@ class _SignedRequests:
                 raise BadSignature(
                     "MissingAuthenticationToken", "sign the request with the deployment's access key"
                 )
-            who, keys = await self._control.people.key_of(key_id) if key_id else (KEY_HOLDER, self._keys)
+            who, keys = (
+                await self._control.people.key_of(key_id) if key_id else (ROOT_KEY_PRINCIPAL, self._keys)
+            )
             headers = request.headers.items()
             return who, check_request(keys, request.method, path, query, headers, body, time.time())
         except BadSignature as error:

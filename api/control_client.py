@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from clients.access import RIGHTS, AccessClient
 from clients.service import Reply, service_of
-from cluster.roles import KEY_HOLDER, Action, Principal, may, why_not
+from cluster.roles import ROOT_KEY_PRINCIPAL, Action, Principal, denial_reason, is_allowed
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
 from runtime.rpc.transport import Transport
 from volume.errors import NotAllowed
@@ -46,12 +46,12 @@ class ControlClient:
 
     @property
     def who(self) -> Principal:
-        return self.caller.who if self.caller else KEY_HOLDER
+        return self.caller.who if self.caller else ROOT_KEY_PRINCIPAL
 
     async def admit(self, action: Action, what: str) -> "ControlClient":
         """Authorize one operation of the caller, and return the client for it. Raises NotAllowed."""
-        if not may(self.who, action):
-            await self.note(what, refusal := why_not(self.who, action, what))
+        if not is_allowed(self.who, action):
+            await self.note(what, refusal := denial_reason(self.who, action, what))
             raise NotAllowed(refusal)
         return replace(self, caller=self.caller and self.caller._replace(what=what))
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from cluster.engine import EngineName
-from cluster.parameters import NO_OPTIONS, ClusterParameters
+from cluster.parameters import NO_PARAMETERS, ClusterParameters
 from volume.ids import LSN_ZERO, GroupId, Lsn, VolumeId
 from volume.limits import MIB
 from volume.timeline import Timeline
@@ -53,7 +53,7 @@ class ClusterProperties:
     """As in Database. A restored cluster needs another number."""
     history: int = 0
     """The highest history number that the cluster's engine has used."""
-    options: ClusterParameters = NO_OPTIONS
+    options: ClusterParameters = NO_PARAMETERS
     """The cluster's parameters.
 
     Its accounts are safe only with them: they say who needs a password, a token or TLS.

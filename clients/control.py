@@ -3,8 +3,8 @@
 from typing import Final, NamedTuple
 
 from clients.service import Service
-from cluster.endpoint import ClusterRoute, Endpoint, Target, spread_called
-from cluster.engine import EngineName, engine_called
+from cluster.endpoint import ClusterRoute, Endpoint, Target, parse_balancing_policy
+from cluster.engine import EngineName, parse_engine_name
 from proto import control_pb2 as pb
 from runtime.rpc.transport import Transport
 
@@ -47,9 +47,9 @@ async def endpoints_after(
                 tuple(each.only),
                 tuple(each.besides),
                 each.cluster,
-                spread_called(each.spread),
+                parse_balancing_policy(each.spread),
                 each.gateway,
-                engine_called(each.engine or EngineName.POSTGRES),
+                parse_engine_name(each.engine or EngineName.POSTGRES),
             )
             for each in reply.endpoint
         ],

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
-from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.writer_group import GroupAssignment
 
 
@@ -28,7 +28,7 @@ class Assignment:
     database: Database = NO_DATABASE
     group: GroupAssignment | None = None
     """Set in a multi-writer cluster. `writer` is then the instance itself."""
-    parameters: ClusterParameters = NO_OPTIONS
+    parameters: ClusterParameters = NO_PARAMETERS
     restarts: int = 0
     """A counter. The engine restarts when it increases."""
     siblings: tuple[Sibling, ...] = ()

@@ -19,7 +19,7 @@ PAUSE_AFTER_S_MAX: Final = 24 * 3600
 QUIET_CLIENTS_MAX: Final = 32
 NAME_BYTES_MAX: Final = 63
 
-LEAVE_S_MAX: Final = 300
+DRAIN_S_MAX: Final = 300
 """How long a reader that autoscaling removes may drain. Then it stops with its remaining sessions. Aurora waits 3
 minutes."""
 

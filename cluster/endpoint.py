@@ -36,7 +36,7 @@ class BalancingPolicy(StrEnum):
     """The policy of the cluster endpoint on several machines."""
 
 
-def spread_called(name: str) -> BalancingPolicy:
+def parse_balancing_policy(name: str) -> BalancingPolicy:
     try:
         return BalancingPolicy(name)
     except ValueError:

@@ -21,7 +21,7 @@ class EngineName(StrEnum):
         return "MySQL" if self is EngineName.MYSQL else "PostgreSQL"
 
 
-def engine_called(name: str) -> EngineName:
+def parse_engine_name(name: str) -> EngineName:
     """Parse the engine in a message. Older releases name none, and mean PostgreSQL. Raises InvalidRequest."""
     if name and name not in list(EngineName):
         raise InvalidRequest(f"unknown engine {name!r}; the engines are {' and '.join(EngineName)}")

@@ -40,7 +40,7 @@ class Admin:
         """A fingerprint that the engine stores with its accounts, to record which parameters they were created from."""
         return f"{_digest(f'{self.user} {self.database}')} {_digest(self.verifier)}"
 
-    def was_made(self, mark: str) -> bool:
+    def was_created(self, mark: str) -> bool:
         """Return True if an engine with this mark has the account and the database, perhaps with another password."""
         return mark.split()[:1] == self.mark.split()[:1]
 
@@ -56,13 +56,13 @@ class ClusterParameters:
     version: int = 0
     """Increases with each change."""
     settings: tuple[tuple[str, str], ...] = ()
-    """The result of `checked_settings`."""
+    """The result of `validate_settings`."""
     admin: Admin | None = None
     tokens: bool = False
     """True if members of the role rds_iam log in with IAM tokens."""
 
 
-NO_OPTIONS: Final = ClusterParameters()
+NO_PARAMETERS: Final = ClusterParameters()
 
 
 class Sibling(NamedTuple):
@@ -73,7 +73,7 @@ class Sibling(NamedTuple):
     """A name or an address that clients can connect to."""
 
 
-def checked_settings(engine: EngineName, settings: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+def validate_settings(engine: EngineName, settings: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Validate settings, and return them sorted, with canonical names. Only the engine can check the values. Raises
     InvalidRequest."""
     if len(settings) > SETTINGS_MAX:

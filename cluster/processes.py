@@ -12,7 +12,7 @@ RESTART_DELAY_S: Final = 0.2
 RESTART_DELAY_S_MAX: Final = 5.0
 """The longest back-off between restarts. It is short, because the user of a local deployment waits for it."""
 
-STEADY_AFTER_S: Final = 10.0
+STABLE_AFTER_S: Final = 10.0
 """After a process has run for this long, its crash count is reset."""
 
 
@@ -89,4 +89,4 @@ def restart_delay_s(crashes: int, rng: float) -> float:
 
 
 def crashes_after_exit(crashes: int, lived_s: float) -> int:
-    return 1 if lived_s >= STEADY_AFTER_S else crashes + 1
+    return 1 if lived_s >= STABLE_AFTER_S else crashes + 1

@@ -105,7 +105,7 @@ class RegionState:
         return tuple(each for each in self.charter.regions if each.name != self.own) if self.charter else ()
 
     @property
-    def course(self) -> tuple[object, ...]:
+    def restart_key(self) -> tuple[object, ...]:
         """The parts of the state whose change requires a restart of the region's writer engine."""
         topology = self.charter
         if topology and self.follows:

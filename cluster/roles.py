@@ -1,4 +1,4 @@
-"""Roles, and the actions that each one allows. `may` authorizes for the command line, the API and the console. Pure."""
+"""Roles, and the actions that each one allows. `is_allowed` authorizes for the command line, the API and the console. Pure."""
 
 import hashlib
 import re
@@ -64,10 +64,10 @@ class Principal:
     """Why the caller has no role, and what to do about it."""
 
 
-KEY_HOLDER: Final = Principal("the cluster's key pair", AccessRole.ADMINISTER)
+ROOT_KEY_PRINCIPAL: Final = Principal("the cluster's key pair", AccessRole.ADMINISTER)
 
 
-def may(who: Principal, action: Action) -> bool:
+def is_allowed(who: Principal, action: Action) -> bool:
     if action in (Action.GREET, Action.JOIN):
         return True
     if action is Action.SERVE:
@@ -76,7 +76,7 @@ def may(who: Principal, action: Action) -> bool:
     return who.right is not None and order.index(who.right) >= order.index(_NEEDS[action])
 
 
-def why_not(who: Principal, action: Action, what: str) -> str:
+def denial_reason(who: Principal, action: Action, what: str) -> str:
     if who.right is None:
         return who.problem
     if action is Action.SERVE:
@@ -84,7 +84,7 @@ def why_not(who: Principal, action: Action, what: str) -> str:
     return f"{what} requires the role {_NEEDS[action]}, but {who.name} has the role {who.right}"
 
 
-def right_called(text: str) -> AccessRole:
+def parse_role(text: str) -> AccessRole:
     name = text.strip().lower()
     for right in AccessRole:
         if name in (right, {"look": "read", "operate": "operator", "administer": "admin"}[right]):

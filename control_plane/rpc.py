@@ -30,7 +30,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients, member_messages
 from control_plane.regions.rpc import RegionHandlers
 from control_plane.state import multi_writer, rules
-from control_plane.state.cluster_specs import refuse_idle, why_idle
+from control_plane.state.cluster_specs import check_not_idle, idle_reason
 from control_plane.state.machine_model import LOOPBACK
 from control_plane.state.model import Node, NodeId, PlacedVolume, segments_by_node
 from control_plane.state.state import State
@@ -164,7 +164,7 @@ class ControlServer:
             )
 
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
-        refuse_idle(await self._metadata.state(), cluster := request.cluster or MAIN_VOLUME)
+        check_not_idle(await self._metadata.state(), cluster := request.cluster or MAIN_VOLUME)
         async with self._clusters.awake(cluster, "a failover"):
             writer_term = await self._clusters.failover_of(cluster).hand_over(request.to)
         return pb.FailoverReply(writer=writer_term.writer, term=writer_term.term)
@@ -172,7 +172,9 @@ class ControlServer:
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
         state, cluster = await self._metadata.state(), request.cluster or MAIN_VOLUME
         history = (
-            multi_writer.appointments(state) if state.has_group(cluster) else state.appointments(cluster)
+            multi_writer.writer_terms(state)
+            if state.is_multi_writer(cluster)
+            else state.appointments(cluster)
         )
         return pb.GetWritersReply(
             writer=[
@@ -257,7 +259,7 @@ class ControlServer:
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:
             status.encrypted, status.master_key = True, master_id_in(key.file)
-        if why := why_idle(state, cluster):
+        if why := idle_reason(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")
         if self._capacity:

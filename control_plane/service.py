@@ -42,7 +42,7 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     if (store := await leadership.open(stop)) is None:
         return 0
     metadata = Metadata(
-        store, lambda old, new: leadership.files.carry(with_events(old, new, clock.now())), key
+        store, lambda old, new: leadership.files.replicate(with_events(old, new, clock.now())), key
     )
     settings = await record_processes(config, metadata)
     machines = _machine_registry(config, metadata, fork_server, clock)

@@ -105,7 +105,7 @@ class DbInstance:
     def serves(self) -> bool:
         """True if this instance serves clients from the volume that its latest assignment names."""
         role, wanted = self.current_role, self.assignment.database
-        if isinstance(role, Writer) and role.database.standing.course != wanted.standing.course:
+        if isinstance(role, Writer) and role.database.standing.restart_key != wanted.standing.restart_key:
             return False
         if isinstance(role, MemberWriter) and role.assignment.generation != self.assignment.term:
             return False

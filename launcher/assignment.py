@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from cluster.engine import engine_called
+from cluster.engine import parse_engine_name
 from cluster.processes import DesiredState, ProcessStatus
 from launcher.data_directory import DeploymentSpec, ProcessSpec, Stage
 from proto import machines_pb2 as pb
@@ -28,7 +28,7 @@ def with_settings(spec: DeploymentSpec, settings: pb.Settings) -> DeploymentSpec
         segment_size=settings.segment_size,
         base_port=settings.base_port,
         endpoint=spec.machine.at(settings.base_port),
-        engine=engine_called(settings.engine),
+        engine=parse_engine_name(settings.engine),
         settings=tuple(settings.engine_settings),
         locale=settings.locale,
         local_cache_mib=settings.local_cache_mib if settings.HasField("local_cache_mib") else None,
@@ -55,7 +55,7 @@ def process_from(assigned: pb.Process) -> ProcessSpec:
         *(assigned.id, assigned.role, assigned.az, assigned.address, assigned.metrics, assigned.sql),
         cluster=assigned.cluster or MAIN_VOLUME,
         wanted=DesiredState(assigned.wanted),
-        engine=engine_called(assigned.engine),
+        engine=parse_engine_name(assigned.engine),
     )
 
 

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import typer
 
 from clients.instance import login_from
-from cluster.engine import EngineName, Login, engine_called
+from cluster.engine import EngineName, Login, parse_engine_name
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
@@ -139,7 +139,7 @@ def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory)
     needs only one reachable machine.
     """
     engine, login, port = (
-        engine_called(status.engine),
+        parse_engine_name(status.engine),
         login_of(status.instances),
         host_and_port(status.endpoint)[1],
     )
@@ -173,5 +173,5 @@ def writer_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory) -
     if status.machines and status.endpoint:
         return _machine_connection_lines(status, data_dir)
     return connection_lines(
-        engine_called(status.engine), status.endpoint, login_of(status.instances), data_dir
+        parse_engine_name(status.engine), status.endpoint, login_of(status.instances), data_dir
     )

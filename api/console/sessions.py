@@ -10,7 +10,7 @@ import hashlib
 import secrets
 from typing import Final, NamedTuple
 
-from cluster.roles import KEY_HOLDER, Principal
+from cluster.roles import ROOT_KEY_PRINCIPAL, Principal
 
 CODE_S: Final = 120
 SESSION_S: Final = 12 * 3600
@@ -40,7 +40,7 @@ class ConsoleSessions:
         self._codes: dict[bytes, _Grant] = {}
         self._sessions: dict[bytes, _Grant] = {}
 
-    def new_code(self, now_s: float, who: Principal = KEY_HOLDER) -> str:
+    def new_code(self, now_s: float, who: Principal = ROOT_KEY_PRINCIPAL) -> str:
         code = secrets.token_urlsafe(24)
         _keep(self._codes, _digest(code), _Grant(who, now_s + CODE_S))
         return code

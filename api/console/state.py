@@ -12,7 +12,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from api.resume import is_resuming
 from clients.as_json import json_object
-from cluster.roles import Action, Principal, may
+from cluster.roles import Action, Principal, is_allowed
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClusterStatus
@@ -46,7 +46,7 @@ async def state(control: ControlClient, *, cluster: str = "") -> dict[str, Any]:
 
 
 def _current_user(who: Principal) -> dict[str, Any]:
-    allowed = [each for each in (Action.OPERATE, Action.ADMINISTER) if may(who, each)]
+    allowed = [each for each in (Action.OPERATE, Action.ADMINISTER) if is_allowed(who, each)]
     return {"name": who.name if who.key_id else "", "may": [each.name.lower() for each in allowed]}
 
 

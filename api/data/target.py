@@ -13,7 +13,7 @@ from api.records import ApiRecord, Fields, get_records
 from api.resume import is_resuming, resume
 from api.secrets import find_secret
 from cluster.engine import Login
-from cluster.roles import Action, may
+from cluster.roles import Action, is_allowed
 from proto import clusters_pb2 as pb
 
 
@@ -73,7 +73,9 @@ async def find_target(control: ControlClient, given: Fields) -> CallTarget:
         )
     if cluster.paused and not cluster.stopped and not given.get("transactionId"):
         await resume(control, cluster.name, "the Data API")
-    return CallTarget(cluster, secret, given.get("database", ""), not may(control.who, Action.ADMINISTER))
+    return CallTarget(
+        cluster, secret, given.get("database", ""), not is_allowed(control.who, Action.ADMINISTER)
+    )
 
 
 async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:

@@ -7,7 +7,7 @@ from typing import Final
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from cluster.engine import EngineName
-from cluster.parameters import checked_settings
+from cluster.parameters import validate_settings
 from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
 from runtime.installation import module_name
@@ -56,7 +56,7 @@ async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
 
 async def check_parameters(control: ControlClient, engine: EngineName, parameters: dict[str, str]) -> None:
     """Raise an error if Sixfold or the engine rejects one of the parameters."""
-    words = [f"{name}={value}" for name, value in checked_settings(engine, parameters)]
+    words = [f"{name}={value}" for name, value in validate_settings(engine, parameters)]
     await fetch_programs(control, engine)
     try:
         async with asyncio.timeout(_WAIT_S), _subprocess_slots:

@@ -15,7 +15,7 @@ from prometheus_client.core import CounterMetricFamily, Metric
 
 from cluster.roles import Principal
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.audit_entries import LINES_MAX, AuditCategory, AuditEntry, printable, with_lines
+from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditEntry, printable, with_entries
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal
@@ -105,14 +105,14 @@ class AuditLog:
 
     def _put(self, number: int, entry: AuditEntry) -> tuple[int, AuditEntry]:
         self._pending[number] = entry
-        if len(self._pending) > sum(LINES_MAX.values()):
-            self._pending = with_lines({}, self._pending)
+        if len(self._pending) > sum(ENTRIES_MAX.values()):
+            self._pending = with_entries({}, self._pending)
         self._has_pending.set()
         return number, entry
 
     async def lines(self) -> list[AuditEntry]:
         """Return all entries, oldest first."""
-        return list(with_lines((await self._metadata.state()).audit, self._pending).values())
+        return list(with_entries((await self._metadata.state()).audit, self._pending).values())
 
     async def store(self) -> None:
         if not (lines := dict(self._pending)):
@@ -122,7 +122,7 @@ class AuditLog:
             return {number: entry for number, entry in lines.items() if self._pending.get(number) is entry}
 
         with ErrorLog("audit.not_stored", VolumeError, OSError):
-            await self._metadata.change(lambda it: replace(it, audit=with_lines(it.audit, current())))
+            await self._metadata.change(lambda it: replace(it, audit=with_entries(it.audit, current())))
             for number in current():
                 del self._pending[number]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.roles import AccessRole, Principal
-from control_plane.state.access_tokens import holder_of
+from control_plane.state.access_tokens import principal_of
 from control_plane.state.state import State
 from runtime.addresses import host_and_port
 from runtime.rpc.callers import Caller
@@ -33,7 +33,7 @@ def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
 
 def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:
     if caller.token:
-        return holder_of(state.tokens, caller.token, now_s)
+        return principal_of(state.tokens, caller.token, now_s)
     if caller.name:
         if any(each.name == caller.name and each.removed for each in state.machines):
             return Principal(

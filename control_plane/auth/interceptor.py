@@ -1,17 +1,17 @@
-"""Authorizes every request to the control port with `may`, and audits changes and refusals."""
+"""Authorizes every request to the control port with `is_allowed`, and audits changes and refusals."""
 
 from functools import partial
 from typing import Final
 
 from clients.access import RIGHTS
-from cluster.roles import CHANGES, KEY_HOLDER, REPEATED, Principal, may, why_not
+from cluster.roles import CHANGES, REPEATED, ROOT_KEY_PRINCIPAL, Principal, denial_reason, is_allowed
 from control_plane.auth.actions import action_of, describe_request, short_name
 from control_plane.auth.audit import AuditedRequest, AuditLog
 from control_plane.auth.authentication import who_is
 from control_plane.auth.rpc import AccessHandlers
 from control_plane.machines.join_rules import token_of
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.access_tokens import holder_of_key
+from control_plane.state.access_tokens import principal_of_key
 from proto import rights_pb2 as pb
 from runtime.clock import Clock
 from runtime.rpc.admission import AdmissionPolicy
@@ -75,9 +75,9 @@ class AuthInterceptor(AdmissionPolicy):
         if behalf.unproven:
             who = Principal("", key_id=behalf.key_id, problem="the signature is not valid")
         elif behalf.key_id:
-            who = holder_of_key((await self._metadata.state()).tokens, behalf.key_id, self._clock.now())
+            who = principal_of_key((await self._metadata.state()).tokens, behalf.key_id, self._clock.now())
         else:
-            who = KEY_HOLDER
+            who = ROOT_KEY_PRINCIPAL
         return AuditedRequest(who, behalf.address, behalf.via, "")
 
     async def _handle(self, method: str, request: bytes) -> bytes:
@@ -92,8 +92,8 @@ class AuthInterceptor(AdmissionPolicy):
 
     async def _execute(self, attempt: AuditedRequest, method: str, request: bytes) -> bytes:
         action, name = action_of(method, request), short_name(method)
-        if not may(attempt.who, action):
-            reason = why_not(attempt.who, action, name)
+        if not is_allowed(attempt.who, action):
+            reason = denial_reason(attempt.who, action, name)
             # An unauthenticated client must not choose the log's text, so only its method is logged.
             what = describe_request(method, request) if attempt.who.right else name
             self._audit.refuse(attempt._replace(what=what), reason)

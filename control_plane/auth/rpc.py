@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from cluster.roles import right_called
+from cluster.roles import parse_role
 from control_plane.auth.audit import AuditLog
 from control_plane.metadata.metadata import Metadata
 from control_plane.state import access_tokens
@@ -23,7 +23,7 @@ class AccessHandlers:
         self._clock = clock
 
     async def make_token(self, request: pb.MakeTokenRequest) -> pb.MakeTokenReply:
-        secret, right = secrets.token_hex(20), right_called(request.right)
+        secret, right = secrets.token_hex(20), parse_role(request.right)
         new = access_tokens.new_token(secret, request.name, right, request.lifetime_s, self._clock.now())
         state = await self._change(lambda known: access_tokens.with_token(known, new))
         return pb.MakeTokenReply(made=self._token_message(new), token=_with_ca_hash(secret, state))
@@ -34,12 +34,12 @@ class AccessHandlers:
     async def revoke_token(self, request: pb.RevokeTokenRequest) -> pb.TokensReply:
         state = await self._change(lambda known: access_tokens.with_revoked(known, request.name))
         return pb.TokensReply(
-            token=map(self._token_message, access_tokens.tokens_called(state.tokens, request.name))
+            token=map(self._token_message, access_tokens.find_tokens(state.tokens, request.name))
         )
 
     async def get_key(self, request: pb.GetKeyRequest) -> pb.GetKeyReply:
         known = (await self._metadata.state()).tokens
-        who = access_tokens.holder_of_key(known, request.key_id, self._clock.now())
+        who = access_tokens.principal_of_key(known, request.key_id, self._clock.now())
         if who.right is None:
             return pb.GetKeyReply(problem=who.problem)
         secret = next(each.aws_secret for each in known if each.id == who.key_id)

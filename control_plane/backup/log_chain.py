@@ -16,7 +16,7 @@ from control_plane.backup.log_fetching import fetch_chunk, is_collected, known_e
 from control_plane.backup.log_positions import LogPositions
 from control_plane.backup.nodes import BackupNodes
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.backups import BackupSchedule, facts_of, used_since_us, volumes_to_archive
+from control_plane.state.backups import BackupSchedule, properties_of, used_since_us, volumes_to_back_up
 from control_plane.state.clock_history import ClockHistory
 from control_plane.state.model import Backup
 from runtime.clock import Clock
@@ -107,7 +107,7 @@ class LogChain:
         if self.end is None or self.is_gone:
             await self.change(lambda index: index)
         state = await self._context.metadata.state()
-        volumes = volumes_to_archive(state, self._backup.cluster)
+        volumes = volumes_to_back_up(state, self._backup.cluster)
         span = self.index.spans[-1] if self.index.spans else None
         if not volumes or (span is not None and span.volume > volumes[-1]):
             raise self._foreign_log_error()
@@ -117,7 +117,7 @@ class LogChain:
         left = state.records[span.volume].left
         if self.end is None or self.end.span != span.number:
             self.end = await self._find_end(span, checked=left is None)
-        if (facts := facts_of(state, span.volume, self._context.configured())) != span.facts:
+        if (facts := properties_of(state, span.volume, self._context.configured())) != span.facts:
             await self.change_span(span.number, lambda old: replace(old, facts=facts))
         try:
             if left is None:
@@ -203,7 +203,7 @@ class LogChain:
     async def _start_span(
         self, last: Span | None, volume: VolumeId, since_us: int, start: LogPosition, *, whole: bool
     ) -> None:
-        facts = facts_of(await self._context.metadata.state(), volume, self._context.configured())
+        facts = properties_of(await self._context.metadata.state(), volume, self._context.configured())
         span = Span(last.number + 1 if last else 1, volume, since_us, start, facts)
 
         def add(index: BackupIndex) -> BackupIndex:

@@ -9,7 +9,7 @@ from backup.retention import trimmed
 from backup.snapshots import with_snapshot
 from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.uploader import Uploader
-from control_plane.state.backups import snapshots_to_archive
+from control_plane.state.backups import snapshots_to_back_up
 from control_plane.state.model import PlacedVolume
 from runtime.logs import get_logger
 from runtime.loops import run_loop
@@ -43,7 +43,7 @@ class Pruner:
     async def _copy_next_snapshot(self) -> None:
         """Copy one pending snapshot, chosen round-robin so that an unreadable one delays no other."""
         state, uploader = await self._context.metadata.state(), self._uploader
-        if waiting := snapshots_to_archive(state, uploader.backup.cluster, uploader.index):
+        if waiting := snapshots_to_back_up(state, uploader.backup.cluster, uploader.index):
             self._attempts += 1
             await self._copy(waiting[self._attempts % len(waiting)])
 

@@ -144,7 +144,7 @@ class RestoreController:
         reports = {node: seen.report for node, seen in self._node_poller.node_reports().items()}
         for id, restored in unfinished.items():
             name = restored.wish.name
-            if state.records[id].volume.is_being_prepared and name not in self._preparing:
+            if state.records[id].volume.is_restoring and name not in self._preparing:
                 self._preparing[name] = asyncio.create_task(self._prepare(name))
             if restore_rules.is_complete(state, restored, reports):
                 await self._complete(id, restored)

@@ -46,7 +46,7 @@ def restore_status(state: State, cluster: str, reports: Iterable[NodeReport]) ->
 def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
     for record in reversed(list(state.records.values())):
         if (restored := record.volume.restored) is not None and restored.wish.name == cluster:
-            if restored.failed or record.volume.is_being_prepared:
+            if restored.failed or record.volume.is_restoring:
                 return _status(restored, "failed" if restored.failed else "preparing", restored.problem)
             break
     return None

@@ -14,7 +14,7 @@ from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
 from backup.store import BackupStore
 from control_plane.backup.base_backup import BaseCopier
 from control_plane.backup.log_chain import BackupContext, LogChain
-from control_plane.state.backups import note_archived, volumes_to_archive
+from control_plane.state.backups import record_backed_up, volumes_to_back_up
 from control_plane.state.model import Backup
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
@@ -98,7 +98,7 @@ class Uploader:
 
     async def _take_due_base_backups(self) -> None:
         metadata, cluster = self._context.metadata, self.backup.cluster
-        volumes = volumes_to_archive(await metadata.state(), cluster)
+        volumes = volumes_to_back_up(await metadata.state(), cluster)
         end, spans = self.log.end, self.index.spans
         if end is None or end.span != spans[-1].number:
             return
@@ -119,7 +119,7 @@ class Uploader:
                 with suppress(LsnCollected):
                     await self._take_base_backup(each, each.start)
         if len(volumes) > 1:
-            await metadata.change(lambda state: note_archived(state, cluster, span.volume))
+            await metadata.change(lambda state: record_backed_up(state, cluster, span.volume))
         if self._found_bytes is None:
             await self.measure()
 

@@ -12,7 +12,7 @@ from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
-from control_plane.state.cluster_specs import check_runs
+from control_plane.state.cluster_specs import check_not_stopped
 from control_plane.state.state import State
 from proto import capacity_pb2 as pb
 from proto.status_pb2 import ClusterStatus
@@ -56,7 +56,7 @@ class CapacityHandlers:
 
     async def wake(self, request: pb.WakeRequest) -> None:
         name = request.cluster or MAIN_VOLUME
-        check_runs(await self._metadata.state(), name)
+        check_not_stopped(await self._metadata.state(), name)
         await self._pauses.wake(name, request.who)
 
     async def report_gateway(self, request: pb.ReportGatewayRequest) -> None:

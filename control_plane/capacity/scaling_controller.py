@@ -138,7 +138,7 @@ class Autoscaler:
 
 def _to_watch(state: State) -> set[str]:
     names = {it.cluster for it in state.instances if it.dismissed_s or state.profile(it.cluster).scaling}
-    return {name for name in names if state.profile(name).runs and not state.has_group(name)}
+    return {name for name in names if state.profile(name).runs and not state.is_multi_writer(name)}
 
 
 def _instance_load(

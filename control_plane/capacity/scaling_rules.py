@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from cluster.capacity import LEAVE_S_MAX, Load, Scaling
+from cluster.capacity import DRAIN_S_MAX, Load, Scaling
 from control_plane.state.cluster_specs import change_instance
-from control_plane.state.rules import change_profile
+from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
@@ -164,7 +164,7 @@ def _removal_of(reader: InstanceLoad, now_s: float) -> Remove | None:
     waited_s = abs(now_s - reader.dismissed_s)
     if reader.sessions == 0 and waited_s >= _DRAIN_S_MIN:
         return Remove(reader.id, "its sessions have left")
-    return Remove(reader.id, f"its {LEAVE_S_MAX // 60} minutes are over") if waited_s >= LEAVE_S_MAX else None
+    return Remove(reader.id, f"its {DRAIN_S_MAX // 60} minutes are over") if waited_s >= DRAIN_S_MAX else None
 
 
 def _describe_load(scaling: Scaling, loads: Sequence[float]) -> str:
@@ -186,14 +186,14 @@ def after(state: State, name: str, step: Step, now_s: float) -> State:
         state, told = change_instance(state, step.id, dismissed_s=now_s), f"Scaling lets {step.id} leave"
     else:
         state, told = change_instance(state, step.id, leaving=True), f"Scaling removes {step.id}"
-    return change_profile(state, name, scaled_s=now_s, scaled_how=f"{told}: {step.why}")
+    return change_spec(state, name, scaled_s=now_s, scaled_how=f"{told}: {step.why}")
 
 
 def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
     """Set or clear the autoscaling policy. Raises InvalidRequest."""
     if scaling is None:
-        return change_profile(state, name, scaling=None)
-    if state.has_group(name):
+        return change_spec(state, name, scaling=None)
+    if state.is_multi_writer(name):
         raise InvalidRequest(f"{name} is a multi-writer cluster, so it has no readers to scale")
     if not 1 <= scaling.max_readers <= READERS_MAX:
         raise InvalidRequest(f"choose a maximum of 1 to {READERS_MAX} readers")
@@ -206,4 +206,4 @@ def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
         raise InvalidRequest(f"choose a target from 1 to {most} for {scaling.load}")
     if not all(1 <= each <= COOLDOWN_S_MAX for each in (scaling.out_cooldown_s, scaling.in_cooldown_s)):
         raise InvalidRequest("a cooldown must be between one second and one day")
-    return change_profile(state, name, scaling=scaling)
+    return change_spec(state, name, scaling=scaling)

@@ -10,7 +10,7 @@ from cluster.engine import EngineName
 from cluster.phase import Transition
 from control_plane.state.cluster_specs import change_instance
 from control_plane.state.model import InstanceReport
-from control_plane.state.rules import change_profile, transition
+from control_plane.state.rules import change_spec, transition
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
@@ -34,7 +34,7 @@ def set_capacity(
     for each in state.instances_of(name):
         if resized or (moves and each.id in writers):
             state = change_instance(state, each.id, restarts=each.restarts + 1)
-    state = change_profile(state, name, capacity=capacity)
+    state = change_spec(state, name, capacity=capacity)
     return state if capacity.pauses else resume(state, name, "a new minimum", now_s)
 
 
@@ -51,7 +51,7 @@ def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
 
 
 def why_no_gateway(state: State, name: str) -> str:
-    if state.has_group(name):
+    if state.is_multi_writer(name):
         return "it is a multi-writer cluster. `sixfold clone NEW` creates a single-writer copy"
     if (region_state := state.region_state(name)).others or region_state.follows:
         return "it is a region of a global database. `sixfold leave` detaches it"

@@ -59,7 +59,7 @@ class ClusterController:
 
     def _is_due(self, state: State, name: str) -> bool:
         history = self._clock.history()
-        is_delayed = state.phase(name) is not Phase.DELETING and history.delays_end(state.profile(name))
+        is_delayed = state.phase(name) is not Phase.DELETING and history.delays_expiry(state.profile(name))
         return is_due(state, name, history.now_s) and not is_delayed
 
     async def _reconcile_cluster(self, name: str) -> None:

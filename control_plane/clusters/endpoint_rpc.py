@@ -1,6 +1,6 @@
 """The RPC handlers for the custom endpoints of any cluster (proto/clusters.proto)."""
 
-from cluster.endpoint import Endpoint, spread_called
+from cluster.endpoint import Endpoint, parse_balancing_policy
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.rpc import with_records
 from control_plane.routing.custom_endpoints import check_custom, put_custom
@@ -21,7 +21,12 @@ class EndpointHandlers:
         check_custom(given.name)
         rules.check_name(given.name, "cannot add an endpoint")
         spec = Endpoint(
-            given.name, "", tuple(given.only), tuple(given.besides), cluster, spread_called(given.spread)
+            given.name,
+            "",
+            tuple(given.only),
+            tuple(given.besides),
+            cluster,
+            parse_balancing_policy(given.spread),
         )
         await uninterrupted(
             self._controller.change(

@@ -5,12 +5,12 @@ Each one translates its request for the operation that `Clusters` uses, and keep
 
 from dataclasses import replace
 
-from cluster.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, spread_called
+from cluster.endpoint import SAME_PORT_READER_ENDPOINT, WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from control_plane.clusters.rpc import ClusterHandlers
 from control_plane.clusters.volume_rpc import bound_of, moment_of
 from control_plane.routing.custom_endpoints import put_custom
 from control_plane.state import rules
-from control_plane.state.cluster_specs import check_tier, refuse_idle
+from control_plane.state.cluster_specs import check_not_idle, check_tier
 from control_plane.state.machine_model import LOOPBACK
 from control_plane.state.model import Instance
 from control_plane.state.state import State
@@ -73,7 +73,7 @@ class LegacyHandlers(ClusterHandlers):
         """Remove a reader. A retry completes a removal that was interrupted."""
         id, state = request.instance, await self._metadata.state()
         if found := next((each for each in state.instances if each.id == id), None):
-            refuse_idle(state, found.cluster)
+            check_not_idle(state, found.cluster)
             async with self._clusters.awake(found.cluster, f"the removal of {id}"):
                 await uninterrupted(self._controller.drop(id, only_reader=True))
         elif self._machines.has("instance", id):
@@ -91,6 +91,8 @@ class LegacyHandlers(ClusterHandlers):
             if request.remove:
                 return rules.remove_endpoint(state, it.name)
             members = tuple(it.only), tuple(it.besides)
-            return put_custom(state, Endpoint(it.name, it.address, *members, spread=spread_called(it.spread)))
+            return put_custom(
+                state, Endpoint(it.name, it.address, *members, spread=parse_balancing_policy(it.spread))
+            )
 
         await uninterrupted(self._controller.change(MAIN_VOLUME, rule))

@@ -30,7 +30,7 @@ from control_plane.state.backups import needed_by_backups
 from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
 from control_plane.state.model import WriterTerm
 from control_plane.state.retention import is_pending
-from control_plane.state.rules import check_free, rename
+from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
 from control_plane.volumes.forks import Forks, landed_at
 from control_plane.volumes.restore_rules import give_name
@@ -111,7 +111,7 @@ class Clusters:
         return controller.holding() if isinstance(controller, FailoverController) else nullcontext()
 
     def refuse_multi_writer(self, state: State, name: str) -> None:
-        if state.has_group(name):
+        if state.is_multi_writer(name):
             raise InvalidRequest(_IS_MULTI_WRITER)
 
     def pending_term_of(self, volume: str) -> WriterTerm | None:
@@ -145,7 +145,7 @@ class Clusters:
             )
             controller = (
                 MultiWriterController(*parts, name, self.forks)
-                if state.has_group(name)
+                if state.is_multi_writer(name)
                 else FailoverController(*parts, name)
             )
             self._running[name] = controller, asyncio.create_task(controller.run())
@@ -201,7 +201,7 @@ class Clusters:
         rules.check_name(name, action)
         async with self.lock(name):
             for taken in (name, volume_names.creating(name)):
-                check_free(await self._metadata.state(), taken, action)
+                check_name_unused(await self._metadata.state(), taken, action)
             try:
                 yield volume_names.creating(name)
             except VolumeError:

@@ -7,8 +7,8 @@ from dataclasses import asdict, replace
 from clients.capacity import capacity_from
 from cluster.capacity import check_capacity
 from cluster.endpoint import WRITER_ENDPOINT
-from cluster.engine import EngineName, engine_called
-from cluster.parameters import NO_OPTIONS, ClusterParameters, checked_settings, new_admin
+from cluster.engine import EngineName, parse_engine_name
+from cluster.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
 from cluster.passwords import SALT_BYTES
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
@@ -64,15 +64,15 @@ class ClusterHandlers:
         cluster_specs.check_ttl(request.ttl_s)
         check_capacity(capacity := capacity_from(request.capacity))
         engine = _engine_for(state, request)
-        inherited = state.profile(rules.cluster_of(state.record(source))).options if source else NO_OPTIONS
+        inherited = state.profile(rules.cluster_of(state.record(source))).options if source else NO_PARAMETERS
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
         options = _initial_parameters(engine, inherited, request.options)
 
         def finish(state: State) -> State:
-            state = rules.change_profile(state, name, port=request.port)
-            state = cluster_specs.set_options(state, name, options)
-            state = cluster_specs.set_end(state, name, request.ttl_s, self._clock.now())
+            state = rules.change_spec(state, name, port=request.port)
+            state = cluster_specs.set_parameters(state, name, options)
+            state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
             state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
             # Inherited IAM tokens must not prevent a copy in a deployment that has no gateway.
@@ -103,7 +103,7 @@ class ClusterHandlers:
 
         def rule(state: State) -> State:
             options = _changed_parameters(state.engine_of(name), state.profile(name).options, request)
-            state = cluster_specs.set_options(state, name, options)
+            state = cluster_specs.set_parameters(state, name, options)
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
                 state = cluster_specs.set_stopped(state, name, request.stopped)
@@ -114,7 +114,7 @@ class ClusterHandlers:
             if request.tokens:
                 state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
             if request.HasField("ttl_s"):
-                state = cluster_specs.set_end(state, name, request.ttl_s, self._clock.now())
+                state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
             if request.HasField("window_s"):
                 state = rules.set_window(state, name, request.window_s)
             if request.HasField("port"):
@@ -199,9 +199,9 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
             raise InvalidRequest(
                 f"cannot create {request.name}: a point in time applies only to a clone or a restore"
             )
-        return engine_called(request.engine)
+        return parse_engine_name(request.engine)
     engine = state.volume(request.source).engine
-    if request.engine and engine_called(request.engine) is not engine:
+    if request.engine and parse_engine_name(request.engine) is not engine:
         raise InvalidRequest(
             f"cannot copy {request.source}: a copy must have the engine of its source, which is {engine.label}"
         )
@@ -215,7 +215,7 @@ def _initial_parameters(
     admin, given = inherited.admin, spec.admin
     if given.user or given.password or given.database:
         admin = new_admin(engine, given.user, given.database, given.password, os.urandom(SALT_BYTES))
-    settings = checked_settings(engine, spec.settings) or inherited.settings
+    settings = validate_settings(engine, spec.settings) or inherited.settings
     return ClusterParameters(settings=settings, admin=admin, tokens=spec.tokens or inherited.tokens)
 
 
@@ -223,7 +223,7 @@ def _changed_parameters(
     engine: EngineName, options: ClusterParameters, request: pb.ChangeClusterRequest
 ) -> ClusterParameters:
     if request.HasField("settings"):
-        options = replace(options, settings=checked_settings(engine, request.settings.all))
+        options = replace(options, settings=validate_settings(engine, request.settings.all))
     if request.HasField("tokens"):
         options = replace(options, tokens=request.tokens)
     if request.HasField("password"):

@@ -7,10 +7,10 @@ from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state import rules
-from control_plane.state.cluster_specs import refuse_idle
+from control_plane.state.cluster_specs import check_not_idle
 from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
 from control_plane.state.model import PlacedVolume, SegmentReport
-from control_plane.state.regions import refuse_backtrack
+from control_plane.state.regions import check_backtrack_allowed
 from control_plane.state.retention import VdlSample, forkable_from, time_of
 from proto import control_pb2 as pb
 from runtime.uninterrupted import uninterrupted
@@ -61,8 +61,8 @@ class VolumeHandlers:
     async def backtrack(self, request: pb.BacktrackRequest) -> pb.BacktrackReply:
         """Backtrack a cluster. This completes even if the caller disconnects."""
         state, name = await self._metadata.state(), request.cluster or MAIN_VOLUME
-        refuse_idle(state, name)
-        refuse_backtrack(state, name)
+        check_not_idle(state, name)
+        check_backtrack_allowed(state, name)
         async with self._clusters.awake(name, "a backtrack"):
             restore_point, writer_term, left_s = await uninterrupted(
                 self._clusters.backtrack(name, request.time_us)

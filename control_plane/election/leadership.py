@@ -129,7 +129,7 @@ class Leadership:
         try:
             async with asyncio.timeout(_MOVE_S):
                 leading = await etcd.lead(self.address, LEADER_LEASE_S)
-            await metadata.move_to(etcd, lambda state: self.files.carry(moved(state)), commit)
+            await metadata.move_to(etcd, lambda state: self.files.replicate(moved(state)), commit)
         except Conflict:
             raise VolumeBusy("move the metadata: etcd has changed meanwhile") from None
         finally:

@@ -292,7 +292,7 @@ class FailoverController:
         await self._note_history(newest.writer, database.volume)
         if newest.served_at_s is None:
             now_s = self._clock.now()
-            await self._metadata.change(rules.note_served, self._cluster, newest.term, now_s)
+            await self._metadata.change(rules.record_served, self._cluster, newest.term, now_s)
             events.info("writer.serves", writer=newest.writer, after_s=round(now_s - newest.lost_at_s, 2))
 
     async def _note_history(self, writer: str, volume: VolumeId) -> None:
@@ -300,7 +300,7 @@ class FailoverController:
         report = self.instance_watch.seen[writer].report
         history = report.timeline if report is not None else 0
         if history and (volume, history) != self._noted_history:
-            await self._metadata.change(rules.note_history, volume, history)
+            await self._metadata.change(rules.record_history, volume, history)
             self._noted_history = volume, history
 
     async def _instances(self) -> tuple[Instance, ...]:

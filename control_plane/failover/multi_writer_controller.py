@@ -106,10 +106,12 @@ class MultiWriterController:
                     await self._forks.fork(forks[0][1], fork)
                 until_s = math.ceil(self._clock.now())
                 reason = f"backtrack to {landed_at(restore_point)}"
-                state = await self._change(lambda now: multi_writer.go_back(now, forks, reason, until_s))
+                state = await self._change(
+                    lambda now: multi_writer.backtrack_group(now, forks, reason, until_s)
+                )
             finally:
                 await self._delete_unused([fork for _, fork in reversed(forks)])
-        return restore_point, multi_writer.appointments(state)[0], until_s
+        return restore_point, multi_writer.writer_terms(state)[0], until_s
 
     async def _run_loop(self, act: Callable[[], Awaitable[None]], wake: Signal) -> None:
         async def step() -> None:
@@ -154,7 +156,7 @@ class MultiWriterController:
                 partial(multi_writer.begin_term, member=member, reason="the first writer", since_s=now_s)
             )
         elif history[0].served_at_s is None and serves:
-            await self._metadata.change(rules.note_served, member.volume, history[0].term, now_s)
+            await self._metadata.change(rules.record_served, member.volume, history[0].term, now_s)
             events.info("writer.serves", writer=member.id, after_s=round(now_s - history[0].lost_at_s, 2))
         elif history[0].served_at_s is not None and not serves and seen.liveness is not Liveness.UNKNOWN:
             report = self._instance_health.report_of(member.id)
@@ -179,7 +181,7 @@ class MultiWriterController:
                     await self._change(multi_writer.next_generation)
                     events.info("writers.gather", generation=group.generation + 1)
                 case GroupBootstrap(run):
-                    await self._change(partial(multi_writer.note_founding, founding=step))
+                    await self._change(partial(multi_writer.record_bootstrap, founding=step))
                     founder = next(each.member.id for each in reports if each.run == run)
                     events.info("writers.founding", generation=group.generation, founder=founder)
                 case Copy(id):
@@ -197,7 +199,7 @@ class MultiWriterController:
         reason = "a new writer" if is_new else f"{member.id}: it could not catch up, and began as a copy"
 
         def adopt(now: State) -> State:
-            now = multi_writer.give_volume(now, member, fork, reason, self._clock.now())
+            now = multi_writer.assign_volume(now, member, fork, reason, self._clock.now())
             return (
                 now if is_new else multi_writer.change_member(now, member.id, copied_at_s=self._clock.now())
             )

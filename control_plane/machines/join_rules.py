@@ -13,7 +13,7 @@ from typing import Any, Final
 from cluster.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
 from control_plane.machines import placement_rules
 from control_plane.machines.rebalance_rules import rebalance
-from control_plane.state.cluster_specs import KEPT_NAMES
+from control_plane.state.cluster_specs import RESERVED_NAMES
 from control_plane.state.machine_model import (
     LOOPBACK,
     ZONE_NAMES,
@@ -119,7 +119,7 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
     name = name or next(it for number in count(2) if (it := f"m{number}") not in taken)
     if not _NAME.fullmatch(name):
         raise InvalidRequest(f"invalid machine name {name[:80]!r}: use up to 32 of a-z, 0-9 and `-`")
-    if name in (*taken, LOOPBACK) or KEPT_NAMES.fullmatch(name):
+    if name in (*taken, LOOPBACK) or RESERVED_NAMES.fullmatch(name):
         raise InvalidRequest(f"the name {name} is or was in use in this deployment: choose another one")
     tokens = (each for each in state.join_tokens if each != token)
     return replace(

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from control_plane.machines.placement_rules import next_node
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.cluster_specs import check_instance_name, check_runs, check_tier
+from control_plane.state.cluster_specs import check_instance_name, check_not_stopped, check_tier
 from control_plane.state.model import Instance, Node
 from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
@@ -48,10 +48,10 @@ async def start_instance(
             check_instance_name(state, id)
 
         def record(state: State) -> State:
-            check_runs(state, cluster)
+            check_not_stopped(state, cluster)
             return finish(put_nodes(state, (), [placed]))
 
-        check_runs(state, cluster)
+        check_not_stopped(state, cluster)
         spec = Instance(id, az, "", tier=tier, cluster=cluster, engine=state.engine_of(cluster))
         with _as_refusal():
             placed = replace(machines.place(spec, state.endpoints), is_new=True, scaled=scaled)

@@ -16,7 +16,7 @@ from volume.timeline import Timeline
 _Row = dict[str, Any]
 
 
-def take_old_tables(db: sqlite3.Connection) -> State:
+def migrate_old_tables(db: sqlite3.Connection) -> State:
     """Read the tables and drop them, within the caller's transaction."""
     by_volume: dict[int | None, dict[str, list[_Row]]] = defaultdict(lambda: defaultdict(list))
     tables = db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'")

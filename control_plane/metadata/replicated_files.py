@@ -13,7 +13,7 @@ from control_plane.state.state import State
 from runtime.objects.keyring import KEYS_FILE
 from runtime.objects.opening import write_privately
 
-CARRIED: Final = (f"backup/{KEYS_FILE}", f"restore/{KEYS_FILE}")
+REPLICATED_FILES: Final = (f"backup/{KEYS_FILE}", f"restore/{KEYS_FILE}")
 
 
 class ReplicatedFiles:
@@ -23,7 +23,7 @@ class ReplicatedFiles:
         self._folder = folder
         self._is_current = False
 
-    def carry(self, state: State) -> State:
+    def replicate(self, state: State) -> State:
         """Add the files to a state before it is stored.
 
         The first state comes from the previous leader, and its files replace ours.
@@ -37,13 +37,13 @@ class ReplicatedFiles:
 
     def _read(self) -> tuple[tuple[str, bytes], ...]:
         files = []
-        for name in CARRIED:
+        for name in REPLICATED_FILES:
             with suppress(FileNotFoundError):
                 files.append((name, (self._folder / name).read_bytes()))
         return tuple(files)
 
     def _unpack(self, files: dict[str, bytes]) -> None:
-        for name in CARRIED:
+        for name in REPLICATED_FILES:
             if name in files:
                 write_privately(self._folder / name, files[name])
             else:

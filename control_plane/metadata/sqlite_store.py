@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from control_plane.metadata.encoding import encode_changes
-from control_plane.metadata.old_tables import take_old_tables
+from control_plane.metadata.old_tables import migrate_old_tables
 from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
 from runtime.loops import Signal
@@ -71,7 +71,7 @@ class SqliteStore:
                     f"cannot open the metadata: it has format {found}, and this release supports {FORMAT}"
                 )
             if found < _FIRST_WITH_RECORDS:
-                state = take_old_tables(self._db) if found else State()
+                state = migrate_old_tables(self._db) if found else State()
                 self._db.execute("CREATE TABLE record (key TEXT PRIMARY KEY, value BLOB NOT NULL)")
                 self._db.execute("CREATE TABLE revision AS SELECT 0 AS number")
                 self._put(encode_changes(State(), state))

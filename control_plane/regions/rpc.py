@@ -107,7 +107,7 @@ class RegionHandlers:
             request.to = request.to or region_state.own
             return await self._forward(request, 5 * _STEP_S)
         return region_state_message(
-            await uninterrupted(self._switch_over(rules.follower(region_state, request.to)))
+            await uninterrupted(self._switch_over(rules.secondary_region(region_state, request.to)))
         )
 
     async def _switch_over(self, to: Region) -> RegionState:
@@ -148,7 +148,7 @@ class RegionHandlers:
         surveyed = regions.standing
 
         def rule(now: RegionState) -> RegionState:
-            if now.course != surveyed.course:
+            if now.restart_key != surveyed.restart_key:
                 raise VolumeBusy("the primary has just changed: see `sixfold regions`")
             return rules.promoted(now, own, *self._stamp())
 

@@ -18,7 +18,7 @@ from cluster.ports import GATEWAY_PORT
 from cluster.regions import GlobalTopology
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
-from control_plane.state.cluster_specs import why_idle
+from control_plane.state.cluster_specs import idle_reason
 from control_plane.state.state import State
 from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
@@ -68,7 +68,7 @@ class RoutingTable:
         """The endpoints that need a relay or a gateway."""
         found, state = [], await self._metadata.state()
         for each in state.endpoints:
-            if each.name != WRITER_ENDPOINT or state.has_group(each.cluster):
+            if each.name != WRITER_ENDPOINT or state.is_multi_writer(each.cluster):
                 found.append(each)
             elif each.cluster == MAIN_VOLUME and self._primary:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
@@ -99,7 +99,7 @@ class RoutingTable:
                 record.profile.capacity.quiet_clients,
                 *self.gateways.hold_of(name),
                 may_pause=record.profile.capacity.pauses,
-                stopped=bool(why_idle(state, name)),
+                stopped=bool(idle_reason(state, name)),
                 volume=record.volume.id,
             )
             for name, record in state.named().items()

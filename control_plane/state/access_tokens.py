@@ -56,30 +56,30 @@ def with_token(tokens: AccessTokens, new: AccessToken) -> AccessTokens:
     return (*(each for each in tokens if each is not inactive), new)
 
 
-def tokens_called(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
+def find_tokens(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
     return tuple(each for each in tokens if name_or_id in (each.name, each.id))
 
 
 def with_revoked(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
-    if not (found := tokens_called(tokens, name_or_id)):
+    if not (found := find_tokens(tokens, name_or_id)):
         raise InvalidRequest("no token has that name or ID: `sixfold token list` shows them")
     return tuple(replace(each, revoked=True) if each in found else each for each in tokens)
 
 
-def holder_of(tokens: AccessTokens, token: str, now_s: float) -> Principal:
+def principal_of(tokens: AccessTokens, token: str, now_s: float) -> Principal:
     digest = digest_of(token)
-    return _holder(next((it for it in tokens if hmac.compare_digest(it.digest, digest)), None), now_s)
+    return _principal(next((it for it in tokens if hmac.compare_digest(it.digest, digest)), None), now_s)
 
 
-def holder_of_key(tokens: AccessTokens, key_id: str, now_s: float) -> Principal:
+def principal_of_key(tokens: AccessTokens, key_id: str, now_s: float) -> Principal:
     """Look up a user by key id.
 
     The id is no secret, so call this only for a process that verifies the signature.
     """
-    return _holder(next((each for each in tokens if each.id == key_id), None), now_s)
+    return _principal(next((each for each in tokens if each.id == key_id), None), now_s)
 
 
-def _holder(token: AccessToken | None, now_s: float) -> Principal:
+def _principal(token: AccessToken | None, now_s: float) -> Principal:
     if token is None:
         return Principal("", problem=f"the token does not belong to this deployment: {_ASK}")
     if (state := token.state(now_s)) != "valid":

@@ -22,7 +22,7 @@ class AuditCategory(StrEnum):
     STRANGERS = "strangers"
 
 
-LINES_MAX: Final = {AuditCategory.CHANGES: 2000, AuditCategory.REFUSALS: 500, AuditCategory.STRANGERS: 500}
+ENTRIES_MAX: Final = {AuditCategory.CHANGES: 2000, AuditCategory.REFUSALS: 500, AuditCategory.STRANGERS: 500}
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ def printable(text: str) -> str:
     return clean + "..." * (len(text) > TEXT_LENGTH_MAX)
 
 
-def with_lines(log: Mapping[int, AuditEntry], lines: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
+def with_entries(log: Mapping[int, AuditEntry], lines: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
     """Add or replace entries by number, and evict those above the quota."""
     kept = dict(sorted({**log, **lines}.items()))
     for remaining in {each.room for each in lines.values()}:
@@ -56,6 +56,6 @@ def with_lines(log: Mapping[int, AuditEntry], lines: Mapping[int, AuditEntry]) -
         for number, entry in kept.items():
             if entry.room is remaining:
                 callers[entry.who or entry.address].append(number)
-        for _ in range(sum(map(len, callers.values())) - LINES_MAX[remaining]):
+        for _ in range(sum(map(len, callers.values())) - ENTRIES_MAX[remaining]):
             del kept[max(callers.values(), key=len).popleft()]
     return kept

@@ -45,7 +45,7 @@ def put_backup(state: State, backup: Backup) -> State:
     return replace(state, backups=tuple(by_cluster.values()))
 
 
-def note_archived(state: State, cluster: str, needs_from: VolumeId) -> State:
+def record_backed_up(state: State, cluster: str, needs_from: VolumeId) -> State:
     backup = backup_of(state, cluster)
     return (
         put_backup(state, replace(backup, needs_from=max(backup.needs_from, needs_from))) if backup else state
@@ -61,7 +61,7 @@ def check_location(state: State, cluster: str, url: str) -> None:
             )
 
 
-def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
+def volumes_to_back_up(state: State, cluster: str) -> list[VolumeId]:
     """Return the cluster's current volume, after the earlier ones that are not fully backed up, by age."""
     backup = backup_of(state, cluster)
     if backup is None or not backup.on:
@@ -70,7 +70,7 @@ def volumes_to_archive(state: State, cluster: str) -> list[VolumeId]:
     return [id for name in names if (id := state.volume(name).id) >= backup.needs_from]
 
 
-def snapshots_to_archive(state: State, cluster: str, index: BackupIndex) -> list[PlacedVolume]:
+def snapshots_to_back_up(state: State, cluster: str, index: BackupIndex) -> list[PlacedVolume]:
     """Return the snapshots of the cluster's current and earlier volumes that were never backed up."""
     present = state.volume_names(cluster)
     names = {*present, *(each.volume for each in state.past() if each.cluster in present)}
@@ -93,7 +93,7 @@ def snapshots_to_archive(state: State, cluster: str, index: BackupIndex) -> list
 
 
 def needed_by_backups(state: State) -> set[VolumeId]:
-    return {id for each in state.backups for id in volumes_to_archive(state, each.cluster)}
+    return {id for each in state.backups for id in volumes_to_back_up(state, each.cluster)}
 
 
 def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
@@ -104,7 +104,7 @@ def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
     return round(1e6 * max((each.until_s for each in past), default=0))
 
 
-def facts_of(state: State, volume: VolumeId, configured: ClusterProperties) -> ClusterProperties:
+def properties_of(state: State, volume: VolumeId, configured: ClusterProperties) -> ClusterProperties:
     """Return the volume's properties for its backup.
 
     `configured` supplies those that the metadata lacks. It applies only to volumes of the same engine.

@@ -62,7 +62,7 @@ class ClockHistory:
         """What must be added to a retention period, so that nothing younger than that period is deleted."""
         return sum(each.to_s - each.from_s for each in self.forward if self.run_s - each.run_s < keep_s)
 
-    def delays_end(self, spec: ClusterSpec) -> bool:
+    def delays_expiry(self, spec: ClusterSpec) -> bool:
         """Has the cluster's TTL expired only because of a jump that is not trusted yet?"""
         return any(
             spec.created_s < each.to_s

@@ -12,7 +12,7 @@ from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from cluster.parameters import ClusterParameters, Sibling
 from cluster.phase import STOPPED_PHASES, Phase, Transition
 from control_plane.state.model import Instance
-from control_plane.state.rules import change_profile, put_endpoints, put_nodes, transition
+from control_plane.state.rules import change_spec, put_endpoints, put_nodes, transition
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -22,10 +22,10 @@ TTL_S_MAX: Final = 10 * 365 * 24 * 3600
 PORTS: Final = range(1024, 65535)
 """The reader endpoint also takes the port after the cluster's."""
 
-KEPT_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
+RESERVED_NAMES: Final = re.compile(r"control|endpoints|api|run|log|(s|az)\d+")
 """Names that are reserved for processes, zones and directories, including future ones."""
 
-_KEPT_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-planes")
+_RESERVED_ON_MACHINES: Final = ("machine", "etcd", "tls", "password", "control-planes")
 
 
 def check_cluster(state: State, name: str) -> None:
@@ -36,18 +36,18 @@ def check_cluster(state: State, name: str) -> None:
         raise InvalidRequest(f"{name} is being deleted")
 
 
-def check_runs(state: State, name: str) -> None:
+def check_not_stopped(state: State, name: str) -> None:
     check_cluster(state, name)
     if state.phase(name) in STOPPED_PHASES:
-        raise InvalidRequest(why_idle(state, name))
+        raise InvalidRequest(idle_reason(state, name))
 
 
-def refuse_idle(state: State, name: str) -> None:
-    if why := why_idle(state, name):
+def check_not_idle(state: State, name: str) -> None:
+    if why := idle_reason(state, name):
         raise InvalidRequest(why)
 
 
-def why_idle(state: State, name: str) -> str:
+def idle_reason(state: State, name: str) -> str:
     """Return why the cluster is not meant to serve clients, and what to do; "" if it is meant to."""
     if not state.is_cluster(name):
         return ""
@@ -71,37 +71,37 @@ def check_ttl(ttl_s: int) -> None:
         raise InvalidRequest("the time to live must be at most ten years")
 
 
-def set_end(state: State, name: str, ttl_s: int, now_s: float) -> State:
+def set_ttl(state: State, name: str, ttl_s: int, now_s: float) -> State:
     """Set the TTL; 0 removes it. A copy with a TTL expires no later than a source with a TTL."""
     check_ttl(ttl_s)
     if not ttl_s:
-        return change_profile(state, name, expires_s=0.0)
+        return change_spec(state, name, expires_s=0.0)
     if name == MAIN_VOLUME:
         raise InvalidRequest("main cannot be deleted, so it cannot have a time to live")
     expiry_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
     # A protected source outlives its expiry time, which must not delete a new copy at once.
-    return _end_at(state, name, min(expiry_s, source_s) if source_s > now_s else expiry_s)
+    return _expire_at(state, name, min(expiry_s, source_s) if source_s > now_s else expiry_s)
 
 
-def _end_at(state: State, name: str, expiry_s: float) -> State:
-    state = change_profile(state, name, expires_s=expiry_s)
+def _expire_at(state: State, name: str, expiry_s: float) -> State:
+    state = change_spec(state, name, expires_s=expiry_s)
     for copy, record in state.named().items():
         if record.profile.expires_s > expiry_s and state.source_of(copy) == name:
-            state = _end_at(state, copy, expiry_s)
+            state = _expire_at(state, copy, expiry_s)
     return state
 
 
-def set_options(state: State, name: str, options: ClusterParameters) -> State:
+def set_parameters(state: State, name: str, options: ClusterParameters) -> State:
     """Set the cluster's parameters, and increase their version if they have changed."""
     old = state.profile(name).options
     if replace(options, version=old.version) == old:
         return state
-    return change_profile(state, name, options=replace(options, version=old.version + 1))
+    return change_spec(state, name, options=replace(options, version=old.version + 1))
 
 
 def set_port(state: State, name: str, port: int, first_port: int) -> State:
     """Set the cluster's port; 0 selects that of `main`. Instances whose address changes must restart."""
-    moved = change_profile(move_to_port(state, name, port or first_port), name, port=port)
+    moved = change_spec(move_to_port(state, name, port or first_port), name, port=port)
     return moved if moved.instances == state.instances else transition(moved, name, Transition.RESTART)
 
 
@@ -135,8 +135,8 @@ def check_instance_name(state: State, id: str) -> None:
         )
     if any(each.id == id for each in state.instances):
         raise InvalidRequest(f"{id!r} is already the name of an instance")
-    of_machines = any(id in (each.name, *_KEPT_ON_MACHINES) for each in state.machines)
-    if of_machines or KEPT_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
+    of_machines = any(id in (each.name, *_RESERVED_ON_MACHINES) for each in state.machines)
+    if of_machines or RESERVED_NAMES.fullmatch(id) or any(id in (each.id, each.az) for each in state.nodes):
         raise InvalidRequest(
             f"the name {id!r} is reserved for Sixfold's processes and zones: choose another one"
         )
@@ -159,7 +159,7 @@ def begin_removal(state: State, id: str, *, only_reader: bool) -> State:
 
 def restart_instance(state: State, id: str) -> State:
     instance = state.instance(id)
-    check_runs(state, instance.cluster)
+    check_not_stopped(state, instance.cluster)
     return change_instance(state, id, restarts=instance.restarts + 1)
 
 

@@ -13,7 +13,7 @@ from typing import Final, NewType
 from cluster import volume_names
 from cluster.capacity import NO_CAPACITY, Capacity, Scaling
 from cluster.engine import EngineName
-from cluster.parameters import NO_OPTIONS, ClusterParameters
+from cluster.parameters import NO_PARAMETERS, ClusterParameters
 from cluster.phase import Flags, Phase, phase_of
 from cluster.writer_group import GroupBootstrap
 from control_plane.state.machine_model import LOOPBACK
@@ -93,7 +93,7 @@ class ClusterSpec:
     """When it expires and is deleted; 0 for never."""
     port: int = 0
     """0 means the port of `main`."""
-    options: ClusterParameters = NO_OPTIONS
+    options: ClusterParameters = NO_PARAMETERS
     stopped: bool = False
     halting: bool = False
     paused: bool = False
@@ -122,7 +122,7 @@ class ClusterSpec:
         return self.deleting or 0 < self.expires_s <= now_s
 
 
-NO_PROFILE: Final = ClusterSpec()
+DEFAULT_SPEC: Final = ClusterSpec()
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +204,7 @@ class Group:
         """
         return sum(member.created for member in self.voters) + COPIES - len(self.voters)
 
-    def may_be_made(self, member: SlotHolder) -> bool:
+    def may_be_created(self, member: SlotHolder) -> bool:
         """May the node be asked to create this member's segment, which starts empty?
 
         Not if the member votes and four of the six segments exist. The group may have been written to since,
@@ -276,7 +276,7 @@ class PlacedVolume:
     engine: EngineName = EngineName.POSTGRES
 
     @property
-    def is_being_prepared(self) -> bool:
+    def is_restoring(self) -> bool:
         return volume_names.is_restoring(self.name)
 
 

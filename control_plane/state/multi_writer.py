@@ -50,7 +50,7 @@ def next_generation(state: State) -> State:
     return _changed(state, generation=group_in(state).generation + 1, founding=None)
 
 
-def note_founding(state: State, founding: GroupBootstrap) -> State:
+def record_bootstrap(state: State, founding: GroupBootstrap) -> State:
     assert group_in(state).founding is None
     return _changed(state, founding=founding)
 
@@ -60,7 +60,7 @@ def change_member(state: State, id: str, **fields: Any) -> State:
     return _changed(state, members=tuple(members))
 
 
-def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s: float) -> State:
+def assign_volume(state: State, member: GroupMember, fork: str, reason: str, now_s: float) -> State:
     """Switch the member to the fork.
 
     An earlier volume is kept for the retention window, as after a backtrack.
@@ -73,19 +73,21 @@ def give_volume(state: State, member: GroupMember, fork: str, reason: str, now_s
     return begin_term(state, member, reason, now_s)
 
 
-def go_back(state: State, forks: Iterable[tuple[GroupMember, str]], reason: str, now_s: float) -> State:
+def backtrack_group(
+    state: State, forks: Iterable[tuple[GroupMember, str]], reason: str, now_s: float
+) -> State:
     """Backtrack the group: all members switch to forks of one point in time, in a new generation."""
     for member, fork in forks:
-        state = give_volume(state, member, fork, reason, now_s)
+        state = assign_volume(state, member, fork, reason, now_s)
     return next_generation(_changed(state, begun_s=now_s))
 
 
 def begin_term(state: State, member: GroupMember, reason: str, since_s: float) -> State:
-    term = 1 + max((each.term for each in appointments(state)), default=0)
+    term = 1 + max((each.term for each in writer_terms(state)), default=0)
     return rules.add_writer_term(state, member.volume, WriterTerm(term, member.id, reason, since_s))
 
 
-def appointments(state: State) -> list[WriterTerm]:
+def writer_terms(state: State) -> list[WriterTerm]:
     """Return the writer terms of all members, newest first."""
     found = (each for member in state.members_with_volume() for each in state.appointments(member.volume))
     return sorted(found, key=lambda each: -each.term)

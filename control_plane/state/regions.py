@@ -77,7 +77,7 @@ def joined(region_state: RegionState, new: Region, primary: Region) -> RegionSta
     return revised(region_state, regions=(*kept, replace(new, name=name)))
 
 
-def follower(region_state: RegionState, name: str) -> Region:
+def secondary_region(region_state: RegionState, name: str) -> Region:
     """Return the secondary region with this name or, without a name, the only secondary."""
     topology_of(region_state)
     found = [each for each in region_state.others if name in ("", each.name)]
@@ -90,7 +90,7 @@ def follower(region_state: RegionState, name: str) -> Region:
 
 
 def without(region_state: RegionState, name: str) -> RegionState:
-    topology, gone = topology_of(region_state), follower(region_state, name or region_state.own)
+    topology, gone = topology_of(region_state), secondary_region(region_state, name or region_state.own)
     left = tuple(each for each in topology.regions if each != gone)
     return revised(region_state, regions=left, max_lag_s=topology.max_lag_s if len(left) > 1 else 0.0)
 
@@ -117,7 +117,9 @@ def commit_switchover(region_state: RegionState, pause: int, to: str, id: str, n
     topology = topology_of(region_state)
     if region_state.pause != pause:
         raise InvalidRequest(f"{topology.primary_term.primary} became the primary in the meantime")
-    primary_term = PrimaryTerm(topology.primary_term.term + 1, id, follower(region_state, to).name, now_s)
+    primary_term = PrimaryTerm(
+        topology.primary_term.term + 1, id, secondary_region(region_state, to).name, now_s
+    )
     return resumed(revised(region_state, reigns=(*topology.reigns, primary_term)[-PRIMARY_TERMS_KEPT:]))
 
 
@@ -193,7 +195,7 @@ def failback_time_s(region_state: RegionState, tries: int) -> float:
     return region_state.back_to_s - 0.25 * 4.0**tries
 
 
-def refuse_backtrack(state: State, cluster: str) -> None:
+def check_backtrack_allowed(state: State, cluster: str) -> None:
     if state.region_state(cluster).others:
         raise InvalidRequest(
             f"cannot backtrack {cluster}: its secondary regions cannot be rewound. Get the old data with"

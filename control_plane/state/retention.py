@@ -75,7 +75,7 @@ def forkable_from(volume: PlacedVolume, reports: Iterable[SegmentReport]) -> Lsn
     )
 
 
-def is_cut_short(volume: PlacedVolume, begins: Lsn, readable_from: Lsn) -> bool:
+def is_truncated(volume: PlacedVolume, begins: Lsn, readable_from: Lsn) -> bool:
     """Is history missing that lies within the retention window and after the volume's creation?"""
     origin = volume.origin or volume.restored
     made = origin.lsn if origin is not None else LSN_ZERO

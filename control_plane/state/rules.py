@@ -31,7 +31,7 @@ from volume.errors import InvalidRequest, StaleEpoch, StaleMembership
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES
 
-APPOINTMENTS_KEPT: Final = 1000
+WRITER_TERMS_KEPT: Final = 1000
 
 HISTORIES_UNREPORTED: Final = 4
 """How many history numbers may be unreported, because the engine crashed soon after it had started them."""
@@ -86,7 +86,7 @@ def remove_instance(state: State, id: str) -> State:
     if left == state.instances:
         raise InvalidRequest(f"cannot remove {id}: there is no instance of that name")
     if state.has_volume(cluster := state.instance(id).cluster):
-        state = change_profile(state, cluster, is_cluster=True)
+        state = change_spec(state, cluster, is_cluster=True)
     return replace(
         state, instances=left, memos={it.key: it for it in state.memos.values() if it.instance != id}
     )
@@ -140,7 +140,7 @@ def create_fork(
     moment_s: float = 0.0,
 ) -> State:
     """Add a volume that starts as a copy of the source. Its epoch is that of its first timeline."""
-    check_free(state, name, f"cannot copy {source.name}")
+    check_name_unused(state, name, f"cannot copy {source.name}")
     id, placed = _next_id(state), tuple(_checked(state, group) for group in groups)
     fork = PlacedVolume(
         id,
@@ -167,7 +167,7 @@ def cluster_of(record: VolumeRecord) -> str:
     return volume_names.without_member(record.left[0] if record.left else record.volume.name)
 
 
-def change_profile(state: State, name: str, **fields: Any) -> State:
+def change_spec(state: State, name: str, **fields: Any) -> State:
     record = state.record(name)
     return _with(state, replace(record, profile=replace(record.profile, **fields)))
 
@@ -179,7 +179,7 @@ def transition(state: State, name: str, event: Transition, /, **fields: Any) -> 
     """
     if (phase := TRANSITIONS[event].get(state.phase(name))) is None:
         return state
-    return change_profile(state, name, **flags_for(phase, state.profile(name).flags)._asdict(), **fields)
+    return change_spec(state, name, **flags_for(phase, state.profile(name).flags)._asdict(), **fields)
 
 
 def begin_cluster(
@@ -187,8 +187,10 @@ def begin_cluster(
 ) -> State:
     """Turn a fork into a cluster: give it its name, its first instance and its endpoints."""
     origin = state.volume(fork).origin
-    check_free(state, name, f"cannot copy {state.records[origin.source].volume.name}" if origin else "create")
-    state = change_profile(rename(state, fork, name), name, is_cluster=True)
+    check_name_unused(
+        state, name, f"cannot copy {state.records[origin.source].volume.name}" if origin else "create"
+    )
+    state = change_spec(rename(state, fork, name), name, is_cluster=True)
     return put_endpoints(put_nodes(state, (), [instance] if instance else []), endpoints)
 
 
@@ -232,7 +234,7 @@ def set_window(state: State, name: str, window_s: int) -> State:
     return state
 
 
-def note_moment(state: State, name: str, sample: VdlSample, needed_since_s: float) -> State:
+def record_vdl_sample(state: State, name: str, sample: VdlSample, needed_since_s: float) -> State:
     """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
     record = state.record(name)
     samples = sorted((*record.moments, sample), key=lambda each: each.lsn)
@@ -244,13 +246,13 @@ def _next_id(state: State) -> VolumeId:
     return VolumeId(state.highest_volume_id + 1)
 
 
-def check_free(state: State, name: str, action: str) -> None:
+def check_name_unused(state: State, name: str, action: str) -> None:
     if state.has_volume(name):
         raise InvalidRequest(f"{action}: {name!r} is already the name of a cluster or snapshot")
 
 
 def rename(state: State, old: str, new: str) -> State:
-    check_free(state, new, f"cannot rename {old}")
+    check_name_unused(state, new, f"cannot rename {old}")
     return _with_volume(state, replace(state.volume(old), name=new))
 
 
@@ -285,10 +287,10 @@ def promote(state: State, name: str, writer_term: WriterTerm) -> State:
 
 def add_writer_term(state: State, name: str, writer_term: WriterTerm) -> State:
     record = state.record(name)
-    return _with(state, replace(record, appointments=(writer_term, *record.appointments)[:APPOINTMENTS_KEPT]))
+    return _with(state, replace(record, appointments=(writer_term, *record.appointments)[:WRITER_TERMS_KEPT]))
 
 
-def note_served(state: State, name: str, term: int, served_at_s: float) -> State:
+def record_served(state: State, name: str, term: int, served_at_s: float) -> State:
     """Record that the writer of this term serves clients.
 
     If it is the newest, no writer of an earlier volume still does.
@@ -302,7 +304,7 @@ def note_served(state: State, name: str, term: int, served_at_s: float) -> State
     return _with(state, replace(record, appointments=noted, before=before))
 
 
-def note_history(state: State, volume: VolumeId, history: int) -> State:
+def record_history(state: State, volume: VolumeId, history: int) -> State:
     if (record := state.records.get(volume)) is None:
         raise InvalidRequest(f"note history {history}: there is no volume {volume}")
     return _with(state, replace(record, history=max(record.history, history)))

@@ -14,7 +14,7 @@ from control_plane.state.audit_entries import AuditEntry
 from control_plane.state.etcd_model import EtcdCluster
 from control_plane.state.machine_model import JoinToken, Machine, ProcessOverride, SharedSettings
 from control_plane.state.model import (
-    NO_PROFILE,
+    DEFAULT_SPEC,
     ApiRecord,
     Backup,
     ClusterSpec,
@@ -53,7 +53,7 @@ class VolumeRecord:
     """The cluster's previous volume, as long as its writer may still serve clients."""
     left: tuple[str, float] | None = None
     """The cluster that has left the volume in a backtrack, and when."""
-    profile: ClusterSpec = NO_PROFILE
+    profile: ClusterSpec = DEFAULT_SPEC
 
     @property
     def number(self) -> int:
@@ -133,7 +133,7 @@ class State:
         return {it.volume.name: it for it in self.records.values() if USER_NAME.fullmatch(it.volume.name)}
 
     def profile(self, name: str) -> ClusterSpec:
-        return next((it.profile for it in self.records.values() if it.volume.name == name), NO_PROFILE)
+        return next((it.profile for it in self.records.values() if it.volume.name == name), DEFAULT_SPEC)
 
     def phase(self, name: str) -> Phase:
         """Return the phase of a volume. A cluster whose instances still wait for their volume is RUNNING."""
@@ -178,7 +178,7 @@ class State:
     def group_of(self, cluster: str) -> WriterGroup | None:
         return self.writer_group if cluster == MAIN_VOLUME else None
 
-    def has_group(self, cluster: str) -> bool:
+    def is_multi_writer(self, cluster: str) -> bool:
         return self.group_of(cluster) is not None
 
     def members_with_volume(self) -> tuple[GroupMember, ...]:
@@ -188,7 +188,11 @@ class State:
 
     def volume_names(self, cluster: str) -> list[str]:
         """The volumes that the cluster uses now."""
-        return [each.volume for each in self.members_with_volume()] if self.has_group(cluster) else [cluster]
+        return (
+            [each.volume for each in self.members_with_volume()]
+            if self.is_multi_writer(cluster)
+            else [cluster]
+        )
 
     def volumes(self) -> tuple[PlacedVolume, ...]:
         return tuple(each.volume for each in self.records.values() if not each.deleted)

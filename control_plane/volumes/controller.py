@@ -183,12 +183,14 @@ class Volumes:
         Raises QuorumLost if too few exist then.
         """
         volume = (await self._metadata.state()).volume(name)
-        if volume.is_being_prepared:
+        if volume.is_restoring:
             raise InvalidRequest(f"open volume {name}: it is not restored yet")
         found = volume.groups[group]
         if found.created_count < WRITE_QUORUM:
             missing = [
-                CreateSegment(volume, found, member) for member in found.voters if found.may_be_made(member)
+                CreateSegment(volume, found, member)
+                for member in found.voters
+                if found.may_be_created(member)
             ]
             await self._create(missing, enough=WRITE_QUORUM - found.created_count)
             volume = (await self._metadata.state()).volume(name)

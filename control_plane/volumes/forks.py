@@ -95,11 +95,11 @@ class Forks:
         """Return the volume that `source` used at the bound, the restore point, and the log's end."""
         state = await self._metadata.state()
         if bound is None or bound.time_us == ANY_TIME:
-            is_group = bound is None and state.has_group(source)
+            is_group = bound is None and state.is_multi_writer(source)
             volume = await self.caught_up_volume() if is_group else state.volume(source)
             return volume, *await self._points.find(volume, bound)
         time_s = bound.time_us / 1e6
-        source = volume_in_use(state, time_s) if state.has_group(source) else source
+        source = volume_in_use(state, time_s) if state.is_multi_writer(source) else source
         used = state.record(volume_at(source, time_s, state.past()))
         if used.left and time_s < used.left[1] - JUMP_S:
             # The backtrack may have been dated by a clock that was ahead. Then a later volume has its own

@@ -148,13 +148,13 @@ def plan_membership(
     """The next steps for all groups, with at most one new membership epoch for each."""
     volumes = list(volumes)
     planner = _Planner(volumes, inputs, timeouts)
-    volumes = [each for each in volumes if not each.is_being_prepared]
+    volumes = [each for each in volumes if not each.is_restoring]
     return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
 
 
 def will_be_made(group: Group, member: SlotHolder, refusing: Collection[NodeId]) -> bool:
     """Will the member's node be asked to create the segment, and is it likely to succeed?"""
-    return group.may_be_made(member) and (member.filling or member.node not in refusing)
+    return group.may_be_created(member) and (member.filling or member.node not in refusing)
 
 
 def fence_of(
@@ -337,7 +337,7 @@ class _Planner:
             voter.node
             for voter in group.voters
             if not self._replacement_reason(volume, group, voter)
-            and not (group.may_be_made(voter) and self._report(volume, group, voter.node) is None)
+            and not (group.may_be_created(voter) and self._report(volume, group, voter.node) is None)
         )
 
     def _count_healthy(self, volume: PlacedVolume, group: Group) -> int:

@@ -87,7 +87,7 @@ def is_begun(state: State, spec: RestoreSpec) -> bool:
         ):
             if volume.restored.wish == spec:
                 return True
-            if volume.is_being_prepared:
+            if volume.is_restoring:
                 raise InvalidRequest(
                     f"another restore is creating {spec.name}; cancel it with `sixfold delete {spec.name}`"
                 )
@@ -166,7 +166,7 @@ def is_complete(state: State, restored: RestoreState, reports: Mapping[NodeId, N
         if not each.remote_bytes
     }
     return all(
-        not volume.is_being_prepared and (volume.id, group.id, member.node) in whole
+        not volume.is_restoring and (volume.id, group.id, member.node) in whole
         for volume in state.volumes()
         if restore_of(state, volume) is restored
         for group in volume.groups

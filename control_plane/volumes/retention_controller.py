@@ -12,9 +12,9 @@ from control_plane.state.model import NodeId, PlacedVolume, SegmentReport
 from control_plane.state.retention import (
     VdlSample,
     forkable_from,
-    is_cut_short,
     is_due,
     is_incomplete_fork,
+    is_truncated,
     time_of,
     window_from,
 )
@@ -72,7 +72,7 @@ class RetentionController:
     def _compare(
         self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, moments: Sequence[VdlSample]
     ) -> None:
-        if not is_cut_short(volume, begins, readable_from):
+        if not is_truncated(volume, begins, readable_from):
             self.short_since_s.pop(volume.id, None)
             return
         since_s = time_of(readable_from, moments) or self._clock.now()
@@ -96,7 +96,7 @@ class RetentionController:
         moments = (await self._metadata.state()).moments(volume.name)
         if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):
             return moments
-        state = await self._metadata.change(rules.note_moment, volume.name, present, needed_since_s)
+        state = await self._metadata.change(rules.record_vdl_sample, volume.name, present, needed_since_s)
         return state.moments(volume.name)
 
     async def _send_window(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:

@@ -20,8 +20,8 @@ def plan_segments(volumes: Iterable[PlacedVolume], answering: Collection[NodeId]
     return [
         CreateSegment(volume, group, member)
         for volume in volumes
-        if not volume.is_being_prepared
+        if not volume.is_restoring
         for group in volume.groups
         for member in group.members
-        if group.may_be_made(member) and member.node in answering
+        if group.may_be_created(member) and member.node in answering
     ]

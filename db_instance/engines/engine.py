@@ -11,7 +11,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from clients.access import AccessClient
 from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex
-from cluster.parameters import NO_OPTIONS, ClusterParameters, Sibling
+from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.regions import Progress
 from cluster.writer_group import GroupAssignment, MemberState
 from db_instance.engines.identity import Identity
@@ -111,7 +111,7 @@ class Upstream(NamedTuple):
 class DesiredParameters(NamedTuple):
     """The cluster's parameters, and what an engine must know about its cluster to apply them."""
 
-    parameters: ClusterParameters = NO_OPTIONS
+    parameters: ClusterParameters = NO_PARAMETERS
     own: str = ""
     """The name of this instance."""
     writer: str = ""

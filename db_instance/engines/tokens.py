@@ -10,7 +10,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from clients.access import AccessClient
-from cluster.roles import Action, Principal, key_id_in, may, why_not
+from cluster.roles import Action, Principal, denial_reason, is_allowed, key_id_in
 from runtime.aws_signature import AccessKey, BadSignature, check_token, read_access_key
 from volume.errors import VolumeError
 
@@ -42,7 +42,7 @@ class TokenCheck:
         try:
             who, keys = await access_client.key_of(key_id)
             self._check(keys, user, token)
-            reason = "" if may(who, Action.USE) else why_not(who, Action.USE, "a login")
+            reason = "" if is_allowed(who, Action.USE) else denial_reason(who, Action.USE, "a login")
         except (BadSignature, VolumeError) as error:
             who, reason = Principal("", key_id=key_id), str(error)
         if reason:

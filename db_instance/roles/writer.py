@@ -77,7 +77,7 @@ class Writer(InstanceRole):
         if self._left:
             return False
         region_state = assignment.database.standing
-        if region_state.course != self.database.standing.course:
+        if region_state.restart_key != self.database.standing.restart_key:
             self._left = not region_state.pause
             return False
         self.region.accept(region_state)

@@ -7,7 +7,7 @@ import typer
 from rich import box
 from rich.table import Table
 
-from cluster.engine import engine_called
+from cluster.engine import parse_engine_name
 from proto.control_pb2 import ClusterFacts, VolumeFacts
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, size_text
@@ -55,7 +55,7 @@ def _row(facts: ClusterFacts) -> list[str]:
     }
     return [
         volume.name,
-        engine_called(volume.engine),
+        parse_engine_name(volume.engine),
         words.get(kind, kind),
         ", ".join(facts.instance) or ("none" if kind == "cluster" else ""),
         volume.source,
@@ -71,7 +71,7 @@ def _json_object(facts: ClusterFacts) -> dict[str, Any]:
     return {
         "name": volume.name,
         "kind": _kind(facts),
-        "engine": engine_called(volume.engine),
+        "engine": parse_engine_name(volume.engine),
         "endpoint": facts.endpoint or None,
         "instances": list(facts.instance),
         "stopped": facts.stopped,

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from cluster.engine import EngineName, engine_called
+from cluster.engine import EngineName, parse_engine_name
 from launcher.data_directory import DataDirectory
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeClusterRequest
@@ -61,7 +61,7 @@ def create(
     started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with ControlClient(control_address(dir, control)) as client:
-        chosen = engine or engine_called(client.status().engine)
+        chosen = engine or parse_engine_name(client.status().engine)
         if control is None:
             fetch_for(DataDirectory(dir), chosen)
         created = make_cluster(client, MakeClusterRequest(name=new, engine=chosen, capacity=spec))

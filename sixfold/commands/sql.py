@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from cluster.engine import EngineName, Login, engine_called
+from cluster.engine import EngineName, Login, parse_engine_name
 from launcher import pids
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
@@ -77,7 +77,11 @@ def _connection_target(
             raise CommandFailed(
                 f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
             )
-        instances, endpoint, engine = list(status.instances), status.endpoint, engine_called(status.engine)
+        instances, endpoint, engine = (
+            list(status.instances),
+            status.endpoint,
+            parse_engine_name(status.engine),
+        )
         addresses = {each.id: each.report.sql_address for each in instances if each.report.sql_address}
     else:  # this works while the control plane is down
         spec = data_dir.load()

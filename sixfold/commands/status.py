@@ -6,7 +6,7 @@ from typing import Annotated, Any
 import typer
 
 from clients.as_json import json_object
-from cluster.engine import engine_called
+from cluster.engine import parse_engine_name
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from sixfold.cluster_status import status_of
@@ -49,7 +49,7 @@ def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
 def print_status(status: pb.ClusterStatus) -> None:
     parts = [
         f"cluster [bold]{status.cluster}[/]",
-        engine_called(status.engine).label,
+        parse_engine_name(status.engine).label,
         writer_summary(status),
     ]
     parts += [f"epoch {status.epoch}", f"vdl {status.vdl}"] if status.HasField("epoch") else []
@@ -73,7 +73,7 @@ def print_status(status: pb.ClusterStatus) -> None:
     if status.instances and status.HasField("writer_group"):
         console.print(members_table(status.instances))
     elif status.instances:
-        console.print(instances_table(status.instances, engine_called(status.engine)))
+        console.print(instances_table(status.instances, parse_engine_name(status.engine)))
     if status.HasField("regions"):
         console.print(regions_table(status.regions))
     if status.segments:

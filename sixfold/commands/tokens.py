@@ -8,7 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from clients.as_json import json_object
-from cluster.roles import TOKEN, aws_secret_of, key_id_of, right_called
+from cluster.roles import TOKEN, aws_secret_of, key_id_of, parse_role
 from proto import rights_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted
@@ -51,7 +51,7 @@ def token(
     with ControlClient(control_address(dir, control)) as client:
         if action == "make":
             seconds = min(round(parse_duration(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
-            spec = pb.MakeTokenRequest(name=name, right=right_called(right or "look"), lifetime_s=seconds)
+            spec = pb.MakeTokenRequest(name=name, right=parse_role(right or "look"), lifetime_s=seconds)
             _show_new(client.ask(spec, pb.MakeTokenReply), as_json)
             return
         name = key_id_of(name) if TOKEN.fullmatch(name) else name

@@ -8,7 +8,7 @@ from rich.console import Group
 from rich.live import Live
 from rich.text import Text
 
-from cluster.engine import engine_called
+from cluster.engine import parse_engine_name
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from sixfold.cluster_status import status_of
@@ -51,6 +51,6 @@ def render(status: pb.ClusterStatus, changes_per_s: float) -> Group:
     tables = (
         *([machines_table(status.machines)] if status.machines else []),
         processes_table(status.processes, status.nodes),
-        instances_table(status.instances, engine_called(status.engine)),
+        instances_table(status.instances, parse_engine_name(status.engine)),
     )
     return Group(Text("   ".join(parts)), *warnings(status), *tables)

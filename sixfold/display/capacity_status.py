@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
-from cluster.capacity import LEAVE_S_MAX
+from cluster.capacity import DRAIN_S_MAX
 from proto import status_pb2 as pb
 
 
@@ -24,7 +24,7 @@ def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
     if added := [each.id for each in instances if each.scaled]:
         notes.append(Text(f"added by auto scaling: {', '.join(added)}", style="dim"))
     leaving = (each.id for each in instances if each.leaving)
-    when = f"when its sessions have closed, or after {LEAVE_S_MAX // 60} minutes"
+    when = f"when its sessions have closed, or after {DRAIN_S_MAX // 60} minutes"
     return notes + [Text(f"{id} is draining: it stops {when}.", style="dim") for id in leaving]
 
 

@@ -33,7 +33,7 @@ from backup.store import BackupStore
 from backup.verification import BackupVerifier
 from cluster.volume_names import restoring
 from control_plane.state import rules
-from control_plane.state.backups import snapshots_to_archive
+from control_plane.state.backups import snapshots_to_back_up
 from control_plane.state.fork_points import ANY_LSN, Bound
 from control_plane.state.model import RestoreSpec
 from runtime.objects.access import ObjectStoreAccess
@@ -342,7 +342,7 @@ def _is_backed_up(world: BackupWorld, time_s: float) -> bool:
     return all(
         each.current_at_s > time_s
         and not (
-            each.errors or each.copying.locked() or snapshots_to_archive(world.state, cluster, each.index)
+            each.errors or each.copying.locked() or snapshots_to_back_up(world.state, cluster, each.index)
         )
         for cluster, each in world.backups.uploaders.items()
     )

@@ -83,7 +83,7 @@ async def _ensure_admin(session: SqlSession, admin: Admin, *, makes: bool) -> No
         raise NotYet("the writer's accounts have not arrived yet")
     exists = await session.query("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
     try:
-        for statement in admin_statements(admin, is_new=not (exists and admin.was_made(mark))):
+        for statement in admin_statements(admin, is_new=not (exists and admin.was_created(mark))):
             await session.query(statement)
     except SqlError as error:
         if error.number == _READ_ONLY:

@@ -46,7 +46,7 @@ async def make_accounts(session: AsyncConnection, parameters: ClusterParameters)
     if admin is None or (mark := await _mark(session)) == admin.mark:
         return
     await _make_role(session, _ADMIN_ROLE)
-    if not admin.was_made(mark) or not await _has_role(session, admin.user):
+    if not admin.was_created(mark) or not await _has_role(session, admin.user):
         await _make_admin(session, admin)
     await session.execute(_UNLOGGED)
     await session.execute(

@@ -11,7 +11,7 @@ from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import LogPosition
 from backup.verification import BackupVerifier
 from control_plane.state import rules
-from control_plane.state.backups import BackupSchedule, volumes_to_archive
+from control_plane.state.backups import BackupSchedule, volumes_to_back_up
 from control_plane.state.fork_points import ANY_LSN, Bound
 from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import GROUP_PAGES, PLACE, BackedUpDeployment, backed_up
@@ -146,7 +146,7 @@ async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: B
     await asyncio.sleep(12)
     await it.check()
     assert not (await it.status()).gaps and not (await it.status()).held_by
-    assert len(volumes_to_archive(await it.world.metadata.state(), "main")) == 1
+    assert len(volumes_to_back_up(await it.world.metadata.state(), "main")) == 1
 
 
 async def _write_and_let_nodes_collect(it: BackedUpDeployment) -> None:

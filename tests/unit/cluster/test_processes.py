@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from cluster.processes import (
     RESTART_DELAY_S_MAX,
-    STEADY_AFTER_S,
+    STABLE_AFTER_S,
     Action,
     DesiredState,
     ProcessStatus,
@@ -52,4 +52,4 @@ def test_the_first_restart_is_immediate_and_the_back_off_is_bounded(crashes: int
 
 def test_a_long_uptime_resets_the_back_off() -> None:
     assert crashes_after_exit(5, lived_s=1.0) == 6
-    assert crashes_after_exit(5, lived_s=STEADY_AFTER_S) == 1
+    assert crashes_after_exit(5, lived_s=STABLE_AFTER_S) == 1

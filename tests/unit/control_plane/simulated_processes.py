@@ -144,7 +144,7 @@ class SimInstance:
         self._assignment, writes = assignment, assignment.writer == self.id
         region_state = region_state_from(assignment.database.standing)
         key = (
-            writes and (assignment.term, region_state.course),
+            writes and (assignment.term, region_state.restart_key),
             assignment.database.volume,
             assignment.restarts,
         )

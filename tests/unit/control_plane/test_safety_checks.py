@@ -22,7 +22,7 @@ from runtime.encryption.master_key import DataKey
 from runtime.rpc.callers import Caller
 from volume.errors import InvalidRequest, Protected
 
-DEV = cluster_specs.set_end(
+DEV = cluster_specs.set_ttl(
     rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1), "dev", 1, 1
 )
 ARN = "arn:aws:rds:us-west-2:000000000000:cluster:dev"

@@ -175,6 +175,6 @@ def test_a_jump_delays_the_end_of_a_time_to_live_that_it_skips(created_s, expire
         ClusterSpec(created_s=created_s, expires_s=expires_s),
         ClockHistory(1000).advanced(1000 + MONTH, 0),
     )
-    assert jumped.advanced(jumped.now_s, 0).delays_end(profile) == bool(delay_s)
-    assert jumped.advanced(jumped.now_s + delay_s / 2, delay_s / 2).delays_end(profile) == bool(delay_s)
-    assert not jumped.advanced(jumped.now_s + delay_s, delay_s).delays_end(profile)
+    assert jumped.advanced(jumped.now_s, 0).delays_expiry(profile) == bool(delay_s)
+    assert jumped.advanced(jumped.now_s + delay_s / 2, delay_s / 2).delays_expiry(profile) == bool(delay_s)
+    assert not jumped.advanced(jumped.now_s + delay_s, delay_s).delays_expiry(profile)

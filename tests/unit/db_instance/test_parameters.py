@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.engine import EngineName
-from cluster.parameters import checked_settings, new_admin
+from cluster.parameters import new_admin, validate_settings
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.access import HbaRules, tightened
 from db_instance.log_files import list_logs, read_log
@@ -29,7 +29,7 @@ SALT = bytes(range(15))
 )
 def test_a_setting_is_refused(engine, name, value):
     with pytest.raises(InvalidRequest, match="cannot be changed"):
-        checked_settings(engine, {name: value})
+        validate_settings(engine, {name: value})
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_an_admin_is_refused(user, database, password):
 
 def test_a_new_password_is_not_a_new_account():
     first, second = (new_admin(POSTGRES, "boss", "shop", each, SALT) for each in ("password 1", "password 2"))
-    assert first.mark != second.mark and second.was_made(first.mark) and not second.was_made("")
+    assert first.mark != second.mark and second.was_created(first.mark) and not second.was_created("")
     assert "SCRAM" not in repr(first)
 
 

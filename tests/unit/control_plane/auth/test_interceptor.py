@@ -13,11 +13,11 @@ import pytest
 from clients.access import RIGHTS
 from clients.control import CONTROL
 from clients.services import CLUSTERS
-from cluster.roles import METHODS, AccessRole, Action, Principal, may
+from cluster.roles import METHODS, AccessRole, Action, Principal, is_allowed
 from control_plane.auth.audit import AuditedRequest
 from control_plane.auth.authentication import local_owners, who_is
 from control_plane.state import access_tokens
-from control_plane.state.audit_entries import LINES_MAX, AuditCategory, AuditEntry, with_lines
+from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditEntry, with_entries
 from control_plane.state.machine_model import Machine
 from control_plane.state.pki_model import Pki
 from control_plane.state.state import State
@@ -48,7 +48,7 @@ def test_every_method_of_the_control_port_has_an_action():
 
 def test_each_role_includes_the_lower_ones():
     def actions(who):
-        return {each.name for each in Action if may(who, each)} - {"GREET", "JOIN"}
+        return {each.name for each in Action if is_allowed(who, each)} - {"GREET", "JOIN"}
 
     assert actions(Principal("")) == set()
     assert actions(Principal("a", AccessRole.LOOK)) == {"LOOK"}
@@ -169,9 +169,9 @@ def test_a_flood_evicts_only_its_own_lines():
         n: line(AuditCategory.CHANGES, "bot") if n % 2 else line(AuditCategory.STRANGERS, str(n))
         for n in range(3, 4100)
     }
-    kept = with_lines(first, flood)
+    kept = with_entries(first, flood)
     assert first.keys() < kept.keys() and 4099 in kept
-    assert len(kept) == LINES_MAX[AuditCategory.CHANGES] + LINES_MAX[AuditCategory.STRANGERS] + 1
+    assert len(kept) == ENTRIES_MAX[AuditCategory.CHANGES] + ENTRIES_MAX[AuditCategory.STRANGERS] + 1
 
 
 def test_certificates_and_plain_callers_beyond_loopback(tmp_path):

@@ -67,7 +67,7 @@ def test_no_gateway_where_it_cannot_work():
 
 
 def test_a_stop_and_a_higher_minimum_end_a_pause():
-    assert not PAUSED.profile("main").runs and not cluster_specs.why_idle(PAUSED, "main")
+    assert not PAUSED.profile("main").runs and not cluster_specs.idle_reason(PAUSED, "main")
     assert capacity_rules.set_capacity(PAUSED, "main", replace(PAUSES, max_acu=2), 2).profile("main").paused
     assert capacity_rules.set_capacity(PAUSED, "main", Capacity(), 2).profile("main").runs
     assert not cluster_specs.set_stopped(PAUSED, "main", True).profile("main").paused

@@ -29,7 +29,7 @@ async def _mysql_with_tokens(world, monkeypatch, *, has_endpoints=True):
     await world.handlers().make_cluster(
         clusters_pb2.MakeClusterRequest(name="shop", engine="mysql", with_writer=True)
     )
-    await world.metadata.change(cluster_specs.set_options, "shop", _TOKENS)
+    await world.metadata.change(cluster_specs.set_parameters, "shop", _TOKENS)
     volume = await world.open("shop-db1", "shop")
     await world.commit(volume)
     return volume

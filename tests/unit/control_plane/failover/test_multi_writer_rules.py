@@ -96,14 +96,14 @@ def _group():
     state = rules.promote(state, "main", WriterTerm(1, "db2", "the first writer", 0.0, 1.0))
     state = multi_writer.put_members(state, _ADDRESSES, 2.0)
     for member in state.writer_group.members[::2]:
-        state = multi_writer.give_volume(
+        state = multi_writer.assign_volume(
             rules.create_volume(state, "fork", 1 << 20), member, "fork", "new", 2.0
         )
     return state
 
 
 def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
-    state = multi_writer.note_founding(_group(), GroupBootstrap("run", (("db2", "text"),)))
+    state = multi_writer.record_bootstrap(_group(), GroupBootstrap("run", (("db2", "text"),)))
     found = [(each.volume, each.counts) for each in state.members_with_volume()]
     assert found == [("main@db1", False), ("main", True), ("main@db3", False)]
     assert state.writer_group.generation > 1  # instances ignore assignments of an older term
@@ -112,20 +112,20 @@ def test_the_volume_stays_with_its_writer_and_the_record_survives_a_restart():
 
 
 def test_a_time_means_the_volume_of_a_member_that_answered_then():
-    state = rules.note_served(_group(), "main@db3", 3, 5.0)
+    state = rules.record_served(_group(), "main@db3", 3, 5.0)
     _, db2, db3 = state.members_with_volume()
     state = multi_writer.begin_term(state, db2, "killed", 10.0)
     state = multi_writer.begin_term(state, db3, "killed", 20.0)
-    state = rules.note_served(state, "main", 4, 30.0)
+    state = rules.record_served(state, "main", 4, 30.0)
     found = [multi_writer.volume_in_use(state, time_s) for time_s in (3, 7, 15, 25, 35)]
     assert found == ["main", "main", "main@db3", "main@db3", "main"]
 
 
 def test_a_backtrack_replaces_every_volume_and_begins_a_generation():
-    state = before = multi_writer.note_founding(_group(), _FOUNDED)
+    state = before = multi_writer.record_bootstrap(_group(), _FOUNDED)
     for member in state.members_with_volume():
         state = rules.create_volume(state, f"fork {member.id}", 1 << 20)
-    state = multi_writer.go_back(
+    state = multi_writer.backtrack_group(
         state, [(each, f"fork {each.id}") for each in state.members_with_volume()], "back", 50
     )
     assert [each.cluster for each in state.past()] == ["main", "main@db1", "main@db3"]

@@ -184,7 +184,7 @@ class Crash(BaseException):
 async def control_plane(machine, name="control"):
     leadership = Leadership(machine / name, machine, f"127.0.0.1:{free_ports(1)}", RealClock(), lambda: None)
     store = await leadership.open(asyncio.Event())
-    metadata = Metadata(store, lambda _, new: leadership.files.carry(new))
+    metadata = Metadata(store, lambda _, new: leadership.files.replicate(new))
     await metadata.state()
     await leadership.close()
     return leadership, metadata

@@ -377,7 +377,7 @@ async def test_a_source_stays_until_its_forks_have_its_layers(store: Metadata) -
 async def test_the_newest_of_the_older_vdl_samples_is_kept(store: Metadata) -> None:
     for time_s in range(10):
         await store.change(
-            rules.note_moment, "main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5
+            rules.record_vdl_sample, "main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5
         )
     assert [moment.lsn for moment in (await store.state()).moments("main")] == [50, 60, 70, 80, 90]
 

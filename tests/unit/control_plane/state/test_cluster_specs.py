@@ -14,7 +14,7 @@ from control_plane.machines.loopback import endpoints_at
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import cluster_specs, rules
 from control_plane.state.api_records import JSON_LENGTH_MAX, put_api_records
-from control_plane.state.backups import facts_of
+from control_plane.state.backups import properties_of
 from control_plane.state.event_log import EVENTS_KEPT, with_events
 from control_plane.state.model import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
 from control_plane.state.state import State
@@ -46,39 +46,39 @@ DEV = cloned(MAIN, "main", "dev")
 
 
 def test_a_cluster_without_instances_stays_a_cluster_even_if_an_older_release_created_it():
-    old = rules.change_profile(DEV, "dev", is_cluster=False)
+    old = rules.change_spec(DEV, "dev", is_cluster=False)
     state = forked(rules.remove_instance(old, "dev-db1"), "dev", "kept")
     assert state.is_cluster("dev") and not state.is_cluster("kept")
-    assert "add-reader --cluster dev" in cluster_specs.why_idle(state, "dev")
+    assert "add-reader --cluster dev" in cluster_specs.idle_reason(state, "dev")
 
 
 def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
-    state = cloned(cloned(cluster_specs.set_end(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
-    state = cluster_specs.set_end(state, "branch", 500, 1000)
+    state = cloned(cloned(cluster_specs.set_ttl(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
+    state = cluster_specs.set_ttl(state, "branch", 500, 1000)
     assert state.profile("branch").expires_s == 1100
-    state = cluster_specs.set_end(state, "dev", 10, 1000)
+    state = cluster_specs.set_ttl(state, "dev", 10, 1000)
     assert [state.profile(each).expires_s for each in ("dev", "branch", "stays")] == [1010, 1010, 0]
     assert state.profile("dev").is_over(1010) and not state.profile("dev").is_over(1009)
     with pytest.raises(InvalidRequest, match="main cannot be deleted"):
-        cluster_specs.set_end(state, "main", 10, 1000)
+        cluster_specs.set_ttl(state, "main", 10, 1000)
 
 
 def test_a_protected_cluster_outlives_its_ttl_and_copies_inherit_neither():
     record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
-    state = backtracked(put_api_records(cluster_specs.set_end(DEV, "dev", 10, 1000), [record]), "dev")
+    state = backtracked(put_api_records(cluster_specs.set_ttl(DEV, "dev", 10, 1000), [record]), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
         begin_deletion(state, "dev")
-    state = cluster_specs.set_end(cloned(state, "dev", "copy"), "copy", 10, 2000)
+    state = cluster_specs.set_ttl(cloned(state, "dev", "copy"), "copy", 10, 2000)
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
     assert is_due(put_api_records(state, [replace(record, json="{}", version=1)]), "dev", 2000)
     assert is_due(put_api_records(begin_deletion(DEV, "dev"), [record]), "dev", 0)
 
 
 def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
-    state = backtracked(rules.change_profile(DEV, "dev", options=OPTIONS), "dev")
+    state = backtracked(rules.change_spec(DEV, "dev", options=OPTIONS), "dev")
     mark = LogPosition(1, 1, EMPTY_TIMELINE, ())
     restore_plan = RestorePlan(
-        mark, facts_of(state, state.volume("dev~1").id, ClusterProperties(0)), BaseBackup(mark, ())
+        mark, properties_of(state, state.volume("dev~1").id, ClusterProperties(0)), BaseBackup(mark, ())
     )
     following = RegionState("west", GlobalTopology("id", (), (PrimaryTerm(1, "id", "east", 0),), "sixfold"))
     for region_state, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
@@ -89,7 +89,7 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
-    before = cluster_specs.set_options(cluster_specs.set_end(DEV, "dev", 100, 0), "dev", OPTIONS)
+    before = cluster_specs.set_parameters(cluster_specs.set_ttl(DEV, "dev", 100, 0), "dev", OPTIONS)
     before = put_api_records(cloned(before, "dev", "child"), [ApiRecord("k", "{}", cluster="dev")])
     state = backtracked(before, "dev")
     assert not state.profile("dev~1").is_over(200)
@@ -102,9 +102,9 @@ def test_a_backtrack_keeps_what_belongs_to_the_cluster():
 
 
 def test_options_get_a_version_only_when_they_change():
-    state = cluster_specs.set_options(DEV, "dev", OPTIONS)
+    state = cluster_specs.set_parameters(DEV, "dev", OPTIONS)
     assert state.profile("dev").options.version == 1
-    assert cluster_specs.set_options(state, "dev", OPTIONS) is state
+    assert cluster_specs.set_parameters(state, "dev", OPTIONS) is state
 
 
 def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
@@ -175,7 +175,7 @@ def test_events_are_derived_from_the_changes():
 
 
 def test_the_event_log_is_bounded_and_all_is_stored():
-    state = put_api_records(cluster_specs.set_options(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
+    state = put_api_records(cluster_specs.set_parameters(DEV, "dev", OPTIONS), [ApiRecord("volume/1", "{}")])
     for number in range(EVENTS_KEPT + 1):
         before = state
         state = with_events(before, cluster_specs.restart_instance(before, "dev-db1"), float(number))

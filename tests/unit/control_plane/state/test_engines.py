@@ -14,7 +14,7 @@ from control_plane.clusters.volume_rpc import VolumeHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import rules
-from control_plane.state.backups import facts_of
+from control_plane.state.backups import properties_of
 from control_plane.state.model import Instance, RestoreSpec, WriterTerm
 from control_plane.volumes.restore_rules import begin_restore
 from proto import control_pb2 as pb
@@ -85,8 +85,8 @@ def test_a_backup_keeps_the_engine_and_only_its_settings():
             "shop"
         )
         state, configured = await world.metadata.state(), ClusterProperties(0, settings=("work_mem=8MB",))
-        assert facts_of(state, state.volume("main").id, configured).settings == configured.settings
-        facts = facts_of(state, shop.id, configured)
+        assert properties_of(state, state.volume("main").id, configured).settings == configured.settings
+        facts = properties_of(state, shop.id, configured)
         assert (facts.engine, facts.settings) == ("mysql", ())
 
         mark = LogPosition(1, 1, Timeline(1, ()), (1,))

@@ -9,8 +9,8 @@ from control_plane.state.retention import (
     NO_HISTORY,
     VdlSample,
     forkable_from,
-    is_cut_short,
     is_due,
+    is_truncated,
     time_of,
     window_from,
 )
@@ -78,7 +78,7 @@ def test_when_the_vdl_is_sampled(
 def test_whether_a_window_is_cut_short(
     why: str, volume: PlacedVolume, begins: int, readable_from: int, short: bool
 ) -> None:
-    assert is_cut_short(volume, Lsn(begins), Lsn(readable_from)) == short
+    assert is_truncated(volume, Lsn(begins), Lsn(readable_from)) == short
 
 
 def test_how_far_back_a_volume_can_be_forked() -> None:

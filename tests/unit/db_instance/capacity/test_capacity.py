@@ -10,7 +10,7 @@ from volume.limits import GIB
 IDLE = Demand(0.0)
 
 
-def course(loads, least=0.5, most=16):
+def restart_key(loads, least=0.5, most=16):
     rule = CapacityPolicy()
     rule.set_range(least, most)
     found = []
@@ -22,27 +22,27 @@ def course(loads, least=0.5, most=16):
 
 @pytest.mark.parametrize("load", [Demand(0.0, throttled=0.2), Demand(0.0, lacks_cache=True)])
 def test_capacity_doubles_each_second_while_the_engine_is_throttled(load):
-    assert course([load] * 7, most=12) == [1, 2, 4, 8, 12, 12, 12]
+    assert restart_key([load] * 7, most=12) == [1, 2, 4, 8, 12, 12, 12]
 
 
 def test_capacity_covers_the_use_at_once_and_then_stays():
-    assert set(course([Demand(0.99)] * 100)) == {5}
-    assert set(course([Demand(0.09, throttled=0.1)] * 100)) == {0.5}
+    assert set(restart_key([Demand(0.99)] * 100)) == {5}
+    assert set(restart_key([Demand(0.09, throttled=0.1)] * 100)) == {0.5}
 
 
 def test_capacity_falls_only_after_half_a_minute_and_in_small_steps():
-    found = course([Demand(3.2)] + [IDLE] * 200, least=2)
+    found = restart_key([Demand(3.2)] + [IDLE] * 200, least=2)
     assert set(found[:30]) == {16}
     assert found[30:45:5] == [14.5, 13.5, 12.5] and found[34] == 14.5
     assert found[-1] == 2
 
 
 def test_an_engine_that_is_throttled_at_the_maximum_keeps_it():
-    assert set(course([Demand(0.0, lacks_cache=True), IDLE] * 50, most=1)) == {1}
+    assert set(restart_key([Demand(0.0, lacks_cache=True), IDLE] * 50, most=1)) == {1}
 
 
 def test_capacity_stays_above_the_unreclaimable_memory():
-    assert course([Demand(3.2)] + [Demand(0.0, fixed_bytes=3 * GIB)] * 300)[-1] == 2
+    assert restart_key([Demand(3.2)] + [Demand(0.0, fixed_bytes=3 * GIB)] * 300)[-1] == 2
 
 
 def test_a_new_range_counts_at_once_and_a_cluster_that_pauses_has_half_an_acu():
