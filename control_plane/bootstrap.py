@@ -92,7 +92,7 @@ def _with_endpoints(state: State, spec: DeploymentSpec) -> State:
     clusters = sorted({MAIN_VOLUME, *({each.cluster for each in spec.instances} - complete)})
     state = put_endpoints(state, [each for it in clusters for each in endpoints_at(spec.endpoint_of(it), it)])
     for name in sorted({each.cluster for each in state.endpoints} - {MAIN_VOLUME}):
-        state = move_to_port(state, name, state.profile(name).port or spec.base_port)
+        state = move_to_port(state, name, state.spec(name).port or spec.base_port)
     return state
 
 

@@ -174,7 +174,7 @@ class ControlServer:
         history = (
             multi_writer.writer_terms(state)
             if state.is_multi_writer(cluster)
-            else state.appointments(cluster)
+            else state.writer_terms(cluster)
         )
         return pb.GetWritersReply(
             writer=[

@@ -48,7 +48,7 @@ class BackupHandlers:
         status = self._describe(cluster)
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
         if (uploader := self.backups.uploaders.get(cluster)) and uploader.index.spans:
-            status.lacks_options = uploader.index.spans[-1].facts.options != state.profile(cluster).options
+            status.lacks_options = uploader.index.spans[-1].facts.options != state.spec(cluster).options
         if self.backups.encryption:
             status.master_key = self.backups.encryption.master_ids.get(backup.url, "")
         return status

@@ -77,7 +77,7 @@ class AutoPauseController:
         async with asyncio.TaskGroup() as tasks:
             await run_loop(
                 partial(self._reconcile, tasks),
-                lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _POLL_S),
+                lambda: until_tick(RESTING_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S),
                 wake=self._wakeup,
             )
 
@@ -103,9 +103,7 @@ class AutoPauseController:
         if why := self._pause_blocker(state, name, reports):
             self.record_activity(name, why)
         now_s = self._clock.monotonic()
-        return (
-            now_s - self._last_active_s.setdefault(name, now_s) >= state.profile(name).capacity.pause_after_s
-        )
+        return now_s - self._last_active_s.setdefault(name, now_s) >= state.spec(name).capacity.pause_after_s
 
     def _pause_blocker(self, state: State, name: str, reports: dict[str, InstanceReport]) -> str:
         if self._operations[name]:
@@ -117,7 +115,7 @@ class AutoPauseController:
     async def _try_to_pause(self, name: str) -> None:
         async with self._clusters.lock(name):
             state = await self._metadata.state()
-            profile = state.profile(name)
+            profile = state.spec(name)
             if self._machines.ending or not (profile.capacity.pauses and profile.runs):
                 return
             if self._gateways.hold_of(name).number or not self._is_due(state, name):
@@ -163,7 +161,7 @@ class AutoPauseController:
 
         Aborts a pause that is not stored yet.
         """
-        if (await self._metadata.state()).profile(name).capacity.pauses:
+        if (await self._metadata.state()).spec(name).capacity.pauses:
             self.record_activity(name, "clients are using it")
             await uninterrupted(self._resume(name, who))
 
@@ -184,7 +182,7 @@ class AutoPauseController:
             events.info("cluster.resumed", cluster=name)
 
     async def _start_writer(self, state: State, name: str) -> None:
-        promoted = [it.writer for it in state.appointments(name)[:1]]
+        promoted = [it.writer for it in state.writer_terms(name)[:1]]
         writers = [each for each in state.instances_of(name) if each.id in promoted]
         self._machines.start([each.id for each in writers])
         await self._clusters.reconcile_controllers()
@@ -205,7 +203,7 @@ class AutoPauseController:
             asked_s = self._clock.now()
             await self.wake(name, who)
             # A client may have just resumed the cluster, and then its readers are still starting.
-            if (await self._metadata.state()).profile(name).woken_s > asked_s - _READERS_S:
+            if (await self._metadata.state()).spec(name).woken_s > asked_s - _READERS_S:
                 await self._until_serving(name, all, _READERS_S)
             yield
         finally:

@@ -42,7 +42,7 @@ class CapacityHandlers:
         name = request.cluster or MAIN_VOLUME
 
         def rule(state: State) -> State:
-            capacity = capacity_from(request.capacity, state.profile(name).capacity)
+            capacity = capacity_from(request.capacity, state.spec(name).capacity)
             return capacity_rules.set_capacity(
                 state, name, capacity, self._clock.now(), restart=request.restart
             )
@@ -74,7 +74,7 @@ class CapacityHandlers:
             self._pauses.record_activity(name, "clients are using it")
 
     def add_to(self, status: ClusterStatus, state: State, name: str) -> None:
-        profile, sessions = state.profile(name), self._gateways.sum_of(name)
+        profile, sessions = state.spec(name), self._gateways.sum_of(name)
         capacity = profile.capacity
         status.paused = profile.paused
         if capacity.has_gateway or sessions.sessions or sessions.moved or sessions.ended:
@@ -116,7 +116,7 @@ class CapacityHandlers:
         for name in filter(state.is_cluster, state.named()):
             at = self._gateways.sum_of(name)
             values = (
-                state.profile(name).paused,
+                state.spec(name).paused,
                 self._pauses.wakes[name],
                 at.sessions,
                 at.pinned,

@@ -99,7 +99,7 @@ class Autoscaler:
         """
         if self._machines.ending or self._clusters.lock(name).locked() or name not in _to_watch(state):
             return None
-        profile = state.profile(name)
+        profile = state.spec(name)
         if name not in self._watched or self._watched[name][0].scaling != profile.scaling:
             self._watched[name] = ScalingPolicy(profile.scaling), {}
         tracker, gauges = self._watched[name]
@@ -115,7 +115,7 @@ class Autoscaler:
             for each in state.instances_of(name)
             if not each.leaving
         }
-        writer = next((members.pop(each.writer, None) for each in state.appointments(name)[:1]), None)
+        writer = next((members.pop(each.writer, None) for each in state.writer_terms(name)[:1]), None)
         if writer is None or writer.id not in reports:
             return None
         return tracker.decide(writer, list(members.values()), profile.scaled_s, self._clock.now())
@@ -137,8 +137,8 @@ class Autoscaler:
 
 
 def _to_watch(state: State) -> set[str]:
-    names = {it.cluster for it in state.instances if it.dismissed_s or state.profile(it.cluster).scaling}
-    return {name for name in names if state.profile(name).runs and not state.is_multi_writer(name)}
+    names = {it.cluster for it in state.instances if it.dismissed_s or state.spec(it.cluster).scaling}
+    return {name for name in names if state.spec(name).runs and not state.is_multi_writer(name)}
 
 
 def _instance_load(

@@ -180,7 +180,7 @@ def after(state: State, name: str, step: Step, now_s: float) -> State:
         told = f"Scaling adds {'a reader' if step.count == 1 else f'{step.count} readers'}"
     elif isinstance(step, Undrain):
         state, told = change_instance(state, step.id, dismissed_s=0.0), f"Scaling keeps {step.id}"
-    elif any(each.writer == step.id for each in state.appointments(name)[:1]):
+    elif any(each.writer == step.id for each in state.writer_terms(name)[:1]):
         raise InvalidRequest(f"{step.id} has become the writer")
     elif isinstance(step, Drain):
         state, told = change_instance(state, step.id, dismissed_s=now_s), f"Scaling lets {step.id} leave"

@@ -22,7 +22,7 @@ def set_capacity(
 ) -> State:
     """Set the cluster's capacity. With `restart`, engines restart if their buffer sizes would change."""
     check_capacity(capacity)
-    before = state.profile(name).capacity
+    before = state.spec(name).capacity
     if capacity.has_gateway and (why := why_no_gateway(state, name)):
         raise InvalidRequest(f"{name} supports neither the gateway nor auto-pause: {why}")
     resized = (
@@ -30,7 +30,7 @@ def set_capacity(
     )
     # On loopback, the cluster endpoint is one of the engine's own addresses unless the gateway has it.
     moves = capacity.has_gateway != before.has_gateway and not state.machines
-    writers = [each.writer for each in state.appointments(name)[:1]]
+    writers = [each.writer for each in state.writer_terms(name)[:1]]
     for each in state.instances_of(name):
         if resized or (moves and each.id in writers):
             state = change_instance(state, each.id, restarts=each.restarts + 1)
@@ -40,7 +40,7 @@ def set_capacity(
 
 def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
     """Enable the gateway if the cluster needs it for IAM tokens, which an unmodified MySQL cannot check."""
-    profile = state.profile(name)
+    profile = state.spec(name)
     if not profile.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
         return state
     if why := why_no_gateway(state, name):
@@ -87,7 +87,7 @@ def pause_blocker(
             return f"{each.id} is not accepting connections"
         if report.busy_with:
             return f"{each.id} is busy with {report.busy_with}"
-        applies = report.options_version < state.profile(name).options.version and not report.options_problem
+        applies = report.options_version < state.spec(name).options.version and not report.options_problem
         if report.serves and (applies or report.restarts < each.restarts):
             return f"{each.id} is being modified"
     if sum(reports[each.id].connections for each in instances) > gateways.connected:

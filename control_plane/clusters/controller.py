@@ -43,7 +43,8 @@ class ClusterController:
         state = await self._metadata.state()
         self._dirty |= {name for name in state.named() if state.is_cluster(name)}
         await run_loop(
-            self._reconcile, lambda: until_tick(RESTING_TICK_S if self._metadata.known.rests else _POLL_S)
+            self._reconcile,
+            lambda: until_tick(RESTING_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S),
         )
 
     async def _reconcile(self) -> None:
@@ -59,7 +60,7 @@ class ClusterController:
 
     def _is_due(self, state: State, name: str) -> bool:
         history = self._clock.history()
-        is_delayed = state.phase(name) is not Phase.DELETING and history.delays_expiry(state.profile(name))
+        is_delayed = state.phase(name) is not Phase.DELETING and history.delays_expiry(state.spec(name))
         return is_due(state, name, history.now_s) and not is_delayed
 
     async def _reconcile_cluster(self, name: str) -> None:
@@ -90,8 +91,8 @@ class ClusterController:
             self._clusters.refuse_multi_writer(state, name)
             if not only_reader:
                 self._check_droppable(state, name, id)
-                is_writer = [each.writer for each in state.appointments(name)[:1]] == [id]
-                if is_writer and state.profile(name).runs:
+                is_writer = [each.writer for each in state.writer_terms(name)[:1]] == [id]
+                if is_writer and state.spec(name).runs:
                     await self._try_switchover(state, name)
             await self._metadata.change(
                 lambda now: cluster_specs.begin_removal(now, id, only_reader=only_reader)
@@ -135,7 +136,7 @@ class ClusterController:
         if phase is not Phase.RUNNING:
             await self._clusters.stop_controller(name)
             if phase in PAUSED_PHASES:  # the writer's clean shutdown waits for its readers
-                writers = [each.writer for each in state.appointments(name)[:1]]
+                writers = [each.writer for each in state.writer_terms(name)[:1]]
                 await self._machines.stop([each.id for each in instances if each.id not in writers])
             await self._machines.stop([each.id for each in instances])
             await self._metadata.change(rules.transition, name, Transition.HALTED)

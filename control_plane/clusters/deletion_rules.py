@@ -22,7 +22,7 @@ def is_due(state: State, name: str, now_s: float) -> bool:
     """Has the deletion started, or the TTL expired? A cluster with deletion protection outlives its TTL."""
     if state.phase(name) is Phase.DELETING:
         return True
-    return state.profile(name).is_over(now_s) and not is_protected(_record_of(state, name))
+    return state.spec(name).is_over(now_s) and not is_protected(_record_of(state, name))
 
 
 def _record_of(state: State, name: str) -> dict[str, Any]:

@@ -81,7 +81,9 @@ class Clusters:
             while True:
                 await self.reconcile_controllers()
                 await self._delete_expired_volumes()
-                await self._wakeup.wait(until_tick(RESTING_TICK_S if self._metadata.known.rests else _POLL_S))
+                await self._wakeup.wait(
+                    until_tick(RESTING_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S)
+                )
         finally:
             for name in list(self._running):
                 await self.stop_controller(name)
@@ -256,7 +258,9 @@ class Clusters:
 
         This is checked before any instance is removed.
         """
-        past = [each.volume for each in (await self._metadata.state()).past() if each.cluster == name]
+        past = [
+            each.volume for each in (await self._metadata.state()).retired_volumes() if each.cluster == name
+        ]
         volumes = (await self._metadata.state()).volumes()
         sources = [volume for volume in volumes if volume.name in (*past, name)]
         for copy in volumes:
@@ -265,7 +269,9 @@ class Clusters:
 
     async def _delete(self, name: str) -> None:
         instances = [each.id for each in (await self._metadata.state()).instances if each.cluster == name]
-        past = [each.volume for each in (await self._metadata.state()).past() if each.cluster == name]
+        past = [
+            each.volume for each in (await self._metadata.state()).retired_volumes() if each.cluster == name
+        ]
         for id in instances:
             await self._machines.remove(id)
             await self._metadata.change(rules.remove_instance, id)
@@ -281,7 +287,7 @@ class Clusters:
         volume.
         """
         controller = self._controller_of(name)
-        history = (await self._metadata.state()).appointments(name)
+        history = (await self._metadata.state()).writer_terms(name)
         if not history:
             raise InvalidRequest(f"cannot backtrack {name}: it has never had a writer")
         if time_us > 1e6 * self._clock.now():
@@ -297,7 +303,7 @@ class Clusters:
             await self._metadata.change(rules.delete_volume, fork)
             raise
         landed = landed_at(restore_point)
-        history = (await self._metadata.state()).appointments(name)
+        history = (await self._metadata.state()).writer_terms(name)
         writer_term = await controller.promote(
             Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
         )
@@ -314,7 +320,7 @@ class Clusters:
     async def _delete_expired_volumes(self) -> None:
         """Delete the volumes left by backtracks, once they are past their retention window and backed up."""
         needed = needed_by_backups(await self._metadata.state())
-        for past in (await self._metadata.state()).past():
+        for past in (await self._metadata.state()).retired_volumes():
             try:
                 volume = (await self._metadata.state()).volume(past.volume)
                 history = self._poller.deployment_clock.history()
@@ -327,7 +333,5 @@ class Clusters:
 
 def _running_clusters(state: State) -> set[str]:
     return {
-        name
-        for name in {MAIN_VOLUME, *(each.cluster for each in state.instances)}
-        if state.profile(name).runs
+        name for name in {MAIN_VOLUME, *(each.cluster for each in state.instances)} if state.spec(name).runs
     }

@@ -99,9 +99,9 @@ class RebalanceController:
         cluster = instance.cluster
         if ProcessOverride(instance.id, DesiredState.STOPPED) in state.holds:
             return True  # its move has begun, possibly under an earlier leader
-        if not (state.profile(cluster).runs and state.has_volume(cluster) and state.appointments(cluster)):
+        if not (state.spec(cluster).runs and state.has_volume(cluster) and state.writer_terms(cluster)):
             return True
-        promoted = state.appointments(cluster)[0]
+        promoted = state.writer_terms(cluster)[0]
         serving = {
             it.id for it in self._clusters.routing_table.targets() if it.cluster == cluster and it.serves
         }

@@ -64,7 +64,7 @@ class ClusterHandlers:
         cluster_specs.check_ttl(request.ttl_s)
         check_capacity(capacity := capacity_from(request.capacity))
         engine = _engine_for(state, request)
-        inherited = state.profile(rules.cluster_of(state.record(source))).options if source else NO_PARAMETERS
+        inherited = state.spec(rules.cluster_of(state.record(source))).options if source else NO_PARAMETERS
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
         options = _initial_parameters(engine, inherited, request.options)
@@ -102,14 +102,14 @@ class ClusterHandlers:
         name = request.name
 
         def rule(state: State) -> State:
-            options = _changed_parameters(state.engine_of(name), state.profile(name).options, request)
+            options = _changed_parameters(state.engine_of(name), state.spec(name).options, request)
             state = cluster_specs.set_parameters(state, name, options)
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
                 state = cluster_specs.set_stopped(state, name, request.stopped)
                 state = capacity_rules.resume(state, name, "`sixfold start-cluster`", self._clock.now())
             if request.HasField("capacity"):
-                capacity = capacity_from(request.capacity, state.profile(name).capacity)
+                capacity = capacity_from(request.capacity, state.spec(name).capacity)
                 state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
             if request.tokens:
                 state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())

@@ -44,7 +44,7 @@ def peer_url(machine: Machine) -> str:
 
 def is_due(state: State) -> bool:
     """Is it time to bootstrap etcd?"""
-    return not state.council.seats and sum(each.stays for each in state.machines) >= ETCD_MEMBERS
+    return not state.council.seats and sum(each.is_schedulable for each in state.machines) >= ETCD_MEMBERS
 
 
 def bootstrapped(state: State, authority: str, key: str) -> State:
@@ -89,7 +89,9 @@ def chosen(state: State, answering: Collection[str]) -> list[Machine]:
     """
     members_with_volume = {each.machine: each.votes for each in state.council.seats}
     able = [
-        it for it in state.machines if it.stays and (members_with_volume.get(it.name) or it.name in answering)
+        it
+        for it in state.machines
+        if it.is_schedulable and (members_with_volume.get(it.name) or it.name in answering)
     ]
     able.sort(
         key=lambda each: (
@@ -118,7 +120,7 @@ def next_step(
     # etcd accepts no new member while a voter is down, so members that may be down are removed first.
     for each in sorted(surplus, key=lambda it: it.url in machine_at and machine_at[it.url].name in answering):
         machine = machine_at.get(each.url)
-        is_well = machine is not None and machine.stays and machine.name in answering
+        is_well = machine is not None and machine.is_schedulable and machine.name in answering
         if not each.votes or (has_other_voters and not is_well):
             return RemoveMember(each.id)
     for each in members:
@@ -135,7 +137,9 @@ def raft_leader_candidates(
 ) -> list[int]:
     """Return the members that could lead etcd, except the one beside the control plane at `leader`."""
     able = [
-        it for it in state.machines if it.stays and it.name in answering and it.at(CONTROL_PORT) != leader
+        it
+        for it in state.machines
+        if it.is_schedulable and it.name in answering and it.at(CONTROL_PORT) != leader
     ]
     return [each.id for each in members if each.votes and each.url in map(peer_url, able)]
 

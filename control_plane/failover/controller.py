@@ -117,9 +117,9 @@ class FailoverController:
             return
         state, was_idle = self._metadata.known, self._instance_health.are_all_idle()
         instances = await self._instances()
-        history = (await self._metadata.state()).appointments(self._cluster)
+        history = (await self._metadata.state()).writer_terms(self._cluster)
         candidates = await self._candidates(instances, history[0].writer if history else "")
-        if (await self._metadata.state()).appointments(self._cluster) != history:
+        if (await self._metadata.state()).writer_terms(self._cluster) != history:
             return  # an operator has just promoted a writer, and the next round starts at once
         match decide(history, candidates, self._clock.now()):
             case Promote() as decision:
@@ -151,7 +151,7 @@ class FailoverController:
         This uses the newest metadata, which may have changed during this round.
         """
         state = self._metadata.known
-        for newest in state.appointments(self._cluster)[:1]:
+        for newest in state.writer_terms(self._cluster)[:1]:
             report = self._instance_health.report_of(newest.writer)
             ordered = next((each.restarts for each in state.instances if each.id == newest.writer), 0)
             if report is not None and report.restarts >= ordered:
@@ -161,7 +161,7 @@ class FailoverController:
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[None]:
         """Make the gateways hold their clients from before the block until a writer serves after it."""
-        has_gateway = self._metadata.known.profile(self._cluster).capacity.has_gateway
+        has_gateway = self._metadata.known.spec(self._cluster).capacity.has_gateway
         has_clients = has_gateway or self._routing_table.gateways.sum_of(self._cluster).sessions > 0
         try:
             async with self._switchover_hold.holding(wanted=has_clients and self._writer_serves()):
@@ -211,7 +211,7 @@ class FailoverController:
 
     async def hand_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
         """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
-        history = (await self._metadata.state()).appointments(self._cluster)
+        history = (await self._metadata.state()).writer_terms(self._cluster)
         writer = history[0].writer if history else ""
         await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}

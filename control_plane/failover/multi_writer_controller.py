@@ -149,7 +149,7 @@ class MultiWriterController:
     async def _note_service(self, member: GroupMember) -> None:
         """Record when the member starts and stops serving clients."""
         state, now_s = await self._metadata.state(), self._clock.now()
-        history, seen = state.appointments(member.volume), self._candidate(state, member)
+        history, seen = state.writer_terms(member.volume), self._candidate(state, member)
         serves = self._instance_health.writes(member.id, multi_writer.group_in(state).generation)
         if not history or history[0].writer != member.id:
             await self._change(
@@ -165,7 +165,7 @@ class MultiWriterController:
                 partial(multi_writer.begin_term, member=member, reason=why, since_s=now_s - seen.lost_s)
             )
             events.warning("writer.left", writer=member.id, reason=why)
-        newest = (await self._metadata.state()).appointments(member.volume)[0]
+        newest = (await self._metadata.state()).writer_terms(member.volume)[0]
         self.absent.pop(member.volume, None)
         if newest.served_at_s is None:
             self.absent[member.volume] = newest

@@ -64,7 +64,7 @@ def _with_ports_for_endpoints(state: State, before: State) -> State:
     for each in before.endpoints:
         if each.name == WRITER_ENDPOINT and each.cluster != MAIN_VOLUME:
             try:
-                rows = placement_rules.endpoints_for(state, each.cluster, before.profile(each.cluster).port)
+                rows = placement_rules.endpoints_for(state, each.cluster, before.spec(each.cluster).port)
             except InvalidRequest:
                 rows = placement_rules.endpoints_for(state, each.cluster, 0)
             state = put_endpoints(state, rows)
@@ -186,14 +186,16 @@ def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = Fals
     machine = state.machine(name)
     if machine.removed:
         return state
-    if machine.stays:
+    if machine.is_schedulable:
         # A lost machine's copies are gone, and its replacement cannot take its address until it is removed.
         _check_dispensable(state, machine, stand_ins or lost)
     state = _without_tokens(change_machine(state, name, leaving=True), name)
     if lost:
         state = change_machine(state, name, removed=True, runs_control=False)
         state = skip_volume_ids(state)  # this is also the last step of `take-over`
-    if machine.stays and not any(each.stays and each.az == machine.az for each in state.machines):
+    if machine.is_schedulable and not any(
+        each.is_schedulable and each.az == machine.az for each in state.machines
+    ):
         # Temporary storage nodes that were still being drained are needed again.
         nodes = (replace(each, draining=False) if each.az == machine.az else each for each in state.nodes)
         state = replace(state, nodes=tuple(nodes))
@@ -201,7 +203,7 @@ def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = Fals
 
 
 def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:
-    others = [each for each in state.machines if each.stays and each != machine]
+    others = [each for each in state.machines if each.is_schedulable and each != machine]
     if not others:
         raise InvalidRequest(
             f"cannot remove {machine.name}: it is the last machine of the deployment; stop it with"

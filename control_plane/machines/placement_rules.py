@@ -56,7 +56,7 @@ def free_ports(state: State, count: int, machine: str = "") -> int:
 
 def eligible_machines(state: State, az: str) -> list[Machine]:
     """Return the machines for a zone's processes: the zone's own, or all others while it has none."""
-    staying = [each for each in state.machines if each.stays]
+    staying = [each for each in state.machines if each.is_schedulable]
     return [each for each in staying if each.az == az] or staying
 
 
@@ -133,7 +133,7 @@ def advertised_machine(state: State, gone: Collection[str] = ()) -> Machine:
     addresses = {each.address for each in state.endpoints}
     return min(
         state.present_machines(),
-        key=lambda each: (not each.stays, each.name in gone, each.at(0) not in addresses),
+        key=lambda each: (not each.is_schedulable, each.name in gone, each.at(0) not in addresses),
     )
 
 

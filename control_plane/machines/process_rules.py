@@ -40,7 +40,7 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
             cluster=each.cluster,
             engine=each.engine,
             wanted=DesiredState.RUNNING
-            if state.profile(each.cluster).runs and not each.leaving
+            if state.spec(each.cluster).runs and not each.leaving
             else DesiredState.STOPPED,
         )
         for each in state.instances

@@ -53,7 +53,7 @@ def _without_empty_machines(state: State) -> State:
 def _without_stale_overrides(state: State) -> State:
     """Remove the overrides of removed processes, stopped clusters and cancelled moves."""
     machines = {each.name for each in state.present_machines()}
-    running = {each.id for each in state.instances if state.profile(each.cluster).runs}
+    running = {each.id for each in state.instances if state.spec(each.cluster).runs}
     known = running | {each.id for each in state.nodes}
     moving = {each.id for each in instances_to_move(state)}
     holds = (

@@ -139,7 +139,7 @@ class MachineHandlers:
                 f"{name} is still responding, so it is not lost. Omit --lost to drain and remove it"
             )
         if (
-            machine.stays
+            machine.is_schedulable
             and not lost
             and name not in machine_registry.heard()
             and await machine_registry.confirm_lost(name)

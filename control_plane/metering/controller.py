@@ -102,11 +102,9 @@ class UsageMeter:
         metering.hold_snapshots(snapshots)
         metering.keep_instances({each.id: each.cluster not in stopped for each in state.instances})
         for instance, report in reports.items():
-            self._count(
-                instance, sizes.get(instance.id, ""), report, state.profile(instance.cluster).capacity
-            )
+            self._count(instance, sizes.get(instance.id, ""), report, state.spec(instance.cluster).capacity)
         for instance in state.instances:
-            if state.profile(instance.cluster).paused and 0 < passed_s < _SAMPLE_S_MAX:
+            if state.spec(instance.cluster).paused and 0 < passed_s < _SAMPLE_S_MAX:
                 self._sample_paused(instance, state.record(instance.cluster), passed_s)
 
     def _sample_paused(self, instance: Instance, record: VolumeRecord, seconds: float) -> None:

@@ -106,7 +106,7 @@ class PkiHandlers:
         if (tls := self._transport.tls) is None:
             return ["the control plane"]
         asked = [(str(each.id), each.address) for each in state.nodes]
-        asked += [(it.id, it.address) for it in state.instances if state.profile(it.cluster).runs]
+        asked += [(it.id, it.address) for it in state.instances if state.spec(it.cluster).runs]
         lacking = await asyncio.gather(*(self._probe(*each) for each in asked))
         if not caller().is_encrypted:
             return [

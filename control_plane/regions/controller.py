@@ -177,7 +177,7 @@ class RegionController:
 
     async def writer(self) -> Instance:
         state = await self._metadata.state()
-        newest = [each.writer for each in state.appointments(MAIN_VOLUME)[:1]]
+        newest = [each.writer for each in state.writer_terms(MAIN_VOLUME)[:1]]
         for each in state.instances:
             if each.id in newest:
                 return each
@@ -214,7 +214,9 @@ class RegionController:
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
             await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
         # If the database was idle, the oldest retained point in time may be early enough.
-        oldest = () if self._failback_attempts else (await self._metadata.state()).moments(MAIN_VOLUME)[:2]
+        oldest = (
+            () if self._failback_attempts else (await self._metadata.state()).vdl_samples(MAIN_VOLUME)[:2]
+        )
         for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
             with suppress(LsnCollected):
                 await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * to_s))

@@ -85,7 +85,7 @@ class RegionHandlers:
                 "a multi-writer cluster cannot have secondary regions. Create a single-writer cluster"
                 " from its backup with `sixfold restore --from`, and use that as the primary"
             )
-        if (await self._metadata.state()).profile(MAIN_VOLUME).capacity.has_gateway:
+        if (await self._metadata.state()).spec(MAIN_VOLUME).capacity.has_gateway:
             raise InvalidRequest(
                 "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
                 " capacity --no-gateway --min 0.5` there first"

@@ -81,7 +81,7 @@ class RoutingTable:
 
     def _to_writer(self, state: State, endpoint: Endpoint) -> list[Endpoint]:
         """Return the cluster endpoint, unless the writer listens there itself, and the gateway's port."""
-        has_gateway = state.profile(endpoint.cluster).capacity.has_gateway
+        has_gateway = state.spec(endpoint.cluster).capacity.has_gateway
         found = [replace(endpoint, gateway=has_gateway)] if has_gateway or state.machines else []
         # On several machines, all clusters share the same hosts.
         base_port = state.shared.base_port if state.machines else self._base_port()

@@ -66,18 +66,18 @@ def volumes_to_back_up(state: State, cluster: str) -> list[VolumeId]:
     backup = backup_of(state, cluster)
     if backup is None or not backup.on:
         return []
-    names = [*(each.volume for each in state.past() if each.cluster == cluster), cluster]
+    names = [*(each.volume for each in state.retired_volumes() if each.cluster == cluster), cluster]
     return [id for name in names if (id := state.volume(name).id) >= backup.needs_from]
 
 
 def snapshots_to_back_up(state: State, cluster: str, index: BackupIndex) -> list[PlacedVolume]:
     """Return the snapshots of the cluster's current and earlier volumes that were never backed up."""
     present = state.volume_names(cluster)
-    names = {*present, *(each.volume for each in state.past() if each.cluster in present)}
+    names = {*present, *(each.volume for each in state.retired_volumes() if each.cluster in present)}
     sources = {each.id for each in state.volumes() if each.name in names} | {
         span.volume for span in index.spans
     }
-    in_use = {*present, *(each.volume for each in state.past())}
+    in_use = {*present, *(each.volume for each in state.retired_volumes())}
     found = []
     for volume in state.volumes():
         is_snapshot = not (
@@ -99,7 +99,9 @@ def needed_by_backups(state: State) -> set[VolumeId]:
 def used_since_us(state: State, cluster: str, volume: VolumeId) -> int:
     """Return when a backtrack switched the cluster to this volume, or 0 if none did."""
     past = (
-        each for each in state.past() if each.cluster == cluster and state.volume(each.volume).id < volume
+        each
+        for each in state.retired_volumes()
+        if each.cluster == cluster and state.volume(each.volume).id < volume
     )
     return round(1e6 * max((each.until_s for each in past), default=0))
 
@@ -118,5 +120,5 @@ def properties_of(state: State, volume: VolumeId, configured: ClusterProperties)
         window_s=record.volume.window_s,
         owner=record.owner,
         history=max(record.history, record.histories_used),
-        options=state.profile(cluster_of(record)).options,
+        options=state.spec(cluster_of(record)).options,
     )

@@ -78,7 +78,7 @@ def set_ttl(state: State, name: str, ttl_s: int, now_s: float) -> State:
         return change_spec(state, name, expires_s=0.0)
     if name == MAIN_VOLUME:
         raise InvalidRequest("main cannot be deleted, so it cannot have a time to live")
-    expiry_s, source_s = now_s + ttl_s, state.profile(state.source_of(name)).expires_s
+    expiry_s, source_s = now_s + ttl_s, state.spec(state.source_of(name)).expires_s
     # A protected source outlives its expiry time, which must not delete a new copy at once.
     return _expire_at(state, name, min(expiry_s, source_s) if source_s > now_s else expiry_s)
 
@@ -93,7 +93,7 @@ def _expire_at(state: State, name: str, expiry_s: float) -> State:
 
 def set_parameters(state: State, name: str, options: ClusterParameters) -> State:
     """Set the cluster's parameters, and increase their version if they have changed."""
-    old = state.profile(name).options
+    old = state.spec(name).options
     if replace(options, version=old.version) == old:
         return state
     return change_spec(state, name, options=replace(options, version=old.version + 1))
@@ -152,7 +152,7 @@ def change_instance(state: State, id: str, **fields: Any) -> State:
 
 
 def begin_removal(state: State, id: str, *, only_reader: bool) -> State:
-    if only_reader and id in (each.writer for each in state.appointments(state.instance(id).cluster)[:1]):
+    if only_reader and id in (each.writer for each in state.writer_terms(state.instance(id).cluster)[:1]):
         raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
     return change_instance(state, id, leaving=True)
 
@@ -164,7 +164,7 @@ def restart_instance(state: State, id: str) -> State:
 
 
 def restarts_writer(before: State, after: State, name: str) -> bool:
-    writers = [each.writer for each in before.appointments(name)[:1]] if before.has_volume(name) else []
+    writers = [each.writer for each in before.writer_terms(name)[:1]] if before.has_volume(name) else []
     was, now = ([it.restarts for it in state.instances if it.id in writers] for state in (before, after))
     return was != now
 
@@ -194,8 +194,8 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         writer.id,
         writer.address,
         writer.sql,
-        parameters=state.profile(name).options,
+        parameters=state.spec(name).options,
         siblings=tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         reached_at=(*endpoints, *(each.sql for each in instances), *named),
-        capacity=state.profile(name).capacity,
+        capacity=state.spec(name).capacity,
     )

@@ -36,7 +36,7 @@ class Machine:
     """Its certificate is no longer accepted."""
 
     @property
-    def stays(self) -> bool:
+    def is_schedulable(self) -> bool:
         """Whether processes may be placed on the machine."""
         return self.arrived and not (self.leaving or self.removed)
 

@@ -24,12 +24,12 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         raise InvalidRequest(
             "a region of a global database cannot be multi-writer: run `sixfold up`, then `sixfold leave`"
         )
-    if state.profile(MAIN_VOLUME).capacity.has_gateway:
+    if state.spec(MAIN_VOLUME).capacity.has_gateway:
         raise InvalidRequest(
             "a multi-writer cluster cannot have a gateway: run `sixfold up --no-gateway --min-acu 0.5` first"
         )
     if (group := state.writer_group) is None:
-        past = state.appointments(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else ()
+        past = state.writer_terms(MAIN_VOLUME) if state.has_volume(MAIN_VOLUME) else ()
         first = past[0].writer if past and past[0].writer in addresses else next(iter(addresses))
         # Instances compare a generation with the terms that they knew before.
         group = WriterGroup(
@@ -89,7 +89,7 @@ def begin_term(state: State, member: GroupMember, reason: str, since_s: float) -
 
 def writer_terms(state: State) -> list[WriterTerm]:
     """Return the writer terms of all members, newest first."""
-    found = (each for member in state.members_with_volume() for each in state.appointments(member.volume))
+    found = (each for member in state.members_with_volume() for each in state.writer_terms(member.volume))
     return sorted(found, key=lambda each: -each.term)
 
 
@@ -98,7 +98,7 @@ def volume_in_use(state: State, time_s: float) -> str:
 
     def served_until(member: GroupMember) -> float:
         until_s = time_s
-        for each in state.appointments(member.volume):
+        for each in state.writer_terms(member.volume):
             if each.served_at_s is not None and each.served_at_s <= time_s:
                 return until_s
             until_s = min(until_s, each.lost_at_s)

@@ -153,7 +153,7 @@ def create_fork(
         source.window_s,
         engine=source.engine,
     )
-    inherited = state.profile(cluster_of(state.live_record(source.id))).options
+    inherited = state.spec(cluster_of(state.live_record(source.id))).options
     return _with(
         state, VolumeRecord(fork, owner=id, profile=ClusterSpec(moment_s=moment_s, options=inherited))
     )
@@ -179,7 +179,7 @@ def transition(state: State, name: str, event: Transition, /, **fields: Any) -> 
     """
     if (phase := TRANSITIONS[event].get(state.phase(name))) is None:
         return state
-    return change_spec(state, name, **flags_for(phase, state.profile(name).flags)._asdict(), **fields)
+    return change_spec(state, name, **flags_for(phase, state.spec(name).flags)._asdict(), **fields)
 
 
 def begin_cluster(

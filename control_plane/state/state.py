@@ -132,22 +132,22 @@ class State:
         """The clusters and snapshots."""
         return {it.volume.name: it for it in self.records.values() if USER_NAME.fullmatch(it.volume.name)}
 
-    def profile(self, name: str) -> ClusterSpec:
+    def spec(self, name: str) -> ClusterSpec:
         return next((it.profile for it in self.records.values() if it.volume.name == name), DEFAULT_SPEC)
 
     def phase(self, name: str) -> Phase:
         """Return the phase of a volume. A cluster whose instances still wait for their volume is RUNNING."""
-        return phase_of(self.profile(name).flags, name)
+        return phase_of(self.spec(name).flags, name)
 
     @property
-    def rests(self) -> bool:
+    def all_clusters_idle(self) -> bool:
         """Is every cluster that has instances paused or stopped?"""
         idle = (*PAUSED_PHASES, *STOPPED_PHASES)
         resting = {it.volume.name for it in self.records.values() if not it.deleted and it.phase in idle}
         return bool(resting) and all(each.cluster in resting for each in self.instances)
 
     def is_cluster(self, name: str) -> bool:
-        return name == MAIN_VOLUME or self.profile(name).is_cluster or bool(self.instances_of(name))
+        return name == MAIN_VOLUME or self.spec(name).is_cluster or bool(self.instances_of(name))
 
     def source_of(self, name: str) -> str:
         """The cluster or snapshot that this one is a copy of; empty if there is none, or if it is deleted."""
@@ -211,13 +211,13 @@ class State:
             raise InvalidRequest(f"volume {id} was deleted")
         return found
 
-    def moments(self, name: str) -> tuple[VdlSample, ...]:
+    def vdl_samples(self, name: str) -> tuple[VdlSample, ...]:
         return self.record(name).moments
 
-    def appointments(self, name: str) -> tuple[WriterTerm, ...]:
+    def writer_terms(self, name: str) -> tuple[WriterTerm, ...]:
         return self.record(name).appointments
 
-    def past(self) -> tuple[RetiredVolume, ...]:
+    def retired_volumes(self) -> tuple[RetiredVolume, ...]:
         """The volumes that clusters used before they were backtracked, by time."""
         found = (RetiredVolume(each.volume.name, *each.left) for each in self.records.values() if each.left)
         return tuple(sorted(found, key=lambda each: each.until_s))

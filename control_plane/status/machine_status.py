@@ -74,7 +74,7 @@ def _state_of(machine: Machine, reporting: Collection[str]) -> str:
 def _segments_to_move(state: State) -> Counter[str]:
     """Count by machine the segments of draining nodes, and second copies in a zone with another machine."""
     nodes, found = {each.id: each for each in state.nodes}, Counter[str]()
-    in_zone = Counter(each.az for each in state.machines if each.stays)
+    in_zone = Counter(each.az for each in state.machines if each.is_schedulable)
     for volume in state.volumes():
         for group in volume.groups:
             holders = [nodes[each.node] for each in group.voters]

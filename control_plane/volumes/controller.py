@@ -84,7 +84,7 @@ class Volumes:
             await self.ensure_created(name, group.id)
         # This is checked last: creating segments can take seconds, and another writer may be promoted in the
         # meantime.
-        promoted = (await self._metadata.state()).appointments(name)
+        promoted = (await self._metadata.state()).writer_terms(name)
         if promoted and promoted[0].writer != instance:
             raise StaleEpoch(f"open volume {name}: {promoted[0].writer} writes it, not {instance}")
         state = await self._metadata.change(rules.grant_epoch, name, instance, int(1e6 * self.clock.now()))
@@ -97,7 +97,7 @@ class Volumes:
         volume = (await self._metadata.state()).volume(name)
         if epoch and epoch < volume.epoch:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {volume.epoch} is granted to {volume.writer}")
-        promoted = (await self._metadata.state()).appointments(name)
+        promoted = (await self._metadata.state()).writer_terms(name)
         if epoch and promoted and promoted[0].writer != volume.writer:
             raise StaleEpoch(f"confirm epoch {epoch} of {name}: {promoted[0].writer} is to write it now")
         if epoch:

@@ -100,11 +100,14 @@ class Forks:
             return volume, *await self._points.find(volume, bound)
         time_s = bound.time_us / 1e6
         source = volume_in_use(state, time_s) if state.is_multi_writer(source) else source
-        used = state.record(volume_at(source, time_s, state.past()))
+        used = state.record(volume_at(source, time_s, state.retired_volumes()))
         if used.left and time_s < used.left[1] - JUMP_S:
             # The backtrack may have been dated by a clock that was ahead. Then a later volume has its own
             # commits by that time.
-            names = [source, *(each.volume for each in reversed(state.past()) if each.cluster == source)]
+            names = [
+                source,
+                *(each.volume for each in reversed(state.retired_volumes()) if each.cluster == source),
+            ]
             for later in (state.record(name) for name in names[: names.index(used.volume.name)]):
                 with suppress(LsnCollected, InvalidRequest):
                     volume, restore_point, end = await self._find_in(later, bound)

@@ -93,11 +93,11 @@ class RetentionController:
         self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
     ) -> tuple[VdlSample, ...]:
         """Return the volume's VDL samples, after storing the current one if it is due."""
-        moments = (await self._metadata.state()).moments(volume.name)
+        moments = (await self._metadata.state()).vdl_samples(volume.name)
         if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):
             return moments
         state = await self._metadata.change(rules.record_vdl_sample, volume.name, present, needed_since_s)
-        return state.moments(volume.name)
+        return state.vdl_samples(volume.name)
 
     async def _send_window(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
         told = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)

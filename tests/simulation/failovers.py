@@ -454,7 +454,7 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
     world.closed = True
     await asyncio.wait(clients)
     world.check_bugs()
-    terms = len((await world.control.metadata.state()).appointments("main"))
+    terms = len((await world.control.metadata.state()).writer_terms("main"))
     for machine in list(world.writers):
         await world.stop_writer(machine)
     await world.control.stop()

@@ -54,5 +54,5 @@ def test_transitions_write_the_stored_flags(events, flags):
     state = rules.create_volume(State(), "dev", 1)
     for event in events.split():
         state = rules.transition(state, "dev", Transition[event])
-    assert state.profile("dev").flags == flags
-    assert state.profile("dev").runs == (flags == Flags())
+    assert state.spec("dev").flags == flags
+    assert state.spec("dev").runs == (flags == Flags())

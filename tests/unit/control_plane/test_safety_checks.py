@@ -49,7 +49,7 @@ def test_a_cluster_that_may_be_protected_is_not_deleted(records):
 
 def test_only_the_clusters_own_record_protects_it():
     others = [replace(PROTECTED, key=key) for key in ("a note:cluster:dev", ARN + "2")]
-    assert begin_deletion(put_api_records(DEV, others), "dev").profile("dev").deleting
+    assert begin_deletion(put_api_records(DEV, others), "dev").spec("dev").deleting
 
 
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):

@@ -67,10 +67,10 @@ def test_no_gateway_where_it_cannot_work():
 
 
 def test_a_stop_and_a_higher_minimum_end_a_pause():
-    assert not PAUSED.profile("main").runs and not cluster_specs.idle_reason(PAUSED, "main")
-    assert capacity_rules.set_capacity(PAUSED, "main", replace(PAUSES, max_acu=2), 2).profile("main").paused
-    assert capacity_rules.set_capacity(PAUSED, "main", Capacity(), 2).profile("main").runs
-    assert not cluster_specs.set_stopped(PAUSED, "main", True).profile("main").paused
+    assert not PAUSED.spec("main").runs and not cluster_specs.idle_reason(PAUSED, "main")
+    assert capacity_rules.set_capacity(PAUSED, "main", replace(PAUSES, max_acu=2), 2).spec("main").paused
+    assert capacity_rules.set_capacity(PAUSED, "main", Capacity(), 2).spec("main").runs
+    assert not cluster_specs.set_stopped(PAUSED, "main", True).spec("main").paused
 
 
 def test_the_name_of_a_client_stays_one_short_line():

@@ -100,7 +100,7 @@ def test_steps_are_recorded_with_an_event_and_never_hit_the_writer():
     new = with_events(state, after(state, "main", Drain("a", "why"), 7), 7)
     assert [each.message for each in new.events.values()] == ["Scaling lets a leave: why"]
     known = cluster_specs.as_configured(new, Instance("a", "az1", "a:1"))
-    assert (known.scaled, known.dismissed_s, new.profile("main").scaled_s) == (True, 7, 7)
+    assert (known.scaled, known.dismissed_s, new.spec("main").scaled_s) == (True, 7, 7)
     with pytest.raises(InvalidRequest, match="writer"):
         after(state, "main", Remove("w", ""), 7)
 

@@ -45,7 +45,7 @@ async def _clone_both_ways(world, source):
         clusters_pb2.MakeClusterRequest(name="new", source=source, with_writer=True)
     )
     state = await world.metadata.state()
-    return state.profile("old"), state.profile("new")
+    return state.spec("old"), state.spec("new")
 
 
 @pytest.mark.parametrize("source", ["shop", "snapshot", "shop~1"])

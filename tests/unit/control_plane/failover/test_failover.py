@@ -161,7 +161,7 @@ class Cluster:
         await self.until(lambda: self.network.instances[id].role == "writer")
 
         async def has_served():
-            return (await self.metadata.state()).appointments(MAIN_VOLUME)[0].served_at_s is not None
+            return (await self.metadata.state()).writer_terms(MAIN_VOLUME)[0].served_at_s is not None
 
         await wait_until_async(has_served, 30, interval_s=0.01)
 
@@ -191,7 +191,7 @@ async def test_a_reader_takes_over_and_the_old_writer_comes_back_as_a_reader(clu
     assert not cluster.network.instances["db2"].alone, "db1 may be alive and cut off"
     old.alive = True
     await cluster.until(lambda: old.role == "reader" and cluster.network.instances["db2"].alone)
-    newest, first = (await cluster.metadata.state()).appointments(MAIN_VOLUME)
+    newest, first = (await cluster.metadata.state()).writer_terms(MAIN_VOLUME)
     assert (first.writer, newest.writer, newest.reason) == ("db1", "db2", "db1: it cannot be reached")
 
 
@@ -224,7 +224,7 @@ async def test_an_unresponsive_writer_is_replaced_once_storage_misses_its_heartb
     cluster.network.hearing = {"s0", "s1", "s2", "s3"}
     cluster.network.silent = {"db1"}
     await cluster.until(lambda: cluster.network.asked_storage > 12)
-    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
+    assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == 1
     cluster.network.hearing.remove("s0")  # three nodes are not enough for a lease
     await cluster.until_writes("db2")
 
@@ -247,7 +247,7 @@ async def test_an_overdue_writer_on_an_unreachable_machine_is_replaced_before_it
     await cluster.stop()
     await cluster.failover.act()
     await cluster.failover.instance_watch.close()
-    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == writers
+    assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == writers
 
 
 async def test_an_idle_cluster_gets_a_round_when_an_answer_is_late_or_the_metadata_change(
@@ -270,7 +270,7 @@ async def test_a_restarted_control_plane_keeps_a_healthy_writer(cluster: Cluster
     await cluster.until(lambda: cluster.failover.instance_watch.seen.keys() == {"db1", "db2", "db3"})
     await cluster.until(lambda: all(each.report for each in cluster.failover.instance_watch.seen.values()))
     await cluster.failover.act()
-    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
+    assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == 1
 
 
 async def test_a_failover_continues_after_the_control_planes_restart(cluster: Cluster) -> None:
@@ -307,7 +307,7 @@ async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_
     await cluster.failover.hand_over("db3")
     cluster.network.storage_answers.set()
     await cluster.until_writes("db3")
-    assert [each.writer for each in (await cluster.metadata.state()).appointments(MAIN_VOLUME)] == [
+    assert [each.writer for each in (await cluster.metadata.state()).writer_terms(MAIN_VOLUME)] == [
         "db3",
         "db1",
     ]
@@ -322,7 +322,7 @@ async def test_an_operators_failover_does_not_replace_a_writer_promoted_meanwhil
     cluster.network.checkpoints_end.set()
     with pytest.raises(StaleEpoch, match="term 2 has already begun"):
         await asked
-    assert (await cluster.metadata.state()).appointments(MAIN_VOLUME)[0].writer == "db2"
+    assert (await cluster.metadata.state()).writer_terms(MAIN_VOLUME)[0].writer == "db2"
 
 
 async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_promoted(
@@ -336,7 +336,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_pr
     cluster.network.checkpoints_end.set()
     with pytest.raises(VolumeBusy, match="db3 is not responding"):
         await asked
-    assert len((await cluster.metadata.state()).appointments(MAIN_VOLUME)) == 1
+    assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == 1
 
 
 async def test_the_controller_continues_after_an_error(tmp_path: Path) -> None:

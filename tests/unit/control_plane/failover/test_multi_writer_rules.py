@@ -128,5 +128,5 @@ def test_a_backtrack_replaces_every_volume_and_begins_a_generation():
     state = multi_writer.backtrack_group(
         state, [(each, f"fork {each.id}") for each in state.members_with_volume()], "back", 50
     )
-    assert [each.cluster for each in state.past()] == ["main", "main@db1", "main@db3"]
+    assert [each.cluster for each in state.retired_volumes()] == ["main", "main@db1", "main@db3"]
     assert state.writer_group == replace(before.writer_group, begun_s=50, generation=3, founding=None)

@@ -379,7 +379,7 @@ async def test_the_newest_of_the_older_vdl_samples_is_kept(store: Metadata) -> N
         await store.change(
             rules.record_vdl_sample, "main", VdlSample(time_s, Lsn(10 * time_s)), needed_since_s=time_s - 3.5
         )
-    assert [moment.lsn for moment in (await store.state()).moments("main")] == [50, 60, 70, 80, 90]
+    assert [moment.lsn for moment in (await store.state()).vdl_samples("main")] == [50, 60, 70, 80, 90]
 
 
 async def test_endpoints_may_swap_addresses_but_not_share_one(store: Metadata) -> None:
@@ -497,7 +497,7 @@ async def test_a_volume_of_an_older_release_gets_a_window(tmp_path: Path) -> Non
     write_format_1(tmp_path / "metadata.db")
     store = Metadata(SqliteStore(tmp_path / "metadata.db"))
     assert (await store.state()).volume("main").window_s == WINDOW_S
-    assert (await store.state()).moments("main") == ()
+    assert (await store.state()).vdl_samples("main") == ()
     await store.close()
 
 

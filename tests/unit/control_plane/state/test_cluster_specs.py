@@ -55,10 +55,10 @@ def test_a_cluster_without_instances_stays_a_cluster_even_if_an_older_release_cr
 def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
     state = cloned(cloned(cluster_specs.set_ttl(DEV, "dev", 100, 1000), "dev", "branch"), "dev", "stays")
     state = cluster_specs.set_ttl(state, "branch", 500, 1000)
-    assert state.profile("branch").expires_s == 1100
+    assert state.spec("branch").expires_s == 1100
     state = cluster_specs.set_ttl(state, "dev", 10, 1000)
-    assert [state.profile(each).expires_s for each in ("dev", "branch", "stays")] == [1010, 1010, 0]
-    assert state.profile("dev").is_over(1010) and not state.profile("dev").is_over(1009)
+    assert [state.spec(each).expires_s for each in ("dev", "branch", "stays")] == [1010, 1010, 0]
+    assert state.spec("dev").is_over(1010) and not state.spec("dev").is_over(1009)
     with pytest.raises(InvalidRequest, match="main cannot be deleted"):
         cluster_specs.set_ttl(state, "main", 10, 1000)
 
@@ -85,25 +85,25 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
         state = begin_restore(
             State(standing=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
         )
-        assert give_name(state, "main").profile("main").options == options
+        assert give_name(state, "main").spec("main").options == options
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():
     before = cluster_specs.set_parameters(cluster_specs.set_ttl(DEV, "dev", 100, 0), "dev", OPTIONS)
     before = put_api_records(cloned(before, "dev", "child"), [ApiRecord("k", "{}", cluster="dev")])
     state = backtracked(before, "dev")
-    assert not state.profile("dev~1").is_over(200)
-    assert forked(state, "dev~1", "early").profile("early").options.admin == OPTIONS.admin
+    assert not state.spec("dev~1").is_over(200)
+    assert forked(state, "dev~1", "early").spec("early").options.admin == OPTIONS.admin
     state = rules.delete_volume(state, "dev~1")
     assert state.record("dev").number == before.record("dev").number
-    assert (state.profile("dev").expires_s, list(state.memos)) == (100, ["k"])
+    assert (state.spec("dev").expires_s, list(state.memos)) == (100, ["k"])
     assert (state.source_of("dev"), state.source_of("child")) == ("main", "dev")
     assert cloned(rules.delete_volume(state, "dev"), "child", "dev").source_of("child") == ""
 
 
 def test_options_get_a_version_only_when_they_change():
     state = cluster_specs.set_parameters(DEV, "dev", OPTIONS)
-    assert state.profile("dev").options.version == 1
+    assert state.spec("dev").options.version == 1
     assert cluster_specs.set_parameters(state, "dev", OPTIONS) is state
 
 
@@ -111,12 +111,12 @@ def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
     stopped = cluster_specs.set_stopped(DEV, "dev", True)
     with pytest.raises(InvalidRequest, match="start-cluster dev"):
         cluster_specs.restart_instance(stopped, "dev-db1")
-    assert not cluster_specs.set_stopped(stopped, "dev", False).profile("dev").runs
+    assert not cluster_specs.set_stopped(stopped, "dev", False).spec("dev").runs
 
 
 def test_another_port_moves_endpoints_and_instances():
     state = cluster_specs.set_port(DEV, "dev", 6000, 5440)
-    assert state.profile("dev").halting
+    assert state.spec("dev").halting
     assert set(cluster_specs.assignment_of(state, "dev", state.instances_of("dev")[0], 1).reached_at) == {
         *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000")
     }
