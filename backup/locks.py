@@ -11,14 +11,14 @@ from volume.errors import StoreUnavailable, VolumeBusy
 
 events = get_logger("archive.holds")
 
-HOLD_S: Final = 24 * 3600
+LOCK_S: Final = 24 * 3600
 """The lifetime of a lock. A restore that is interrupted for longer may have to start again."""
 
 RENEW_S: Final = 3600
 _TRIES: Final = 3
 
 
-async def hold(archive: BackupStore, holder: str, now_s: float) -> BackupIndex:
+async def acquire(archive: BackupStore, holder: str, now_s: float) -> BackupIndex:
     """Take or renew a retention lock. Returns an index whose objects are all protected.
 
     A caller that cannot write gets the index without a lock: a restore must also work from a read-only or
@@ -26,7 +26,7 @@ async def hold(archive: BackupStore, holder: str, now_s: float) -> BackupIndex:
     """
 
     def held(index: BackupIndex) -> BackupIndex:
-        return replace(index, holds=(*_without(index, holder).holds, (holder, int(now_s + HOLD_S))))
+        return replace(index, holds=(*_without(index, holder).holds, (holder, int(now_s + LOCK_S))))
 
     index = await archive.index()
     for _ in range(_TRIES):

@@ -26,7 +26,7 @@ _CHUNKS_MIN: Final = 8
 _AT_ONCE: Final = 8
 
 
-def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterator[list[Lsn]]:
+def runs_to_merge(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterator[list[Lsn]]:
     """Yield runs of listed log chunks between two base backups from before that time.
 
     A run is a list of its chunks' start LSNs, followed by its end.
@@ -47,7 +47,7 @@ def runs_to_join(span: Span, sizes: Mapping[str, int], before_us: int) -> Iterat
             total += size
 
 
-def with_joined(number: int, after: Lsn, up_to: Lsn, index: BackupIndex) -> BackupIndex:
+def with_merged(number: int, after: Lsn, up_to: Lsn, index: BackupIndex) -> BackupIndex:
     """Add a merged range to the index, unless another uploader has merged or dropped a part of it."""
     span = index.span(number)
     if span is None or after < span.bases[0].lsn or any(after < end for _, end in span.joined):
@@ -55,7 +55,7 @@ def with_joined(number: int, after: Lsn, up_to: Lsn, index: BackupIndex) -> Back
     return index.with_span(replace(span, joined=(*span.joined, (after, up_to))))
 
 
-async def join(archive: BackupStore, index: BackupIndex, span: Span, run: list[Lsn]) -> bool:
+async def merge(archive: BackupStore, index: BackupIndex, span: Span, run: list[Lsn]) -> bool:
     """Store the run as one log chunk, and then add it to the index. Raises ObjectMissing or ArchiveDamaged.
 
     Returns False if the small chunks must be kept: the listing was incomplete, or another object has the
@@ -82,5 +82,5 @@ async def join(archive: BackupStore, index: BackupIndex, span: Span, run: list[L
     except ObjectExists:
         if await archive.objects.get(name) != data:
             return False
-    await archive.change(index.identity, partial(with_joined, span.number, run[0], run[-1]))
+    await archive.change(index.identity, partial(with_merged, span.number, run[0], run[-1]))
     return True

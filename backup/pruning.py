@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import Final
 
 from backup.contents import BackupIndex
-from backup.merging import join, runs_to_join
+from backup.merging import merge, runs_to_merge
 from backup.retention import unused
 from backup.store import BackupStore
 from volume.commit_stamps import make_stamp, period_of
@@ -22,8 +22,8 @@ async def merge_old_chunks(archive: BackupStore, identity: str, before_us: int) 
     sizes = await archive.objects.sizes("log")
     for span in index.spans:
         period = period_of(span.bases[-1].time_us) if span.bases else 0
-        for run in runs_to_join(span, sizes, make_stamp(period, before_us)):
-            if not await join(archive, index, span, run):
+        for run in runs_to_merge(span, sizes, make_stamp(period, before_us)):
+            if not await merge(archive, index, span, run):
                 break
             count += len(run) - 1
     return count

@@ -79,12 +79,12 @@ class RestorePlan:
 
 async def plan_snapshot_restore(archive: BackupStore, index: BackupIndex, name: str) -> RestorePlan:
     """Plan the restore of a snapshot. Raises NotRestorable."""
-    snapshot = snapshot_called(archive, index, name)
+    snapshot = find_snapshot(archive, index, name)
     base = await archive.base(snapshot.base)
     return RestorePlan(base.mark, snapshot.facts, base)
 
 
-def snapshot_called(archive: BackupStore, index: BackupIndex, name: str) -> BackupSnapshot:
+def find_snapshot(archive: BackupStore, index: BackupIndex, name: str) -> BackupSnapshot:
     """Return the snapshot with this name. Raises NotRestorable."""
     for snapshot in index.snapshots:
         if snapshot.name == name:

@@ -37,11 +37,11 @@ def trimmed(
     while any(later.bases for later in spans[1:]) and spans[1].since_us < since_us:
         spans = spans[1:]
     spans = tuple(_thinned(_from(span, since_us, now_s), now_s, step_s) for span in spans)
-    new = replace(without_ended_holds(index, now_s - skipped_s), spans=spans)
+    new = replace(without_expired_locks(index, now_s - skipped_s), spans=spans)
     return new if new.bases == index.bases else replace(new, generation=index.generation + 1)
 
 
-def without_ended_holds(index: BackupIndex, now_s: float) -> BackupIndex:
+def without_expired_locks(index: BackupIndex, now_s: float) -> BackupIndex:
     return replace(
         index, holds=tuple((holder, until_s) for holder, until_s in index.holds if until_s > now_s)
     )

@@ -112,18 +112,27 @@ async def measure(groups: int, folder: Path) -> list[str]:
     metadata = Metadata(SqliteStore(folder / f"{groups}.db"))
     world: Any = World(await metadata.change(lambda _: cluster_of(groups)))
     rpc_clients = RpcClients(world)
-    observer = NodePoller(rpc_clients, metadata, world)
-    volumes = Volumes(metadata, rpc_clients, observer, world)
-    repairs = RepairController(metadata, rpc_clients, observer, world, RepairTimeouts(), volumes.is_asking)
+    node_poller = NodePoller(rpc_clients, metadata, world)
+    volumes = Volumes(metadata, rpc_clients, node_poller, world)
+    repairs = RepairController(
+        metadata, rpc_clients, node_poller, world, RepairTimeouts(), volumes.is_creating
+    )
     gauges = Gauges(CollectorRegistry(), metadata)
     supervisor = StorageController(
-        observer, volumes, repairs, ContainerMachines(metadata, world), gauges, None, world, random.Random()
+        node_poller,
+        volumes,
+        repairs,
+        ContainerMachines(metadata, world),
+        gauges,
+        None,
+        world,
+        random.Random(),
     )
 
     async def one_round(pause_s: float) -> float:
         began_s = time.process_time() - world.cpu_s
-        await observer.look(60 * POLL_S_MAX)
-        await supervisor.act()
+        await node_poller.look(60 * POLL_S_MAX)
+        await supervisor.reconcile()
         await volumes.are_settled()
         world.now_s += pause_s
         return float(time.process_time() - world.cpu_s - began_s)

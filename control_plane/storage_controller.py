@@ -38,7 +38,7 @@ class StorageController:
 
     def __init__(
         self,
-        observer: NodePoller,
+        node_poller: NodePoller,
         volumes: Volumes,
         repairs: RepairController,
         machines: MachineRegistry,
@@ -48,7 +48,7 @@ class StorageController:
         rng: random.Random,
     ) -> None:
         """`segment_size` is that of the volume of `main`, or None if a restore creates that volume."""
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._volumes = volumes
         self._repairs = repairs
         self._machines = machines
@@ -70,7 +70,7 @@ class StorageController:
         while True:
             await self._node_poller.look(POLL_S_MAX)
             with errors:
-                await self.act()
+                await self.reconcile()
             if await self._volumes.are_settled():
                 await self._clock.sleep(until_tick(QUIET_EVERY_S if self._has_changed() else IDLE_EVERY_S))
             else:
@@ -84,15 +84,15 @@ class StorageController:
         )
         return self._seen != before
 
-    async def act(self) -> None:
+    async def reconcile(self) -> None:
         """Run one round of actions, based on the latest reports."""
         await self._log_health_changes()
         if self._segment_size is not None:
             await self._volumes.create_main(self._segment_size)
         await self._volumes.create_missing()
         await self._volumes.leases.drop_expired()
-        await self._repairs.act()
-        await self._volumes.windows.act()
+        await self._repairs.reconcile()
+        await self._volumes.windows.reconcile()
         await self._gauges.update(self._node_poller, self._machines)
 
     async def _log_health_changes(self) -> None:

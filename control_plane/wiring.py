@@ -145,7 +145,7 @@ class Components:
         poller, volumes, clock = self._poller, self._volumes, self._clock
         timeouts = RepairTimeouts(unreachable_s=self._config.replace_after_s)
         repairs = RepairController(
-            self._metadata, self._rpc_clients, poller, clock, timeouts, volumes.is_asking
+            self._metadata, self._rpc_clients, poller, clock, timeouts, volumes.is_creating
         )
         gauges = Gauges(self.registry, self._metadata, self._conflicts)
         size = None if self._config.awaits_restore else self._settings.segment_size
@@ -197,7 +197,7 @@ class Components:
             self._rng,
             configured=self._cluster_properties,
         )
-        self._volumes.windows.archived_up_to = backups.floor
+        self._volumes.windows.backed_up_to = backups.floor
         handlers = BackupHandlers(backups, self._clusters.pending_term_of)
         self.registry.register(handlers)
         self.loops.append(backups.run)

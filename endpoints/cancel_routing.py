@@ -44,7 +44,7 @@ class StartupParser:
 
     def __init__(self) -> None:
         self.is_over = False
-        self.hides_cancelling = False
+        self.hides_cancel_requests = False
         """Whether the client's cancel requests look like any new connection."""
         self.cancel_request = b""
         self._held = b""
@@ -53,7 +53,7 @@ class StartupParser:
     def on_server_data(self) -> None:
         """Stop parsing if the server sent first, which only MySQL does."""
         if not self._has_begun:
-            self.is_over = self.hides_cancelling = True
+            self.is_over = self.hides_cancel_requests = True
 
     def receive(self, data: bytes) -> bytes:
         """Return the bytes to forward. A cancel request, or a possible prefix of one, is withheld."""
@@ -66,7 +66,11 @@ class StartupParser:
             return data[:at]
         size, code = _HEAD.unpack_from(self._held)
         if code != _CANCEL or size not in _CANCEL_SIZES:
-            self.is_over, self.hides_cancelling, self._held = True, data.startswith(_TLS_HANDSHAKE, at), b""
+            self.is_over, self.hides_cancel_requests, self._held = (
+                True,
+                data.startswith(_TLS_HANDSHAKE, at),
+                b"",
+            )
             return data
         if len(self._held) >= size:
             self.is_over, self.cancel_request = True, self._held[:size]

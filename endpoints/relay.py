@@ -218,7 +218,7 @@ class Relay:
         sessions = [
             Session(each.target.id, each.waited_s(now_s))
             for each in self._clients[client.host]
-            if each.startup.hides_cancelling and each.target
+            if each.startup.hides_cancel_requests and each.target
         ]
         targets = self._choose(self.connections)
         if not is_loopback(client.host):  # an engine asks for no password on loopback

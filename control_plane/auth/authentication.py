@@ -31,7 +31,7 @@ def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
     return frozenset({0, os.geteuid(), folder.stat().st_uid}) if is_loopback else None
 
 
-def who_is(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:
+def authenticate(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:
     if caller.token:
         return principal_of(state.tokens, caller.token, now_s)
     if caller.name:

@@ -7,7 +7,7 @@ from clients.access import RIGHTS
 from cluster.roles import CHANGES, REPEATED, ROOT_KEY_PRINCIPAL, Principal, denial_reason, is_allowed
 from control_plane.auth.actions import action_of, describe_request, short_name
 from control_plane.auth.audit import AuditedRequest, AuditLog
-from control_plane.auth.authentication import who_is
+from control_plane.auth.authentication import authenticate
 from control_plane.auth.rpc import AccessHandlers
 from control_plane.machines.join_rules import token_of
 from control_plane.metadata.metadata import Metadata
@@ -49,7 +49,7 @@ class AuthInterceptor(AdmissionPolicy):
     def is_authenticated(self, who: Caller) -> bool:
         state, now_s = self._metadata.known, self._clock.now()
         is_invited = token_of(state, who.token.partition(".")[0], now_s) is not None
-        return is_invited or who_is(who, state, self._owners, now_s).right is not None
+        return is_invited or authenticate(who, state, self._owners, now_s).right is not None
 
     def may_relay(self, relay: Caller) -> bool:
         return any(each.name == relay.name and each.runs_control for each in self._metadata.known.machines)
@@ -82,7 +82,7 @@ class AuthInterceptor(AdmissionPolicy):
 
     async def _handle(self, method: str, request: bytes) -> bytes:
         calling = caller()
-        who = who_is(calling, await self._metadata.state(), self._owners, self._clock.now())
+        who = authenticate(calling, await self._metadata.state(), self._owners, self._clock.now())
         try:
             return await self._execute(AuditedRequest(who, calling.host, "", ""), method, request)
         except NotAllowed:

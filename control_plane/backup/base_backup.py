@@ -69,7 +69,7 @@ class BaseCopier:
                 there.add(await self._archive.base(entry))
         if not continues or self.progress.bytes_done:  # an interrupted copy may have left layers
             there.parts.update(await self._archive.objects.sizes(f"layers/{index.generation}"))
-        suppliers = await self._nodes.suppliers(volume)
+        source_segments = await self._nodes.source_segments(volume)
         groups = [GroupId(group) for group in range(len(mark.ends))]
         chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
         sizes: dict[GroupId, tuple[SourceSegment, int]] = {}
@@ -78,7 +78,7 @@ class BaseCopier:
             if not mark.end_of(group):
                 chosen[group] = node, ()
             elif not continues or last.mark.end_of(group) != mark.end_of(group):
-                sizes[group] = await self._choose(suppliers[group], node, mark)
+                sizes[group] = await self._choose(source_segments[group], node, mark)
         self.progress = BaseProgress(sum(size for _, size in sizes.values()))
         for group, (source_segment, _) in sizes.items():
             chosen[group] = source_segment.node, await self._copy_group(source_segment, mark, there)
@@ -95,7 +95,7 @@ class BaseCopier:
         return BaseBackupEntry(name, base.mark.lsn, base.mark.time_us)
 
     async def _choose(
-        self, suppliers: list[SourceSegment], usual: str, mark: LogPosition
+        self, source_segments: list[SourceSegment], usual: str, mark: LogPosition
     ) -> tuple[SourceSegment, int]:
         """Choose a source node, and return it with the size of its layers.
 
@@ -106,7 +106,7 @@ class BaseCopier:
             return self._failures.get((each.group, each.node), 0) // 3, each.node != usual
 
         errors: list[VolumeError] = []
-        for each in sorted(reversed(suppliers), key=rank):  # the first nodes supply the log
+        for each in sorted(reversed(source_segments), key=rank):  # the first nodes supply the log
             try:
                 listed = await self._nodes.layers_at(each, mark)
                 return each, sum(layer.size_bytes for layer in listed.values())

@@ -80,7 +80,7 @@ class BackupController:
         async with self._lock:
             await self._sync_uploaders()
 
-    async def turn_on(
+    async def enable(
         self, cluster: str, access: ObjectStoreAccess, bytes_per_s: int = 0, keep_s: int = 0
     ) -> None:
         """Start or resume a backup, or replace its access key.
@@ -119,7 +119,7 @@ class BackupController:
                 f"{objects.url} contains the backup of another cluster: choose an empty location"
             ) from error
 
-    async def turn_off(self, cluster: str) -> None:
+    async def disable(self, cluster: str) -> None:
         """Upload the last log, and stop the backup. Its objects are kept."""
         await self.write_last_log(cluster)
         async with self._lock:

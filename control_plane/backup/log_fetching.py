@@ -11,7 +11,7 @@ from volume.timeline import Timeline
 
 async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) -> tuple[Lsn, Timeline]:
     """The highest VDL that a segment knows, and the newest timeline. Log above the VDL may still be annulled."""
-    found = [each for group in await nodes.suppliers(volume) for each in group]
+    found = [each for group in await nodes.source_segments(volume) for each in group]
     timeline = max([start.timeline, *(each.timeline for each in found)], key=lambda each: each.epoch)
     return max((each.known_vdl for each in found), default=LSN_ZERO), timeline
 
@@ -19,8 +19,8 @@ async def known_end(nodes: BackupNodes, volume: VolumeId, start: LogPosition) ->
 async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) -> bool:
     """Has a node deleted log above the mark? Then a search for its commit may find an older one that a pin has kept."""
     try:
-        for group, suppliers in enumerate(await nodes.suppliers(volume)):
-            await nodes.frames_after(suppliers[0], mark.end_of(group))
+        for group, source_segments in enumerate(await nodes.source_segments(volume)):
+            await nodes.frames_after(source_segments[0], mark.end_of(group))
     except LsnCollected:
         return True
     return False
@@ -38,7 +38,7 @@ async def fetch_chunk(
     # The segments are queried after the VDL is known, so one of any three has the group's log up to there.
     groups = [
         [each for each in group if each.timeline.epoch >= timeline.epoch]
-        for group in await nodes.suppliers(volume)
+        for group in await nodes.source_segments(volume)
     ]
     goals = [min(vdl, max((each.scl for each in group), default=LSN_ZERO)) for group in groups]
     draft = ChunkBuilder(start, timeline)
@@ -52,16 +52,16 @@ async def fetch_chunk(
 
 
 async def _fetch_more(
-    nodes: BackupNodes, draft: ChunkBuilder, group: int, suppliers: list[SourceSegment]
+    nodes: BackupNodes, draft: ChunkBuilder, group: int, source_segments: list[SourceSegment]
 ) -> None:
-    """Fetch more of a group's log. A node that fails is removed from `suppliers`.
+    """Fetch more of a group's log. A node that fails is removed from `source_segments`.
 
     Nodes that still have the log in memory are preferred, because the others must decode a layer.
     """
     lsn = draft.reached(group)
     errors: list[VolumeError] = []
     for each in sorted(
-        (each for each in suppliers if each.scl > lsn), key=lambda each: each.flushed_lsn > lsn
+        (each for each in source_segments if each.scl > lsn), key=lambda each: each.flushed_lsn > lsn
     ):
         try:
             if draft.add(group, await nodes.frames_after(each, lsn)):
@@ -69,6 +69,6 @@ async def _fetch_more(
             errors.append(CorruptRecord(f"the log of pg{group} does not continue after lsn {lsn}"))
         except VolumeError as error:
             errors.append(error)
-        suppliers.remove(each)
+        source_segments.remove(each)
     passing = [error for error in errors if not isinstance(error, LsnCollected | CorruptRecord)]
     raise next(iter(passing + errors), NotYetComplete(f"no node sends the log of pg{group} after lsn {lsn}"))

@@ -54,7 +54,7 @@ class BackupNodes:
         self._metadata = metadata
         self._transport = transport
 
-    async def suppliers(self, volume: VolumeId) -> list[list[SourceSegment]]:
+    async def source_segments(self, volume: VolumeId) -> list[list[SourceSegment]]:
         """Return the reachable segments of each group. Raises QuorumLost."""
         state = await self._metadata.state()
         groups = state.live_record(volume).volume.groups
@@ -69,10 +69,10 @@ class BackupNodes:
         ):
             for each in answer or ():
                 found[each.group].append(each)
-        for group, suppliers in enumerate(found):
-            if len(suppliers) < READ_QUORUM:
+        for group, source_segments in enumerate(found):
+            if len(source_segments) < READ_QUORUM:
                 raise QuorumLost(
-                    f"only {len(suppliers)} segments of pg{group} are responding; {READ_QUORUM} are needed"
+                    f"only {len(source_segments)} segments of pg{group} are responding; {READ_QUORUM} are needed"
                 )
         return found
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from backup.contents import BackupIndex
-from backup.locks import RENEW_S, hold, release
+from backup.locks import RENEW_S, acquire, release
 from backup.restore_plan import RestorePlan, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
 from cluster.volume_names import restoring
@@ -62,7 +62,7 @@ class RestoreController:
         self,
         metadata: Metadata,
         rpc_clients: RpcClients,
-        observer: NodePoller,
+        node_poller: NodePoller,
         keyring: Keyring,
         clock: Clock,
         rng: random.Random,
@@ -71,7 +71,7 @@ class RestoreController:
         """`make_cluster` gives the prepared volume this name and a writer."""
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._keyring = keyring
         self._clock = clock
         self._rng = rng
@@ -107,7 +107,7 @@ class RestoreController:
         return await plan_restore(archive, index, spec.time_us, round(1e6 * self._clock.now()))
 
     async def _lock_backup(self, archive: BackupStore, holder: str) -> BackupIndex:
-        index = await hold(archive, holder, self._clock.now())
+        index = await acquire(archive, holder, self._clock.now())
         self._renew_at_s[holder] = self._clock.now() + RENEW_S
         return index
 
@@ -160,7 +160,7 @@ class RestoreController:
         return bool(unfinished)
 
     async def _complete(self, id: VolumeId, restored: RestoreState) -> None:
-        state = await self._metadata.change(partial(restore_rules.note_restore, id=id, complete=True))
+        state = await self._metadata.change(partial(restore_rules.update_restore, id=id, complete=True))
         self._restore_plans.pop(id, None)
         if not state.records[id].deleted:
             events.info("restore.complete", cluster=restored.wish.name)
@@ -230,7 +230,9 @@ class RestoreController:
                 if final := next((each for each in errors if isinstance(each, _FATAL_ERRORS)), None):
                     raise final
             elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):
-                await self._metadata.change(partial(restore_rules.note_made, id=volume.id, made=made))
+                await self._metadata.change(
+                    partial(restore_rules.record_created_segments, id=volume.id, made=made)
+                )
                 return await self._still_exists(volume)
             await self._record_problem(volume, str(errors[0]) if errors else "")
         return False
@@ -247,6 +249,6 @@ class RestoreController:
             return type(error)(f"{member.node}: {error}")
 
     async def _record_problem(self, volume: PlacedVolume, problem: str) -> None:
-        await self._metadata.change(partial(restore_rules.note_restore, id=volume.id, problem=problem))
+        await self._metadata.change(partial(restore_rules.update_restore, id=volume.id, problem=problem))
         if problem:
             await self._clock.sleep(_ROUND_S * self._rng.uniform(0.5, 1.0))

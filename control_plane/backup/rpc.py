@@ -36,10 +36,10 @@ class BackupHandlers:
         if 0 < request.bytes_per_s < MIB:
             raise InvalidRequest("the rate must be at least 1MiB per second")
         if request.off:
-            await uninterrupted(self.backups.turn_off(cluster))
+            await uninterrupted(self.backups.disable(cluster))
         else:
             access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
-            await uninterrupted(self.backups.turn_on(cluster, access, request.bytes_per_s, request.keep_s))
+            await uninterrupted(self.backups.enable(cluster, access, request.bytes_per_s, request.keep_s))
 
     async def status_of(self, cluster: str) -> pb.BackupStatus | None:
         backup = backup_of(state := await self.backups.context.metadata.state(), cluster)

@@ -51,7 +51,7 @@ class AutoPauseController:
         self,
         metadata: Metadata,
         rpc_clients: RpcClients,
-        observer: NodePoller,
+        node_poller: NodePoller,
         clusters: Clusters,
         controller: ClusterController,
         machines: MachineRegistry,
@@ -62,7 +62,7 @@ class AutoPauseController:
         self.wakes: Final[Counter[str]] = Counter()
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._clusters = clusters
         self._gateways = clusters.routing_table.gateways
         self._controller = controller

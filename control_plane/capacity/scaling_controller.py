@@ -61,14 +61,14 @@ class Autoscaler:
     def __init__(
         self,
         metadata: Metadata,
-        observer: NodePoller,
+        node_poller: NodePoller,
         clusters: Clusters,
         controller: ClusterController,
         machines: MachineRegistry,
         clock: Clock,
     ) -> None:
         self._metadata = metadata
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._clusters = clusters
         self._controller = controller
         self._machines = machines

@@ -32,8 +32,8 @@ from control_plane.state.model import WriterTerm
 from control_plane.state.retention import is_pending
 from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
-from control_plane.volumes.forks import Forks, landed_at
-from control_plane.volumes.restore_rules import give_name
+from control_plane.volumes.forks import Forks, format_restore_point
+from control_plane.volumes.restore_rules import assign_name
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import Signal
@@ -182,7 +182,7 @@ class Clusters:
         Returns the name of its instance.
         """
         async with self._creating(name, "cannot create a cluster") as fork:
-            await self.forks.make_empty(fork, engine)
+            await self.forks.create_empty(fork, engine)
             return await start_cluster(self._metadata, self._machines, name, fork, start)
 
     async def snapshot(
@@ -222,7 +222,7 @@ class Clusters:
             return with_gateway_for_tokens(state, name, self._clock.now())
 
         if name == MAIN_VOLUME:
-            await self._metadata.change(lambda state: finish(give_name(state, name)))
+            await self._metadata.change(lambda state: finish(assign_name(state, name)))
         else:
             await start_cluster(
                 self._metadata,
@@ -302,7 +302,7 @@ class Clusters:
         except VolumeError:
             await self._metadata.change(rules.delete_volume, fork)
             raise
-        landed = landed_at(restore_point)
+        landed = format_restore_point(restore_point)
         history = (await self._metadata.state()).writer_terms(name)
         writer_term = await controller.promote(
             Promote(history[0].writer, f"backtrack to {landed}", planned=True), history

@@ -60,14 +60,14 @@ class EtcdMembershipController:
         while True:
             before = (await self._metadata.state()).council.seats
             with errors:  # etcd rejects a membership change for five seconds after the last one
-                await self.act()
+                await self.reconcile()
             state = await self._metadata.state()
             if state.council.seats != before:
                 self._on_change()
             is_quiet = not state.council.seats or election_rules.is_complete(state, self._answering())
             await self._clock.sleep(until_tick(_QUIET_S) if is_quiet else _BUSY_S)
 
-    async def act(self) -> None:
+    async def reconcile(self) -> None:
         state = await self._metadata.state()
         if self._leadership.etcd is not None:
             await self._reconcile_members(self._leadership.etcd.client)

@@ -61,7 +61,7 @@ class FailoverController:
         self,
         rpc_clients: RpcClients,
         metadata: Metadata,
-        observer: NodePoller,
+        node_poller: NodePoller,
         machines: MachineRegistry,
         clock: Clock,
         directory: RoutingTable,
@@ -83,7 +83,7 @@ class FailoverController:
         self._noted_history = VolumeId(0), 0
         self._sole_writer_term = 0
         """The newest term in which no other instance can still serve clients as a writer."""
-        self.instance_watch: Final = InstanceWatch(rpc_clients, observer, clock, self._wakeup.set)
+        self.instance_watch: Final = InstanceWatch(rpc_clients, node_poller, clock, self._wakeup.set)
         self._instance_health = InstanceHealth(self.instance_watch, machines, clock)
         self._switchover_hold = SwitchoverHold(directory.gateways, clock, cluster)
 
@@ -96,7 +96,7 @@ class FailoverController:
             while True:
                 self._settled_in = None
                 with errors:
-                    await self.act()
+                    await self.reconcile()
                 await self._until_round_is_due()
         finally:
             self._switchover_hold.end()
@@ -110,7 +110,7 @@ class FailoverController:
             if self._settled_in is not self._metadata.known or not self._instance_health.are_all_idle():
                 return
 
-    async def act(self) -> None:
+    async def reconcile(self) -> None:
         if self._machines.ending:
             return
         if not (await self._metadata.state()).has_volume(self._cluster):
@@ -142,7 +142,7 @@ class FailoverController:
                 self._settled_in = state
 
     def _has_nothing_to_do(self, term: int) -> bool:
-        has_sent_all = self._sole_writer_term == term and self.instance_watch.tells_that_writer_serves
+        has_sent_all = self._sole_writer_term == term and self.instance_watch.announces_serving_writer
         return has_sent_all and not self.trouble and self._writer_serves()
 
     def _writer_serves(self) -> bool:

@@ -35,7 +35,7 @@ from control_plane.state.cluster_specs import assignment_of
 from control_plane.state.fork_points import Bound, RestorePoint
 from control_plane.state.model import GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
-from control_plane.volumes.forks import Forks, landed_at
+from control_plane.volumes.forks import Forks, format_restore_point
 from launcher.data_directory import LocalClusterError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
@@ -52,7 +52,7 @@ class MultiWriterController:
         self,
         rpc_clients: RpcClients,
         metadata: Metadata,
-        observer: NodePoller,
+        node_poller: NodePoller,
         machines: MachineRegistry,
         clock: Clock,
         directory: RoutingTable,
@@ -73,7 +73,7 @@ class MultiWriterController:
         """The engine run that may join, keyed by the only generation for which that holds."""
         self._assignments_due, self._reconcile_due = Signal(), Signal()
         self._lock = asyncio.Lock()
-        self._instance_watch = InstanceWatch(rpc_clients, observer, clock, self.wake)
+        self._instance_watch = InstanceWatch(rpc_clients, node_poller, clock, self.wake)
         self._instance_health = InstanceHealth(self._instance_watch, machines, clock)
 
     async def run(self) -> None:
@@ -105,7 +105,7 @@ class MultiWriterController:
                 for _, fork in forks[1:]:
                     await self._forks.fork(forks[0][1], fork)
                 until_s = math.ceil(self._clock.now())
-                reason = f"backtrack to {landed_at(restore_point)}"
+                reason = f"backtrack to {format_restore_point(restore_point)}"
                 state = await self._change(
                     lambda now: multi_writer.backtrack_group(now, forks, reason, until_s)
                 )
@@ -113,11 +113,11 @@ class MultiWriterController:
                 await self._delete_unused([fork for _, fork in reversed(forks)])
         return restore_point, multi_writer.writer_terms(state)[0], until_s
 
-    async def _run_loop(self, act: Callable[[], Awaitable[None]], wake: Signal) -> None:
+    async def _run_loop(self, reconcile: Callable[[], Awaitable[None]], wake: Signal) -> None:
         async def step() -> None:
             if not self._machines.ending and (await self._metadata.state()).members_with_volume():
                 self._instance_health.refresh()
-                await act()
+                await reconcile()
 
         errors = ErrorLog("writers.round_failed", VolumeError, OSError, LocalClusterError)
         await run_loop(step, lambda: until_tick(self._instance_watch.wait_s), wake=wake, errors=errors)

@@ -106,7 +106,7 @@ def decide(
     if writer.liveness is not Liveness.LOST:
         return NoChange()
     why = f"{writer.id}: {writer.why}"
-    failures = failures_in_a_row(history, now_s - writer.lost_s)
+    failures = consecutive_failures(history, now_s - writer.lost_s)
     if (left_s := pause_s(failures) - writer.lost_s) > 0:
         return NoChange(
             f"{failures} writers failed in a row, most recently {why}; retrying in {left_s:.0f} s"
@@ -123,7 +123,7 @@ def decide(
     return NoChange(f"no instance can be promoted to writer; {why}")
 
 
-def failures_in_a_row(history: Sequence[WriterTerm], lost_at_s: float) -> int:
+def consecutive_failures(history: Sequence[WriterTerm], lost_at_s: float) -> int:
     """Count the consecutive writers that served for less than STEADY_S. The last was lost at `lost_at_s`."""
     count = 0
     for writer_term in history:

@@ -48,7 +48,7 @@ _PAGES_PER_READ: Final = {EngineName.POSTGRES: 2, EngineName.MYSQL: 4}
 class UsageMeter:
     """The loop that accumulates and saves the usage, and samples each instance's metrics."""
 
-    def __init__(self, metadata: Metadata, observer: NodePoller, clock: Clock) -> None:
+    def __init__(self, metadata: Metadata, node_poller: NodePoller, clock: Clock) -> None:
         self.metering = Metering(MeterState())
         self.history: Final = MeterHistory()
         self.ready: Final = asyncio.Event()
@@ -57,7 +57,7 @@ class UsageMeter:
         Until then it may be lower than the last leader's.
         """
         self._metadata = metadata
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._clock = clock
         self._unsaved_requests = 0
 

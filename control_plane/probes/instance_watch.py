@@ -47,11 +47,11 @@ class InstanceWatch:
     """The long polls to the instances of one cluster, with their latest results."""
 
     def __init__(
-        self, rpc_clients: RpcClients, observer: NodePoller, clock: Clock, on_change: Callable[[], None]
+        self, rpc_clients: RpcClients, node_poller: NodePoller, clock: Clock, on_change: Callable[[], None]
     ) -> None:
         self.seen: dict[str, PollResult] = {}
         self._rpc_clients = rpc_clients
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._clock = clock
         self._on_change = on_change
         self._tasks: dict[str, tuple[Instance, Assignment, asyncio.Task[None]]] = {}
@@ -82,7 +82,7 @@ class InstanceWatch:
         return min((IDLE_WAIT_S if each.is_idle else WAIT_S for each in self.seen.values()), default=WAIT_S)
 
     @property
-    def tells_that_writer_serves(self) -> bool:
+    def announces_serving_writer(self) -> bool:
         return all(assignment.writer_serves for _, assignment, _ in self._tasks.values())
 
     async def close(self) -> None:

@@ -39,7 +39,7 @@ FIRST_NODES_S: Final = 10.0
 With fewer nodes, some copies are missing at first, and are repaired later.
 """
 
-UNMADE_S: Final = 120.0
+INCOMPLETE_FORK_S: Final = 120.0
 """How long a fork may lack segments before it is deleted. The command that creates it gives up earlier."""
 
 CREATE_AT_ONCE_MAX: Final = 64
@@ -56,15 +56,15 @@ class Volumes:
         self,
         metadata: Metadata,
         rpc_clients: RpcClients,
-        observer: NodePoller,
+        node_poller: NodePoller,
         clock: Clock,
         first_engine: EngineName = EngineName.POSTGRES,
     ) -> None:
-        self.windows: Final = RetentionController(metadata, rpc_clients, observer, clock)
+        self.windows: Final = RetentionController(metadata, rpc_clients, node_poller, clock)
         self._metadata = metadata
         self._batches = ChangeBatcher(metadata)
         self._rpc_clients = rpc_clients
-        self._node_poller = observer
+        self._node_poller = node_poller
         self.clock: Final = clock
         self._first_engine = first_engine
         self._incomplete_since_s: dict[VolumeId, float] = {}
@@ -157,11 +157,11 @@ class Volumes:
         incomplete = {volume.id: volume for volume in volumes if is_incomplete_fork(volume)}
         self._incomplete_since_s = {id: self._incomplete_since_s.get(id, now) for id in incomplete}
         for id, since_s in self._incomplete_since_s.items():
-            if now - since_s > UNMADE_S:
+            if now - since_s > INCOMPLETE_FORK_S:
                 events.warning("fork.given_up", volume=incomplete[id].name, after_s=round(now - since_s))
                 await self._metadata.change(rules.delete_volume, incomplete[id].name)
 
-    def is_asking(self, volume: VolumeId, group: GroupId, node: NodeId) -> bool:
+    def is_creating(self, volume: VolumeId, group: GroupId, node: NodeId) -> bool:
         """Is a request to create this group's segment pending at the node?
 
         If so, it may appear at any moment.

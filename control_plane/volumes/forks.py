@@ -80,7 +80,7 @@ class Forks:
         await self._create(forked)
         return restore_point
 
-    async def make_empty(self, name: str, engine: EngineName) -> None:
+    async def create_empty(self, name: str, engine: EngineName) -> None:
         """Create an empty volume, with the segment size of the oldest volume. Raises QuorumLost."""
         state = await self._metadata.state()
         size = next((each.segment_size for each in state.volumes()), SEGMENT_SIZE_BYTES)
@@ -178,5 +178,5 @@ class Forks:
             raise reason from None
 
 
-def landed_at(restore_point: RestorePoint) -> str:
+def format_restore_point(restore_point: RestorePoint) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(restore_point.time_us / 1e6))

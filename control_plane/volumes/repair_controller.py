@@ -34,7 +34,7 @@ from control_plane.volumes.repair_rules import (
     Tell,
     fence_of,
     plan_membership,
-    will_be_made,
+    will_be_created,
 )
 from runtime.clock import Clock
 from runtime.logs import get_logger
@@ -61,24 +61,24 @@ class RepairController:
         self,
         metadata: Metadata,
         rpc_clients: RpcClients,
-        observer: NodePoller,
+        node_poller: NodePoller,
         clock: Clock,
         timeouts: RepairTimeouts,
-        is_asking: Callable[[VolumeId, GroupId, NodeId], bool],
+        is_creating: Callable[[VolumeId, GroupId, NodeId], bool],
     ) -> None:
-        """`is_asking` tells whether a request to create a segment of that group is pending at the node."""
+        """`is_creating` tells whether a request to create a segment of that group is pending at the node."""
         self._metadata = metadata
         self._batches = ChangeBatcher(metadata)
         self._rpc_clients = rpc_clients
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._clock = clock
         self._timeouts = timeouts
-        self._is_asking = is_asking
+        self._is_creating = is_creating
         self._watching_since_s = self._acted_s = clock.monotonic()
         self._bad_since_s: dict[Key, float] = {}
         self._fences: dict[tuple[VolumeId, GroupId], Fence] = {}
 
-    async def act(self) -> None:
+    async def reconcile(self) -> None:
         """Run one round. Whatever fails is planned again in the next round."""
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
@@ -156,7 +156,7 @@ class RepairController:
                     if (report := reports.get(key)) is not None:
                         is_bad = report.state.has_failed
                     else:
-                        is_bad = not (self._is_asking(*key) or will_be_made(group, member, refusing))
+                        is_bad = not (self._is_creating(*key) or will_be_created(group, member, refusing))
                     if is_bad and member.node in ago_s:
                         bad[key] = self._bad_since_s.get(key, now - ago_s[member.node])
         self._bad_since_s = bad

@@ -152,7 +152,7 @@ def plan_membership(
     return [step for volume in volumes for group in volume.groups for step in planner.steps(volume, group)]
 
 
-def will_be_made(group: Group, member: SlotHolder, refusing: Collection[NodeId]) -> bool:
+def will_be_created(group: Group, member: SlotHolder, refusing: Collection[NodeId]) -> bool:
     """Will the member's node be asked to create the segment, and is it likely to succeed?"""
     return group.may_be_created(member) and (member.filling or member.node not in refusing)
 
@@ -303,7 +303,7 @@ class _Planner:
         report = self._report(volume, group, member.node)
         if report is not None:
             return report.state_text
-        if will_be_made(group, member, self._inputs.refusing):
+        if will_be_created(group, member, self._inputs.refusing):
             return ""
         return f"{member.node} does not have it"
 

@@ -94,7 +94,7 @@ def is_begun(state: State, spec: RestoreSpec) -> bool:
     return False
 
 
-def note_made(state: State, id: VolumeId, made: Collection[tuple[GroupId, NodeId]]) -> State:
+def record_created_segments(state: State, id: VolumeId, made: Collection[tuple[GroupId, NodeId]]) -> State:
     if id not in state.records:
         return state
     groups = (
@@ -106,7 +106,7 @@ def note_made(state: State, id: VolumeId, made: Collection[tuple[GroupId, NodeId
     return _changed(state, id, groups=tuple(groups))
 
 
-def note_restore(state: State, id: VolumeId, **fields: Any) -> State:
+def update_restore(state: State, id: VolumeId, **fields: Any) -> State:
     """Change fields of the volume's Restored. Nothing changes if the volume was deleted and its record is gone."""
     if id not in state.records:
         return state
@@ -119,10 +119,10 @@ def fail_restore(state: State, name: str, why: str) -> State:
     if not state.has_volume(restoring(name)):
         return state
     volume = state.volume(restoring(name))
-    return delete_volume(note_restore(state, volume.id, problem=why, failed=True), volume.name)
+    return delete_volume(update_restore(state, volume.id, problem=why, failed=True), volume.name)
 
 
-def give_name(state: State, name: str) -> State:
+def assign_name(state: State, name: str) -> State:
     """Finish the preparation of a cluster whose instances already exist, by giving the volume its name."""
     if state.has_volume(name):
         raise InvalidRequest(f"cannot restore: {name!r} is already the name of a cluster or snapshot")

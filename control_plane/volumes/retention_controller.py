@@ -30,13 +30,13 @@ class RetentionController:
     """The controller of the retention windows."""
 
     def __init__(
-        self, metadata: Metadata, rpc_clients: RpcClients, observer: NodePoller, clock: Clock
+        self, metadata: Metadata, rpc_clients: RpcClients, node_poller: NodePoller, clock: Clock
     ) -> None:
         self._metadata = metadata
         self._rpc_clients = rpc_clients
-        self._node_poller = observer
+        self._node_poller = node_poller
         self._clock = clock
-        self.archived_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
+        self.backed_up_to: Callable[[VolumeId], Lsn] = lambda _: LSN_ZERO
         """For a volume that a backup needs: the LSN from which history is kept, whatever the window."""
         self.short_since_s: dict[VolumeId, float] = {}
         """For volumes whose history is shorter than their window: its start, as Unix time.
@@ -44,7 +44,7 @@ class RetentionController:
         Their disks are nearly full, or the window was extended recently.
         """
 
-    async def act(self) -> None:
+    async def reconcile(self) -> None:
         """Run one round.
 
         An unreachable node keeps more history than necessary until a later round tells it.
@@ -65,7 +65,7 @@ class RetentionController:
             begins = window_from(volume, moments, trusted_s, unmade)
             self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
             if volume.id in backed_up:
-                begins = min(begins, self.archived_up_to(volume.id))
+                begins = min(begins, self.backed_up_to(volume.id))
             wrong = {node for node, each in own if each.window_from != begins and node in addresses}
             await self._send_window(volume, begins, [addresses[node] for node in sorted(wrong)])
 

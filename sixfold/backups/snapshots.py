@@ -8,8 +8,8 @@ import time
 import typer
 
 from backup.pruning import delete_unused
-from backup.restore_plan import snapshot_called
-from backup.retention import without_ended_holds
+from backup.restore_plan import find_snapshot
+from backup.retention import without_expired_locks
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from sixfold.display.output import console, size_text
@@ -32,9 +32,9 @@ async def list_snapshots(store: BackupStore, *, as_json: bool) -> None:
 
 async def delete_snapshot(store: BackupStore, name: str, *, as_json: bool) -> None:
     index = await store.index()
-    old = snapshot_called(store, index, name)
+    old = find_snapshot(store, index, name)
     index = await store.change(
-        index.identity, lambda it: without_ended_holds(without_snapshot(it, old), time.time())
+        index.identity, lambda it: without_expired_locks(without_snapshot(it, old), time.time())
     )
     freed = await delete_unused(store, index.identity)
     if as_json:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import typer
 
-from backup.locks import RENEW_S, hold, release
+from backup.locks import RENEW_S, acquire, release
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from backup.verification import BackupVerifier, VerificationResult
@@ -95,7 +95,7 @@ def verify(
 
 async def _verify_objects(store: BackupStore) -> VerificationResult:
     holder, verifier = f"verify {secrets.token_hex(8)}", BackupVerifier(store)
-    reading = asyncio.create_task(verifier.run(await hold(store, holder, time.time())))
+    reading = asyncio.create_task(verifier.run(await acquire(store, holder, time.time())))
     renew_at_s = time.monotonic() + RENEW_S
     try:
         with console.status("reading") as spinner:
@@ -103,7 +103,7 @@ async def _verify_objects(store: BackupStore) -> VerificationResult:
                 await asyncio.wait([reading], timeout=_POLL_S)
                 spinner.update(f"{size_text(verifier.found.size_bytes)} read")
                 if time.monotonic() > renew_at_s:
-                    await hold(store, holder, time.time())
+                    await acquire(store, holder, time.time())
                     renew_at_s += RENEW_S
         return reading.result()
     finally:

@@ -138,13 +138,13 @@ class Upgrade:
             done.append(name)
 
     def step(self, title: str, action: Callable[[], object], new_writers: int = 0) -> float:
-        def act() -> None:
+        def reconcile() -> None:
             action()
             wait_until(lambda: is_complete(self._cluster), f"a complete cluster after `{title}`", 90)
             wait_until(self._cluster.reader_endpoint_answers, f"the reader endpoint after `{title}`", 90)
 
         epoch = self._cluster.epoch()
-        gap_s = self.gaps[title] = self._probe.gap_during(act)
+        gap_s = self.gaps[title] = self._probe.gap_during(reconcile)
         print(f"{title:40}{gap_s:5.1f} s without a commit", flush=True)
         if (began := self._cluster.epoch() - epoch) != new_writers:
             self.surprises.append(f"{title}: {began} writers began, and not {new_writers}")

@@ -58,7 +58,7 @@ def log_above_the_vdl_counts_as_backed_up() -> None:
 
     async def eager(nodes: Any, volume: Any, start: Any) -> Any:
         _, timeline = await known_end(nodes, volume, start)
-        return max(each.scl for group in await nodes.suppliers(volume) for each in group), timeline
+        return max(each.scl for group in await nodes.source_segments(volume) for each in group), timeline
 
     log_chain.known_end = eager
 

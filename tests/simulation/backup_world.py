@@ -15,7 +15,7 @@ from control_plane.state.backups import BackupSchedule
 from control_plane.state.state import State
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
-from control_plane.volumes.restore_rules import give_name
+from control_plane.volumes.restore_rules import assign_name
 from runtime.objects.keyring import Keyring
 from tests.simulation import control
 from tests.simulation.backup_ledger import CommitLedger, Entry
@@ -94,20 +94,20 @@ class BackupWorld(UncheckedWorld):
         return task
 
     def _start_backups(
-        self, host: Host, rpc_clients: RpcClients, observer: NodePoller, volumes: Volumes
+        self, host: Host, rpc_clients: RpcClients, node_poller: NodePoller, volumes: Volumes
     ) -> None:
         async def make_cluster(name: str) -> None:
-            await metadata.change(lambda state: give_name(state, name))
+            await metadata.change(lambda state: assign_name(state, name))
 
         metadata, clock = self.control.metadata, SimClock()
         self.forks = Forks(metadata, rpc_clients, volumes)
         self.backups = BackupController(metadata, rpc_clients, host, self._keyring(), clock, self.rng, PACE)
-        volumes.windows.archived_up_to = self.backups.floor
+        volumes.windows.backed_up_to = self.backups.floor
         # Only the nodes of a restore see faults of the store, because a restore may fail if it cannot write
         # its retention lock.
         calm = Keyring(None, lambda access: SimObjects(self.rng, self.stores[access.url[1:]].stored))
         self.restores = RestoreController(
-            metadata, rpc_clients, observer, calm, clock, self.rng, make_cluster
+            metadata, rpc_clients, node_poller, calm, clock, self.rng, make_cluster
         )
         for work in (self.backups.run, self.restores.run):
             self.run_in(self.control.process, work)

@@ -111,7 +111,7 @@ class OperatorWorkload:
     async def back_up(self, cluster: str) -> None:
         world, access = self.world, ObjectStoreAccess(f"/{cluster}")
         self.ledger.used[cluster] = [(0, world.state.volume(cluster).id)]
-        while not await self.ask(lambda: world.backups.turn_on(cluster, access, keep_s=self.keep_s)):
+        while not await self.ask(lambda: world.backups.enable(cluster, access, keep_s=self.keep_s)):
             pass
 
     async def repeat(self, pause_s: float, *deeds: Callable[[], Awaitable[None]]) -> None:

@@ -86,27 +86,37 @@ class Control:
         metadata.newest_epoch = self.epoch
         await metadata.change(rules.put_nodes, self._nodes, self.instances)
         rpc_clients = RpcClients(host)
-        observer = NodePoller(rpc_clients, metadata, clock)
-        volumes = Volumes(metadata, rpc_clients, observer, clock)
-        repairs = RepairController(metadata, rpc_clients, observer, clock, _TIMEOUTS, volumes.is_asking)
+        node_poller = NodePoller(rpc_clients, metadata, clock)
+        volumes = Volumes(metadata, rpc_clients, node_poller, clock)
+        repairs = RepairController(metadata, rpc_clients, node_poller, clock, _TIMEOUTS, volumes.is_creating)
         gauges = Gauges(CollectorRegistry(), metadata)
         supervisor = StorageController(
-            observer, volumes, repairs, no_machines(), gauges, self._segment_size, clock, self._rng
+            node_poller, volumes, repairs, no_machines(), gauges, self._segment_size, clock, self._rng
         )
         clusters = Clusters(
-            rpc_clients, metadata, observer, Forks(metadata, rpc_clients, volumes), no_machines(), clock
+            rpc_clients, metadata, node_poller, Forks(metadata, rpc_clients, volumes), no_machines(), clock
         )
         self.process.spawn(clusters.run if self.instances else clusters.delete_unfinished)
         own = own_facts("control", ADDRESS)
         server = ControlServer(
-            own, "simulated", metadata, volumes, observer, rpc_clients, clusters, no_machines(), lambda: None
+            own,
+            "simulated",
+            metadata,
+            volumes,
+            node_poller,
+            rpc_clients,
+            clusters,
+            no_machines(),
+            lambda: None,
         )
         await host.serve(
             ADDRESS,
-            server.handlers(ClusterController(metadata, clusters, no_machines(), observer.deployment_clock)),
+            server.handlers(
+                ClusterController(metadata, clusters, no_machines(), node_poller.deployment_clock)
+            ),
         )
         self.process.spawn(supervisor.run)
-        self.start_more(host, rpc_clients, observer, volumes)
+        self.start_more(host, rpc_clients, node_poller, volumes)
         self.serves = True
 
     async def stop(self) -> None:

@@ -12,8 +12,8 @@ from endpoints.gateway.postgres.login import (
     ClientLogin,
     LoginResult,
     SessionRefused,
-    note_parameter,
     read_message,
+    record_parameter,
 )
 from endpoints.gateway.postgres.messages import SYNC, Startup, fatal, field, first_value
 from endpoints.gateway.postgres.protocol_state import SHUTDOWNS, TOO_LARGE, ProtocolState
@@ -267,7 +267,7 @@ class Backend:
                 case b"A":
                     self._client.write(whole)
                 case b"S":
-                    note_parameter(self._parameters, whole)
+                    record_parameter(self._parameters, whole)
                 case b"E" if field(whole, b"V") == b"FATAL" and field(whole, b"C") not in SHUTDOWNS:
                     raise SessionRefused(whole)
                 case b"E":

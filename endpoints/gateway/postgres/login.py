@@ -57,7 +57,7 @@ async def read_message(connection: Connection, bytes_max: int = MESSAGE_BYTES_MA
     return await connection.read(1 + length)
 
 
-def note_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
+def record_parameter(parameters: dict[bytes, bytes], whole: bytes) -> None:
     parameters[whole[HEAD.size :].partition(b"\0")[0]] = whole
 
 
@@ -109,7 +109,7 @@ class ClientLogin:
             if kind == b"K":
                 key = body
             elif kind == b"S":
-                note_parameter(parameters, whole)
+                record_parameter(parameters, whole)
             elif kind == b"Z":
                 self._is_authenticated = True
                 return LoginResult(unsent, key, parameters)

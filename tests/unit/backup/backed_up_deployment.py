@@ -90,7 +90,7 @@ class BackedUpDeployment:
         self.backups = BackupController(
             world.metadata, world.rpc_clients, self._host, keyring, SimClock(), world.rng, _PACE
         )
-        world.volumes.windows.archived_up_to = self.backups.floor
+        world.volumes.windows.backed_up_to = self.backups.floor
         self._tasks.append(asyncio.create_task(self.backups.run()))
 
     async def kill_uploaders(self) -> None:
@@ -99,8 +99,8 @@ class BackedUpDeployment:
             assert task.cancel(), task.result()
             await asyncio.wait([task])
 
-    async def turn_on(self) -> None:
-        await self.backups.turn_on("main", PLACE)
+    async def enable(self) -> None:
+        await self.backups.enable("main", PLACE)
         await self.until_caught_up()
 
     async def status(self):
@@ -129,8 +129,8 @@ class BackedUpDeployment:
 
     async def supervise(self, seconds: int) -> None:
         for _ in range(seconds // 5):
-            await self.world.observer.look(1.0)
-            await self.world.volumes.windows.act()
+            await self.world.node_poller.look(1.0)
+            await self.world.volumes.windows.reconcile()
             await asyncio.sleep(5)
 
     async def check(self) -> None:

@@ -18,7 +18,7 @@ from backup.contents import (
     index_name,
 )
 from backup.envelope import unwrap, wrap
-from backup.merging import runs_to_join, with_joined
+from backup.merging import runs_to_merge, with_merged
 from backup.pruning import delete_unused, merge_old_chunks
 from backup.retention import trimmed, unused
 from backup.snapshots import with_snapshot, without_snapshot
@@ -68,7 +68,7 @@ def test_old_base_backups_are_thinned() -> None:
 
 def test_only_objects_that_nothing_can_reference_again_are_unused() -> None:
     span = _span(2, 0, 10, 20)
-    index = with_joined(2, 10, 20, replace(_index(span), generation=1))
+    index = with_merged(2, 10, 20, replace(_index(span), generation=1))
     shared = "layers/0/image-0-1-9-aa.0"
     stay = [shared, "layers/1/delta-0-1-9-bb.0", _base(10).name, "layers/0/notes.txt", index_name(1)]
     stay += [index.spans[0].chunk_name(10), span.chunk_name(20), _span(3, 0).chunk_name(1)]
@@ -86,7 +86,7 @@ def test_only_objects_that_nothing_can_reference_again_are_unused() -> None:
 
 def test_runs_end_at_base_backups_and_at_their_size_limit() -> None:
     span = _span(1, 0, 0, 30, 40, 60)
-    runs = runs_to_join(span, {span.chunk_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
+    runs = runs_to_merge(span, {span.chunk_name(lsn): MIB for lsn in range(70)}, 59 * 10**6)
     assert [(run[0], run[-1]) for run in runs] == [(0, 16), (16, 30), (30, 40)]
 
 
@@ -132,7 +132,7 @@ async def test_a_joined_chunk_that_got_a_conflict_does_not_enter_the_index() -> 
 async def test_small_chunks_stay_while_their_joined_chunk_is_missing() -> None:
     """An older release wrote this index after a conflict."""
     archive, store = await _with_small_chunks()
-    await archive.change("id", lambda index: with_joined(1, 0, 10, index))
+    await archive.change("id", lambda index: with_merged(1, 0, 10, index))
     with pytest.raises(ArchiveDamaged, match=r"joined/.* is missing"):
         await delete_unused(archive, "id")
     assert not store.deleted

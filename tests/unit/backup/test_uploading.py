@@ -25,7 +25,7 @@ from volume.timeline import EMPTY_TIMELINE
 
 @backed_up
 async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     await it.write(8)
     await it.write(20, groups=3)
     assert (await it.status()).behind_s < 5
@@ -42,7 +42,7 @@ async def test_new_groups_are_followed_and_an_idle_cluster_sends_no_requests(it:
 @backed_up
 async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUpDeployment) -> None:
     it.store.conflicts = {"layers", "bases", "log"}
-    await it.turn_on()
+    await it.enable()
     it.store.conflicts.add("index")
     await it.write(20)
     await it.check()
@@ -52,7 +52,7 @@ async def test_a_conflict_that_stores_nothing_leaves_no_hole(it: BackedUpDeploym
 
 @backed_up
 async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     await it.write(16, flush=True)
     await it.until_caught_up()
     await asyncio.sleep(30)
@@ -61,7 +61,7 @@ async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: Back
     part = (await it.archive.base(bases[-1])).layers[0][0].parts[0]
     lost = it.store.stored.pop(part)
     it.start_uploader()
-    await it.backups.turn_on("main", PLACE, keep_s=1)
+    await it.backups.enable("main", PLACE, keep_s=1)
     await asyncio.sleep(30)
     assert f"{part} is missing" in (await it.status()).held_by
     assert (await it.archive.index()).bases == bases
@@ -72,7 +72,7 @@ async def test_old_base_backups_stay_while_the_newest_one_lacks_a_layer(it: Back
 
 @backed_up
 async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     await it.write(3)
     it.world.cut("w1", *"bcdef")
     it.world.cut("a", *"bcdef", "w2")
@@ -92,7 +92,7 @@ async def test_log_that_a_new_writer_annuls_is_never_backed_up(it: BackedUpDeplo
 async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain(
     it: BackedUpDeployment,
 ) -> None:
-    await it.turn_on()
+    await it.enable()
     it.store.fails = 0.05
     for _ in range(4):
         it.start_uploader()
@@ -107,7 +107,7 @@ async def test_two_uploaders_that_are_killed_and_a_failing_store_leave_one_chain
 @pytest.mark.long
 @backed_up
 async def test_base_backups_continue_when_their_node_is_replaced(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     slot = next(each.slot for each in (await it.world.group()).members if each.node == "f")
     await it.world.begin(slot, "g")
     await it.world.tell()
@@ -134,7 +134,7 @@ async def _backtrack(it: BackedUpDeployment, time_us: int) -> None:
 
 @backed_up
 async def test_backtracks_leave_no_gap_even_while_the_store_is_unreachable(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     await it.write(8, groups=2)
     times = list(it.ledger)
     it.store.fails = 1
@@ -157,7 +157,7 @@ async def _write_and_let_nodes_collect(it: BackedUpDeployment) -> None:
 
 @backed_up
 async def test_nodes_keep_log_until_it_is_backed_up(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     it.store.fails, archived = 1, it.volume.vdl
     await _write_and_let_nodes_collect(it)
     it.store.fails = 0
@@ -169,12 +169,12 @@ async def test_nodes_keep_log_until_it_is_backed_up(it: BackedUpDeployment) -> N
 @pytest.mark.long
 @backed_up
 async def test_missing_log_leaves_a_gap_that_is_reported(it: BackedUpDeployment) -> None:
-    await it.turn_on()
+    await it.enable()
     await it.write(2)
-    await it.backups.turn_off("main")
+    await it.backups.disable("main")
     before = dict(it.ledger)
     await _write_and_let_nodes_collect(it)
-    await it.turn_on()
+    await it.enable()
     assert (await it.status()).gaps == 1
     with pytest.raises(NotRestorable, match="gap"):
         await it.restored(list(it.ledger)[4], [])
@@ -188,7 +188,7 @@ async def test_the_first_copy_keeps_its_rate_and_continues_after_a_kill(it: Back
     with pytest.MonkeyPatch.context() as patch:
         for module in ("backup.contents", "backup.store", "control_plane.backup.base_backup"):
             patch.setattr(f"{module}.PART_BYTES", 1000)
-        await it.backups.turn_on("main", PLACE, bytes_per_s=500)
+        await it.backups.enable("main", PLACE, bytes_per_s=500)
         await it.write(6)
         status = await it.status()
         assert not status.restorable and status.copy_bytes_done and it.store.names("log")
@@ -211,7 +211,7 @@ async def test_foreign_and_corrupt_locations_are_refused_and_left_unchanged(it: 
     ):
         it.store.stored = dict(stored)
         with pytest.raises((InvalidRequest, ArchiveDamaged), match=words):
-            await it.turn_on()
+            await it.enable()
         assert it.store.stored == stored and await it.status() is None
 
 
@@ -219,7 +219,7 @@ async def test_foreign_and_corrupt_locations_are_refused_and_left_unchanged(it: 
 async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_up(
     it: BackedUpDeployment,
 ) -> None:
-    await it.turn_on()
+    await it.enable()
     await it.write(3)
     await it.until_caught_up()
     await it.kill_uploaders()
@@ -240,7 +240,7 @@ async def test_a_missing_chunk_and_the_log_of_a_copied_cluster_hold_the_backup_u
 async def test_a_backup_that_vanishes_is_not_called_restorable_and_continues_when_it_is_back(
     it: BackedUpDeployment,
 ) -> None:
-    await it.turn_on()
+    await it.enable()
     unmounted, it.store.stored = it.store.stored, {}
     await it.write(8)
     status = await it.status()

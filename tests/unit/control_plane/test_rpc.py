@@ -66,24 +66,24 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     nodes = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", storage.address) for i in range(6)]
     await metadata.change(rules.put_nodes, nodes, [Instance("w1", "az1", "127.0.0.1:1")])
     rpc_clients = RpcClients(transport)
-    observer = NodePoller(rpc_clients, metadata, RealClock())
-    volumes = Volumes(metadata, rpc_clients, observer, RealClock())
-    await observer.look(1.0)
+    node_poller = NodePoller(rpc_clients, metadata, RealClock())
+    volumes = Volumes(metadata, rpc_clients, node_poller, RealClock())
+    await node_poller.look(1.0)
     await volumes.create_main(1 << 20)
     own = own_facts("control", "127.0.0.1:0")
     clusters = Clusters(
-        rpc_clients, metadata, observer, Forks(metadata, rpc_clients, volumes), no_machines(), RealClock()
+        rpc_clients, metadata, node_poller, Forks(metadata, rpc_clients, volumes), no_machines(), RealClock()
     )
     edge = ControlServer(
-        own, "main", metadata, volumes, observer, rpc_clients, clusters, no_machines(), lambda: None
+        own, "main", metadata, volumes, node_poller, rpc_clients, clusters, no_machines(), lambda: None
     )
     server = await transport.serve(
         "127.0.0.1:0",
-        edge.handlers(ClusterController(metadata, clusters, no_machines(), observer.deployment_clock)),
+        edge.handlers(ClusterController(metadata, clusters, no_machines(), node_poller.deployment_clock)),
     )
     yield Control(transport, server.address, metadata)
     await volumes.close()
-    await observer.close()
+    await node_poller.close()
     await server.stop()
     await storage.stop()
     await transport.close()

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.auth.authentication import who_is
+from control_plane.auth.authentication import authenticate
 from control_plane.clusters.deletion_rules import begin_deletion, is_due
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
@@ -85,5 +85,5 @@ def test_a_process_that_cannot_be_inspected_does_not_count_as_exited():
 
 def test_a_revoked_certificate_has_no_role_even_before_the_policy_file_says_so():
     state = State(trust=Pki("", "", names=("new", "old"), revoked=("old",)))
-    new, old = (who_is(Caller(name=name, is_encrypted=True), state, None, 0) for name in ("new", "old"))
+    new, old = (authenticate(Caller(name=name, is_encrypted=True), state, None, 0) for name in ("new", "old"))
     assert new.right is not None and old.right is None

@@ -51,7 +51,7 @@ async def _check(it: BackedUpDeployment, wanted: dict[int, int]) -> None:
 @pytest.mark.parametrize("wrong_by", [MONTH, -MONTH])
 def test_times_before_and_after_a_wrong_clock_are_found_and_those_between_are_refused(set_clocks, wrong_by):
     async def scene(it: BackedUpDeployment) -> None:
-        await it.turn_on()
+        await it.enable()
         before = await _write(it, 6)
         await it.write(1)
         set_clocks(wrong_by)
@@ -69,7 +69,7 @@ def test_times_before_and_after_a_wrong_clock_are_found_and_those_between_are_re
 
 def test_a_backtrack_that_is_dated_in_the_future_does_not_hide_later_commits(set_clocks):
     async def scene(it: BackedUpDeployment) -> None:
-        await it.turn_on()
+        await it.enable()
         before = await _write(it, 3)
         await it.write(1)
         set_clocks(MONTH)
@@ -89,7 +89,7 @@ def test_a_backtrack_that_is_dated_in_the_future_does_not_hide_later_commits(set
 @pytest.mark.parametrize("wrong_by", [MONTH, -MONTH])
 def test_a_writer_on_a_wrong_machine_stamps_the_deployments_time(wrong_by):
     async def scene(it: BackedUpDeployment) -> None:
-        await it.turn_on()
+        await it.enable()
         it.volume._clock.jump(wrong_by)
         await asyncio.sleep(3)
         await _check(it, await _write(it, 3))
@@ -101,12 +101,12 @@ def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running
     async def scene(it: BackedUpDeployment) -> None:
         async def beginnings():
             await it.supervise(15)
-            segments = it.world.observer.node_reports()["a"].report.segments
+            segments = it.world.node_poller.node_reports()["a"].report.segments
             return segments[0].window_from, (await it.archive.index()).bases[0].lsn
 
         await it.world.metadata.change(rules.set_window, "main", 200)
         it.backups.context = replace(it.backups.context, pace=replace(it.backups.context.pace, prune_s=10))
-        await it.backups.turn_on("main", PLACE, keep_s=200)
+        await it.backups.enable("main", PLACE, keep_s=200)
         for _ in range(3):
             await it.write(12)
             window_from, first_base = await beginnings()
@@ -121,10 +121,10 @@ def test_history_outlives_a_jump_and_expires_after_a_retention_period_of_running
 
 def test_the_other_machines_outvote_a_wrong_clock():
     async def scene(world: World) -> None:
-        clock = world.observer.deployment_clock
+        clock = world.node_poller.deployment_clock
         world.nodes["a"].host.clock.jump(-60)
-        world.observer._clock.jump(MONTH)
-        await world.observer.look(1.0)
+        world.node_poller._clock.jump(MONTH)
+        await world.node_poller.look(1.0)
         assert clock.now() == pytest.approx(SimClock().now(), abs=1)
         assert clock.skews() == pytest.approx({"a": -60, "control": MONTH}, abs=1)
         lines = list(clock_warnings(clock_status(clock)))

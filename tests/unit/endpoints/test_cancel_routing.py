@@ -34,7 +34,7 @@ def test_only_a_cancel_request_is_held_back(
     for at in range(0, len(sent), piece):
         data = sent[at : at + piece]
         found += data if opening.is_over else opening.receive(data)
-    assert (found, opening.cancel_request, opening.hides_cancelling) == (passed, cancel, is_encrypted)
+    assert (found, opening.cancel_request, opening.hides_cancel_requests) == (passed, cancel, is_encrypted)
 
 
 @pytest.mark.parametrize(

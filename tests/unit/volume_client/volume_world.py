@@ -69,30 +69,34 @@ class World:
         everybody = [Node(NodeId(name), az, f"{name}:1") for name, az in ZONES.items()]
         await self.metadata.change(rules.put_nodes, everybody[:6], [])
         self.rpc_clients = RpcClients(host)
-        observer = self.observer = NodePoller(self.rpc_clients, self.metadata, SimClock())
-        self.volumes = Volumes(self.metadata, self.rpc_clients, observer, SimClock())
+        node_poller = self.node_poller = NodePoller(self.rpc_clients, self.metadata, SimClock())
+        self.volumes = Volumes(self.metadata, self.rpc_clients, node_poller, SimClock())
         self.forks = Forks(self.metadata, self.rpc_clients, self.volumes)
         own = own_facts("control", CONTROL)
         machines = ContainerMachines(self.metadata, SimClock())
-        self.clusters = Clusters(self.rpc_clients, self.metadata, observer, self.forks, machines, SimClock())
-        self.controller = ClusterController(self.metadata, self.clusters, machines, observer.deployment_clock)
+        self.clusters = Clusters(
+            self.rpc_clients, self.metadata, node_poller, self.forks, machines, SimClock()
+        )
+        self.controller = ClusterController(
+            self.metadata, self.clusters, machines, node_poller.deployment_clock
+        )
         edge = ControlServer(
             own,
             "w",
             self.metadata,
             self.volumes,
-            observer,
+            node_poller,
             self.rpc_clients,
             self.clusters,
             machines,
             lambda: None,
         )
         await host.serve(CONTROL, edge.handlers(self.controller))
-        await observer.look(1.0)
+        await node_poller.look(1.0)
         await self.volumes.create_main(SEGMENT_BYTES)
         await self.metadata.change(rules.put_nodes, everybody, [])
         await asyncio.sleep(2 * LEASE_S)  # leases from before the start have expired
-        await observer.look(1.0)
+        await node_poller.look(1.0)
 
     async def start_node(self, name: str, az: str, host: str = "") -> None:
         where = self.network.host(host or name, Process(name))
@@ -124,7 +128,12 @@ class World:
     def handlers(self) -> LegacyHandlers:
         """The handlers of the `Clusters` service, and of the older methods for the same operations."""
         return LegacyHandlers(
-            self.metadata, self.observer, self.clusters, self.controller, self.clusters._machines, SimClock()
+            self.metadata,
+            self.node_poller,
+            self.clusters,
+            self.controller,
+            self.clusters._machines,
+            SimClock(),
         )
 
     async def open(

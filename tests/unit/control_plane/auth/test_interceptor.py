@@ -15,7 +15,7 @@ from clients.control import CONTROL
 from clients.services import CLUSTERS
 from cluster.roles import METHODS, AccessRole, Action, Principal, is_allowed
 from control_plane.auth.audit import AuditedRequest
-from control_plane.auth.authentication import local_owners, who_is
+from control_plane.auth.authentication import authenticate, local_owners
 from control_plane.state import access_tokens
 from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditEntry, with_entries
 from control_plane.state.machine_model import Machine
@@ -181,7 +181,7 @@ def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
     tls = replace(plain, is_encrypted=True)
 
     def right(caller, state):
-        return who_is(caller, state, None, 0).right
+        return authenticate(caller, state, None, 0).right
 
     assert (
         right(plain, State()) == right(plain, mixed) == right(replace(tls, name="m1"), secure) == "administer"

@@ -135,8 +135,11 @@ class Cluster:
 
     def _new_failover(self) -> FailoverController:
         rpc_clients, clock = RpcClients(self.network), RealClock()
-        observer, self.directory = NodePoller(rpc_clients, self.metadata, clock), RoutingTable(self.metadata)
-        return FailoverController(rpc_clients, self.metadata, observer, self._local, clock, self.directory)
+        node_poller, self.directory = (
+            NodePoller(rpc_clients, self.metadata, clock),
+            RoutingTable(self.metadata),
+        )
+        return FailoverController(rpc_clients, self.metadata, node_poller, self._local, clock, self.directory)
 
     async def add(self, id: str, tier: int = 1) -> FakeInstance:
         self.network.instances[id] = FakeInstance(id)
@@ -245,7 +248,7 @@ async def test_an_overdue_writer_on_an_unreachable_machine_is_replaced_before_it
     seen = cluster.failover.instance_watch.seen
     await cluster.until(lambda: "db3" in seen and seen["db3"].report is not None)
     await cluster.stop()
-    await cluster.failover.act()
+    await cluster.failover.reconcile()
     await cluster.failover.instance_watch.close()
     assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == writers
 
@@ -269,7 +272,7 @@ async def test_a_restarted_control_plane_keeps_a_healthy_writer(cluster: Cluster
     await cluster.restart_control_plane()
     await cluster.until(lambda: cluster.failover.instance_watch.seen.keys() == {"db1", "db2", "db3"})
     await cluster.until(lambda: all(each.report for each in cluster.failover.instance_watch.seen.values()))
-    await cluster.failover.act()
+    await cluster.failover.reconcile()
     assert len((await cluster.metadata.state()).writer_terms(MAIN_VOLUME)) == 1
 
 

@@ -11,8 +11,8 @@ from control_plane.failover.rules import (
     Liveness,
     NoChange,
     Promote,
+    consecutive_failures,
     decide,
-    failures_in_a_row,
     pause_s,
     promotion_order,
 )
@@ -136,14 +136,14 @@ def test_a_crash_loop_slows_down() -> None:
 
 def test_a_writer_that_served_for_long_is_not_a_failed_start() -> None:
     history = _wrote(("db1", 0.0, 1.0), ("db2", 100.0, 101.0), ("db1", 150.0, None), ("db2", 151.0, 152.0))
-    assert failures_in_a_row(history, lost_at_s=155.0) == 2
-    assert failures_in_a_row(history, lost_at_s=500.0) == 0
+    assert consecutive_failures(history, lost_at_s=155.0) == 2
+    assert consecutive_failures(history, lost_at_s=500.0) == 0
 
 
 def test_a_switchover_is_not_a_failed_start() -> None:
     history = _wrote(("db1", 0.0, 1.0), ("db2", 2.0, 3.0), ("db1", 4.0, 5.0), ("db2", 6.0, 7.0))
-    assert failures_in_a_row(history, lost_at_s=8.0) == 4
-    assert failures_in_a_row([replace(each, planned=True) for each in history], lost_at_s=8.0) == 1
+    assert consecutive_failures(history, lost_at_s=8.0) == 4
+    assert consecutive_failures([replace(each, planned=True) for each in history], lost_at_s=8.0) == 1
 
 
 def test_the_back_off_grows_and_is_bounded() -> None:

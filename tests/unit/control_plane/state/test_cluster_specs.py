@@ -18,7 +18,7 @@ from control_plane.state.backups import properties_of
 from control_plane.state.event_log import EVENTS_KEPT, with_events
 from control_plane.state.model import ApiRecord, Instance, Origin, RestoreSpec, WriterTerm
 from control_plane.state.state import State
-from control_plane.volumes.restore_rules import begin_restore, give_name
+from control_plane.volumes.restore_rules import assign_name, begin_restore
 from volume.errors import InvalidRequest, Protected, RecordChanged
 from volume.timeline import EMPTY_TIMELINE
 
@@ -85,7 +85,7 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
         state = begin_restore(
             State(standing=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
         )
-        assert give_name(state, "main").spec("main").options == options
+        assert assign_name(state, "main").spec("main").options == options
 
 
 def test_a_backtrack_keeps_what_belongs_to_the_cluster():

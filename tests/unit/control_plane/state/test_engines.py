@@ -49,7 +49,7 @@ def test_one_control_plane_has_clusters_of_both_engines():
         await world.metadata.change(rules.promote, "shop", WriterTerm(1, "shop-db1", "the first writer", 0.0))
         await world.forks.fork("shop", "shop+1")
         await world.metadata.change(rules.replace_volume, "shop", "shop+1", "shop~1", 1.0)
-        listed = await VolumeHandlers(world.metadata, world.observer, world.clusters).get_clusters(None)
+        listed = await VolumeHandlers(world.metadata, world.node_poller, world.clusters).get_clusters(None)
         engines = {each.volume.name: each.volume.engine for each in listed.cluster}
         assert engines == {"main": "postgres", "dev": "postgres"} | dict.fromkeys(
             ["shop", "shop~1", "copy"], "mysql"
@@ -94,7 +94,7 @@ def test_a_backup_keeps_the_engine_and_only_its_settings():
             RestoreSpec("new", "/b"),
             "",
             RestorePlan(mark, facts, BaseBackup(mark, ())),
-            world.observer.fit(),
+            world.node_poller.fit(),
             1,
         )
         assert begin_restore(state, *arguments).volumes()[-1].engine == "mysql"

@@ -358,13 +358,13 @@ class Cluster:
         self.now_s += seconds
         self.look()
         await self.create_missing()
-        await self.repairs.act()
+        await self.repairs.reconcile()
 
     async def two_at_once(self) -> None:
         """Let a second control plane, which has no reports yet, act on the same metadata concurrently."""
         self.look()
         self.second = self.second or self._repairs()
-        await asyncio.gather(self.repairs.act(), self.second.act())
+        await asyncio.gather(self.repairs.reconcile(), self.second.reconcile())
 
     def _repairs(self) -> RepairController:
         itself = cast(Any, self)

@@ -63,7 +63,7 @@ def restored(state, name):
 def completed(state):
     """Complete the restore, as the control plane does once no volume reads from the backup."""
     for id in restore_rules.unfinished(state):
-        state = restore_rules.note_restore(state, id, complete=True)
+        state = restore_rules.update_restore(state, id, complete=True)
     return state
 
 
@@ -120,7 +120,7 @@ def test_pruning_changes_no_answer_about_live_volumes(seed):
             lambda it, name=name, new=new: forked(it, name, new),
             lambda it, name=name, new=new: rules.delete_volume(forked(it, name, new), name),
             lambda it, name=name: backtracked(it, name),
-            lambda it, new=new: restore_rules.give_name(restored(it, new), new),
+            lambda it, new=new: restore_rules.assign_name(restored(it, new), new),
             completed,
             *[lambda it, name=name: rules.delete_volume(it, name)] * (len(whole.named()) // 2),
         ]
@@ -137,7 +137,7 @@ def test_pruning_changes_no_answer_about_live_volumes(seed):
 
 
 def test_a_chain_of_backtracks_keeps_a_fixed_number_of_records():
-    state = forked(completed(restore_rules.give_name(restored(MAIN, "old"), "old")), "old", "dev")
+    state = forked(completed(restore_rules.assign_name(restored(MAIN, "old"), "old")), "old", "dev")
     state = rules.delete_volume(state, "old")
     for _ in range(50):
         state = prune_records(backtracked(state, "dev"))
@@ -152,7 +152,7 @@ def test_status_keeps_the_reasons_of_the_last_failed_restores():
     state = prune_records(completed(state))
     assert restore_status(state, "r0", ()) is None
     assert restore_status(state, "r1", ()).problem == "damaged"
-    state = rules.delete_volume(restore_rules.give_name(restored(state, "r1"), "r1"), "r1")
+    state = rules.delete_volume(restore_rules.assign_name(restored(state, "r1"), "r1"), "r1")
     state = prune_records(completed(forked(state, "main", "later")))
     assert restore_status(state, "r1", ()) is None
 
@@ -172,8 +172,8 @@ def test_work_that_outlasts_its_volume_changes_nothing():
     state = rules.delete_volume(rules.delete_volume(state, "source"), restoring("new"))
     state = prune_records(completed(forked(state, "main", "later")))
     assert (
-        restore_rules.note_made(state, id, ())
-        is restore_rules.note_restore(state, id, problem="late")
+        restore_rules.record_created_segments(state, id, ())
+        is restore_rules.update_restore(state, id, problem="late")
         is state
     )
     with pytest.raises(InvalidRequest, match="deleted"):

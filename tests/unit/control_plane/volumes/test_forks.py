@@ -50,17 +50,17 @@ async def _supervise(world: World, seconds: float) -> None:
     repairs = RepairController(
         world.metadata,
         world.rpc_clients,
-        world.observer,
+        world.node_poller,
         SimClock(),
         RepairTimeouts(),
-        world.volumes.is_asking,
+        world.volumes.is_creating,
     )
     for _ in range(int(seconds)):
         await asyncio.sleep(1.0)
-        await world.observer.look(1.0)
+        await world.node_poller.look(1.0)
         await world.volumes.create_missing()
-        await repairs.act()
-        await world.volumes.windows.act()
+        await repairs.reconcile()
+        await world.volumes.windows.reconcile()
 
 
 def test_a_fork_holds_what_the_source_had_and_both_continue_alone() -> None:
@@ -207,7 +207,9 @@ def test_shared_layers_are_counted_apart_from_own_layers() -> None:
         await _flush(world)
         await _supervise(world, 3)
         volumes = (await world.metadata.state()).volumes()
-        reports = [each for seen in world.observer.node_reports().values() for each in seen.report.segments]
+        reports = [
+            each for seen in world.node_poller.node_reports().values() for each in seen.report.segments
+        ]
         main, copy = (facts_of(volume, volumes, reports, ()) for volume in volumes)
         assert (copy.source, copy.own_bytes, copy.ready) == ("main", 0, True)
         assert main.shared_bytes == copy.shared_bytes > 0
@@ -253,7 +255,7 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
         async def sizes() -> tuple[int, int]:
             await _supervise(world, 3)
             volumes = (await world.metadata.state()).volumes()
-            nodes = world.observer.node_reports().values()
+            nodes = world.node_poller.node_reports().values()
             facts = facts_of(volumes[0], volumes, [it for seen in nodes for it in seen.report.segments], ())
             assert facts.live_bytes + facts.history_bytes == facts.own_bytes
             return facts.live_bytes, facts.history_bytes

@@ -217,9 +217,16 @@ class ScriptedObserver:
 
 
 async def test_a_change_of_a_nodes_health_is_logged_once() -> None:
-    observer, nothing = ScriptedObserver(), cast(Any, None)
+    node_poller, nothing = ScriptedObserver(), cast(Any, None)
     supervisor = StorageController(
-        cast(NodePoller, observer), nothing, nothing, no_machines(), nothing, 1, RealClock(), random.Random(1)
+        cast(NodePoller, node_poller),
+        nothing,
+        nothing,
+        no_machines(),
+        nothing,
+        1,
+        RealClock(),
+        random.Random(1),
     )
     seen = [
         {"s1": NodeHealth(Health.UNKNOWN), "s2": NodeHealth(Health.OK)},
@@ -230,7 +237,7 @@ async def test_a_change_of_a_nodes_health_is_logged_once() -> None:
     ]
     with capture_logs() as told:
         for now in seen:
-            observer.now = now
+            node_poller.now = now
             await supervisor._log_health_changes()
     assert [(each["node"], each["from"], each["to"], each["why"]) for each in told] == [
         ("s2", "ok", "unreachable", "no response for 4 s"),

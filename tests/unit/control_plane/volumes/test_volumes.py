@@ -90,12 +90,12 @@ class Cluster:
         self.storage = StorageNodes()
         self.metadata = Metadata(SqliteStore(path))
         rpc_clients = RpcClients(self.storage)
-        self.observer = NodePoller(rpc_clients, self.metadata, RealClock())
-        self.volumes = Volumes(self.metadata, rpc_clients, self.observer, self.clock)
+        self.node_poller = NodePoller(rpc_clients, self.metadata, RealClock())
+        self.volumes = Volumes(self.metadata, rpc_clients, self.node_poller, self.clock)
 
     async def begin(self) -> None:
         await self.metadata.change(rules.put_nodes, NODES, [])
-        await self.observer.look(1.0)
+        await self.node_poller.look(1.0)
         if self.storage.down:
             self.clock.at_s += FIRST_NODES_S
         await self.volumes.create_main(1 << 20)
@@ -106,7 +106,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     cluster = Cluster(tmp_path / "metadata.db")
     yield cluster
     await cluster.volumes.close()
-    await cluster.observer.close()
+    await cluster.node_poller.close()
     await cluster.metadata.close()
 
 
@@ -124,11 +124,11 @@ async def test_the_first_volume_is_placed_on_six_nodes_and_opened(cluster: Clust
 async def test_nodes_that_are_late_at_the_start_are_waited_for(cluster: Cluster) -> None:
     cluster.storage.down = {"h:5"}
     await cluster.metadata.change(rules.put_nodes, NODES, [])
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     await cluster.volumes.create_main(1 << 20)
     assert await created(cluster) == []
     cluster.storage.down = set()
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     await cluster.volumes.create_main(1 << 20)
     assert await created(cluster) == [6]
 
@@ -161,7 +161,7 @@ async def test_four_segments_are_enough_and_no_empty_one_is_created_after_that(c
     assert (await cluster.volumes.open("main", "w1")).epoch == 1
     assert await created(cluster) == [4]
     cluster.storage.down = set()
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [4], "the others are filled, as replacements"
 
@@ -171,7 +171,7 @@ async def test_three_segments_are_not_enough_and_the_others_follow(cluster: Clus
     await cluster.begin()
     assert await created(cluster) == [3]
     cluster.storage.down = set()
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [6]
 
@@ -192,7 +192,7 @@ async def test_a_writer_that_is_replaced_while_segments_are_made_gets_no_epoch(c
     opening = asyncio.create_task(cluster.volumes.open("main", "w1"))
     main = (await cluster.metadata.state()).volume("main").id
     await wait_until_async(
-        lambda: cluster.volumes.is_asking(main, GroupId(0), NodeId("s4")), 10, interval_s=0
+        lambda: cluster.volumes.is_creating(main, GroupId(0), NodeId("s4")), 10, interval_s=0
     )
     await cluster.metadata.change(rules.promote, "main", WriterTerm(2, "w2", "w1 is lost", 0.0))
     cluster.storage.hurry.set()
@@ -231,7 +231,7 @@ async def test_a_volume_grows_onto_healthy_disks(cluster: Cluster, known: bool) 
     await cluster.volumes.open("main", "w1")
     await cluster.metadata.change(rules.put_nodes, NINE, [])
     (cluster.storage.broken if known else cluster.storage.full).update({"h:6", "h:7", "h:8"})
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     if not known:
         await cluster.metadata.change(
             rules.begin_change, "main", GroupId(0), Epoch(1), 0, NodeId("t1"), Reason.REPAIR
@@ -243,7 +243,7 @@ async def test_a_volume_grows_onto_healthy_disks(cluster: Cluster, known: bool) 
             rules.begin_change, "main", GroupId(0), Epoch(3), 4, NodeId("t3"), Reason.REPAIR
         )
         await cluster.volumes.create_missing()
-        assert cluster.observer.refusing() == {"t1", "t2", "t3"}
+        assert cluster.node_poller.refusing() == {"t1", "t2", "t3"}
         for slot in (0, 2, 4):
             await cluster.metadata.change(
                 rules.end_change, "main", GroupId(0), Epoch(4 + slot // 2), slot, keep_new=False
@@ -258,7 +258,7 @@ async def test_a_node_that_could_not_make_a_segment_is_noted(
 ) -> None:
     cluster.storage.full = {"h:5"}
     await cluster.begin()
-    assert (await created(cluster), cluster.observer.refusing()) == ([5], {"s6"})
+    assert (await created(cluster), cluster.node_poller.refusing()) == ([5], {"s6"})
 
 
 async def test_only_the_newest_writer_may_add_a_group(cluster: Cluster) -> None:
@@ -284,8 +284,8 @@ async def test_a_slow_node_is_not_waited_for_and_counts_when_it_comes(
     await cluster.volumes.add_group("main", GroupId(1), Epoch(1))
     assert await created(cluster) == [6, 5]
     main = (await cluster.metadata.state()).volume("main").id
-    assert cluster.volumes.is_asking(main, GroupId(1), NodeId("s6"))
-    assert not cluster.volumes.is_asking(main, GroupId(1), NodeId("s5"))
+    assert cluster.volumes.is_creating(main, GroupId(1), NodeId("s6"))
+    assert not cluster.volumes.is_creating(main, GroupId(1), NodeId("s5"))
     cluster.storage.hurry.set()
 
     async def all_are_created():
@@ -377,7 +377,7 @@ async def test_a_replacement_is_asked_for_with_all_members(cluster: Cluster) -> 
     await cluster.metadata.change(
         rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR
     )
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     await cluster.volumes.create_missing()
     (asked,) = [each for address, each in cluster.storage.asked if address == "h:6"]
     assert (asked.slot, asked.membership_epoch) == (5, 2)
@@ -397,7 +397,7 @@ async def test_a_replacement_does_not_make_a_group_writable(cluster: Cluster) ->
     await cluster.metadata.change(
         rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR
     )
-    await cluster.observer.look(1.0)
+    await cluster.node_poller.look(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [3]
     with pytest.raises(QuorumLost):
@@ -410,14 +410,14 @@ async def test_a_removed_member_is_no_longer_listed(cluster: Cluster) -> None:
     await cluster.metadata.change(rules.create_volume, "copy", 1 << 20)
     registry = CollectorRegistry()
     gauges = Gauges(registry, cluster.metadata)
-    await cluster.observer.look(1.0)
-    await gauges.update(cluster.observer, no_machines())
-    assert "s7" in cluster.observer.node_reports()
+    await cluster.node_poller.look(1.0)
+    await gauges.update(cluster.node_poller, no_machines())
+    assert "s7" in cluster.node_poller.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) == 0
 
     await cluster.metadata.change(rules.remove_node, NodeId("s7"))
     await cluster.metadata.change(rules.delete_volume, "copy")
-    await cluster.observer.look(1.0)
-    await gauges.update(cluster.observer, no_machines())
-    assert "s7" not in cluster.observer.node_reports()
+    await cluster.node_poller.look(1.0)
+    await gauges.update(cluster.node_poller, no_machines())
+    assert "s7" not in cluster.node_poller.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) is None
