@@ -131,7 +131,7 @@ async def measure(groups: int, folder: Path) -> list[str]:
 
     async def one_round(pause_s: float) -> float:
         began_s = time.process_time() - world.cpu_s
-        await node_poller.look(60 * POLL_S_MAX)
+        await node_poller.poll(60 * POLL_S_MAX)
         await supervisor.reconcile()
         await volumes.are_settled()
         world.now_s += pause_s

@@ -166,7 +166,7 @@ class ControlServer:
     async def failover(self, request: pb.FailoverRequest) -> pb.FailoverReply:
         check_not_idle(await self._metadata.state(), cluster := request.cluster or MAIN_VOLUME)
         async with self._clusters.awake(cluster, "a failover"):
-            writer_term = await self._clusters.failover_of(cluster).hand_over(request.to)
+            writer_term = await self._clusters.failover_of(cluster).switch_over(request.to)
         return pb.FailoverReply(writer=writer_term.writer, term=writer_term.term)
 
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
@@ -249,7 +249,7 @@ class ControlServer:
         )
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
-        await self._poller.look(STATUS_POLL_S)
+        await self._poller.poll(STATUS_POLL_S)
         cluster = request.cluster or MAIN_VOLUME
         state = await self._metadata.state()
         sources = await self._sources(state, cluster)

@@ -68,7 +68,7 @@ class StorageController:
     async def _reconcile_loop(self) -> None:
         errors = ErrorLog("supervisor.round_failed", VolumeError, OSError, LocalClusterError)
         while True:
-            await self._node_poller.look(POLL_S_MAX)
+            await self._node_poller.poll(POLL_S_MAX)
             with errors:
                 await self.reconcile()
             if await self._volumes.are_settled():

@@ -168,7 +168,7 @@ class RestoreController:
 
     async def _until_nodes_answer(self) -> None:
         while self._clock.monotonic() < self._started_s + _NODES_S:
-            await self._node_poller.look(_POLL_S)
+            await self._node_poller.poll(_POLL_S)
             if len(self._node_poller.answering()) >= max(COPIES, len((await self._metadata.state()).nodes)):
                 return
             await self._clock.sleep(_POLL_S)

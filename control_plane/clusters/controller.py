@@ -119,7 +119,7 @@ class ClusterController:
         if len(state.instances_of(name)) > 1:
             await self._clusters.reconcile_controllers()
             try:
-                await self._clusters.failover_of(name).hand_over("")
+                await self._clusters.failover_of(name).switch_over("")
             except (VolumeBusy, StaleEpoch) as error:
                 events.info("writer.not_handed_over", cluster=name, reason=str(error))
 

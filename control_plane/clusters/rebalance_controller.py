@@ -118,7 +118,7 @@ class RebalanceController:
         if not (staying := [each for each in others if each.id not in moving]):
             return not others  # readers move first
         successor = min(staying, key=lambda each: each.tier)
-        await self._clusters.failover_of(instance.cluster).hand_over(successor.id, "its machine changes")
+        await self._clusters.failover_of(instance.cluster).switch_over(successor.id, "its machine changes")
         return False
 
     async def _stop(self, instance: Instance) -> None:

@@ -209,7 +209,7 @@ class FailoverController:
         events.info("writer.appointed", writer=decision.writer, term=term, reason=decision.reason)
         return writer_term
 
-    async def hand_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
+    async def switch_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
         """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
         history = (await self._metadata.state()).writer_terms(self._cluster)
         writer = history[0].writer if history else ""

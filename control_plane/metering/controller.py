@@ -72,16 +72,16 @@ class UsageMeter:
             await run_loop(self._step, STEP_S)
         finally:
             with suppress(VolumeError):
-                await self.look()
+                await self.update()
             await self._save()
 
     async def _step(self) -> None:
-        await self.look()
+        await self.update()
         self.ready.set()
         if self._is_due((await self._metadata.state()).meter):
             await self._save()
 
-    async def look(self) -> None:
+    async def update(self) -> None:
         """Bring the usage up to date."""
         state, metering = await self._metadata.state(), self.metering
         seen = {

@@ -46,7 +46,7 @@ class NodePoller:
         self._requests: dict[NodeId, asyncio.Task[None]] = {}
         """By storage node: the latest request. No other is sent until it completes."""
 
-    async def look(self, wait_s: float) -> None:
+    async def poll(self, wait_s: float) -> None:
         """Poll all storage nodes.
 
         Returns when all have responded, or after `wait_s`; later responses still count.

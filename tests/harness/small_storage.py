@@ -136,5 +136,5 @@ class SmallStorage:
                 ClusterController(self._metadata, clusters, no_machines(), self._poller.deployment_clock)
             ),
         )
-        await self._poller.look(1.0)
+        await self._poller.poll(1.0)
         await self._volumes.create_main(self._group_bytes)

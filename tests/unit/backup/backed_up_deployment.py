@@ -129,7 +129,7 @@ class BackedUpDeployment:
 
     async def supervise(self, seconds: int) -> None:
         for _ in range(seconds // 5):
-            await self.world.node_poller.look(1.0)
+            await self.world.node_poller.poll(1.0)
             await self.world.volumes.windows.reconcile()
             await asyncio.sleep(5)
 

@@ -68,7 +68,7 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     rpc_clients = RpcClients(transport)
     node_poller = NodePoller(rpc_clients, metadata, RealClock())
     volumes = Volumes(metadata, rpc_clients, node_poller, RealClock())
-    await node_poller.look(1.0)
+    await node_poller.poll(1.0)
     await volumes.create_main(1 << 20)
     own = own_facts("control", "127.0.0.1:0")
     clusters = Clusters(

@@ -124,7 +124,7 @@ def test_the_other_machines_outvote_a_wrong_clock():
         clock = world.node_poller.deployment_clock
         world.nodes["a"].host.clock.jump(-60)
         world.node_poller._clock.jump(MONTH)
-        await world.node_poller.look(1.0)
+        await world.node_poller.poll(1.0)
         assert clock.now() == pytest.approx(SimClock().now(), abs=1)
         assert clock.skews() == pytest.approx({"a": -60, "control": MONTH}, abs=1)
         lines = list(clock_warnings(clock_status(clock)))

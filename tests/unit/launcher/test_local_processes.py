@@ -349,7 +349,7 @@ async def test_without_the_cluster_file_the_control_plane_continues(
 class _Idle:
     """A stub for storage that has nothing to do."""
 
-    async def look(self, wait_s: float) -> None: ...
+    async def poll(self, wait_s: float) -> None: ...
 
     async def node_health(self) -> dict[NodeId, NodeHealth]:
         return {}

@@ -188,7 +188,7 @@ def test_a_replacement_that_was_given_up_does_not_stand_for_the_next_one_on_its_
         await world.hangs(volume)
         assert scl(volume)["g"] == 0
         assert not holds(volume)
-        await world.node_poller.look(1.0)
+        await world.node_poller.poll(1.0)
         await world.volumes.create_missing()
         await world.tell("g")
         await soon(lambda: volume.vdl == volume.last_lsn)

@@ -92,11 +92,11 @@ class World:
             lambda: None,
         )
         await host.serve(CONTROL, edge.handlers(self.controller))
-        await node_poller.look(1.0)
+        await node_poller.poll(1.0)
         await self.volumes.create_main(SEGMENT_BYTES)
         await self.metadata.change(rules.put_nodes, everybody, [])
         await asyncio.sleep(2 * LEASE_S)  # leases from before the start have expired
-        await node_poller.look(1.0)
+        await node_poller.poll(1.0)
 
     async def start_node(self, name: str, az: str, host: str = "") -> None:
         where = self.network.host(host or name, Process(name))

@@ -287,17 +287,17 @@ async def test_a_failover_continues_after_the_control_planes_restart(cluster: Cl
 
 
 async def test_an_operator_chooses_the_next_writer(cluster: Cluster) -> None:
-    assert (await cluster.failover.hand_over("db3")).writer == "db3"
+    assert (await cluster.failover.switch_over("db3")).writer == "db3"
     await cluster.until_writes("db3")
     assert cluster.network.checkpoints == ["db1"]
     with pytest.raises(InvalidRequest, match="it is already the writer"):
-        await cluster.failover.hand_over("db3")
+        await cluster.failover.switch_over("db3")
     with pytest.raises(InvalidRequest, match="no instance of that name"):
-        await cluster.failover.hand_over("db9")
+        await cluster.failover.switch_over("db9")
     cluster.network.instances["db2"].die()
     await cluster.until(lambda: cluster.failover.instance_watch.seen["db2"].failure != "")
     with pytest.raises(VolumeBusy, match="db2 is not responding"):
-        await cluster.failover.hand_over("db2")
+        await cluster.failover.switch_over("db2")
 
 
 async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_meanwhile(
@@ -307,7 +307,7 @@ async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_
     cluster.network.storage_answers.clear()
     cluster.network.silent = {"db1"}
     await cluster.until(lambda: cluster.network.asked_storage > 0)
-    await cluster.failover.hand_over("db3")
+    await cluster.failover.switch_over("db3")
     cluster.network.storage_answers.set()
     await cluster.until_writes("db3")
     assert [each.writer for each in (await cluster.metadata.state()).writer_terms(MAIN_VOLUME)] == [
@@ -318,7 +318,7 @@ async def test_an_operators_choice_stands_although_the_old_writer_is_found_lost_
 
 async def test_an_operators_failover_does_not_replace_a_writer_promoted_meanwhile(cluster: Cluster) -> None:
     cluster.network.checkpoints_end.clear()
-    asked = asyncio.create_task(cluster.failover.hand_over("db3"))
+    asked = asyncio.create_task(cluster.failover.switch_over("db3"))
     await cluster.until(lambda: cluster.network.checkpoints == ["db1"])
     cluster.network.instances["db1"].die()
     await cluster.until_writes("db2")
@@ -332,7 +332,7 @@ async def test_an_instance_that_dies_during_the_old_writers_checkpoint_is_not_pr
     cluster: Cluster,
 ) -> None:
     cluster.network.checkpoints_end.clear()
-    asked = asyncio.create_task(cluster.failover.hand_over("db3"))
+    asked = asyncio.create_task(cluster.failover.switch_over("db3"))
     await cluster.until(lambda: cluster.network.checkpoints == ["db1"])
     cluster.network.instances["db3"].die()
     await cluster.until(lambda: cluster.failover.instance_watch.seen["db3"].failure != "")

@@ -57,7 +57,7 @@ async def _supervise(world: World, seconds: float) -> None:
     )
     for _ in range(int(seconds)):
         await asyncio.sleep(1.0)
-        await world.node_poller.look(1.0)
+        await world.node_poller.poll(1.0)
         await world.volumes.create_missing()
         await repairs.reconcile()
         await world.volumes.windows.reconcile()

@@ -95,7 +95,7 @@ class Cluster:
 
     async def begin(self) -> None:
         await self.metadata.change(rules.put_nodes, NODES, [])
-        await self.node_poller.look(1.0)
+        await self.node_poller.poll(1.0)
         if self.storage.down:
             self.clock.at_s += FIRST_NODES_S
         await self.volumes.create_main(1 << 20)
@@ -124,11 +124,11 @@ async def test_the_first_volume_is_placed_on_six_nodes_and_opened(cluster: Clust
 async def test_nodes_that_are_late_at_the_start_are_waited_for(cluster: Cluster) -> None:
     cluster.storage.down = {"h:5"}
     await cluster.metadata.change(rules.put_nodes, NODES, [])
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await cluster.volumes.create_main(1 << 20)
     assert await created(cluster) == []
     cluster.storage.down = set()
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await cluster.volumes.create_main(1 << 20)
     assert await created(cluster) == [6]
 
@@ -161,7 +161,7 @@ async def test_four_segments_are_enough_and_no_empty_one_is_created_after_that(c
     assert (await cluster.volumes.open("main", "w1")).epoch == 1
     assert await created(cluster) == [4]
     cluster.storage.down = set()
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [4], "the others are filled, as replacements"
 
@@ -171,7 +171,7 @@ async def test_three_segments_are_not_enough_and_the_others_follow(cluster: Clus
     await cluster.begin()
     assert await created(cluster) == [3]
     cluster.storage.down = set()
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [6]
 
@@ -231,7 +231,7 @@ async def test_a_volume_grows_onto_healthy_disks(cluster: Cluster, known: bool) 
     await cluster.volumes.open("main", "w1")
     await cluster.metadata.change(rules.put_nodes, NINE, [])
     (cluster.storage.broken if known else cluster.storage.full).update({"h:6", "h:7", "h:8"})
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     if not known:
         await cluster.metadata.change(
             rules.begin_change, "main", GroupId(0), Epoch(1), 0, NodeId("t1"), Reason.REPAIR
@@ -377,7 +377,7 @@ async def test_a_replacement_is_asked_for_with_all_members(cluster: Cluster) -> 
     await cluster.metadata.change(
         rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR
     )
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await cluster.volumes.create_missing()
     (asked,) = [each for address, each in cluster.storage.asked if address == "h:6"]
     assert (asked.slot, asked.membership_epoch) == (5, 2)
@@ -397,7 +397,7 @@ async def test_a_replacement_does_not_make_a_group_writable(cluster: Cluster) ->
     await cluster.metadata.change(
         rules.begin_change, "main", GroupId(0), Epoch(1), 5, NodeId("s7"), Reason.REPAIR
     )
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await cluster.volumes.create_missing()
     assert await created(cluster) == [3]
     with pytest.raises(QuorumLost):
@@ -410,14 +410,14 @@ async def test_a_removed_member_is_no_longer_listed(cluster: Cluster) -> None:
     await cluster.metadata.change(rules.create_volume, "copy", 1 << 20)
     registry = CollectorRegistry()
     gauges = Gauges(registry, cluster.metadata)
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await gauges.update(cluster.node_poller, no_machines())
     assert "s7" in cluster.node_poller.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) == 0
 
     await cluster.metadata.change(rules.remove_node, NodeId("s7"))
     await cluster.metadata.change(rules.delete_volume, "copy")
-    await cluster.node_poller.look(1.0)
+    await cluster.node_poller.poll(1.0)
     await gauges.update(cluster.node_poller, no_machines())
     assert "s7" not in cluster.node_poller.node_reports()
     assert registry.get_sample_value("sixfold_volume_epoch", {"volume": "copy"}) is None
