@@ -21,7 +21,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import adopt_ca
 from control_plane.state.event_log import with_events
 from control_plane.wiring import Components
-from launcher.data_directory import DataDirectory, LocalClusterError
+from launcher.data_directory import DataDirectory, DataDirectoryError
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess
@@ -104,6 +104,6 @@ def run(config: Config, fork_server: ForkServer | None) -> int:
     logs.configure(config.dir / "log" / f"{config.id}.log")
     try:
         return lifecycle.run(with_tls_renewal(lambda stop: serve(config, fork_server, stop), config.tls))
-    except (OSError, sqlite3.Error, LocalClusterError, VolumeError) as error:
+    except (OSError, sqlite3.Error, DataDirectoryError, VolumeError) as error:
         print(f"control_plane: {type(error).__name__}: {error}", file=sys.stderr)
         return 1

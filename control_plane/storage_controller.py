@@ -15,7 +15,7 @@ from control_plane.state.model import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.repair_controller import RepairController
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog
@@ -66,7 +66,7 @@ class StorageController:
             tasks.create_task(self._machines.run())
 
     async def _reconcile_loop(self) -> None:
-        errors = ErrorLog("supervisor.round_failed", VolumeError, OSError, LocalClusterError)
+        errors = ErrorLog("supervisor.round_failed", VolumeError, OSError, DataDirectoryError)
         while True:
             await self._node_poller.poll(POLL_S_MAX)
             with errors:

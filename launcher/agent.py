@@ -10,14 +10,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from launcher.machine_processes import MachineProcesses
 from proto import machines_pb2 as pb
 from runtime.loops import ErrorLog, Signal
 from volume.errors import VolumeError
 
 RETRY_S: Final = 0.25
-EXPECTED_ERRORS: Final = (VolumeError, OSError, LocalClusterError)
+EXPECTED_ERRORS: Final = (VolumeError, OSError, DataDirectoryError)
 
 
 class Agent(ABC):

@@ -71,7 +71,7 @@ MODULES: Final = {
 """The module of each role. A deployment's processes are listed in this order."""
 
 
-class LocalClusterError(Exception):
+class DataDirectoryError(Exception):
     """The data directory lacks what was asked for, or is corrupt. The message is meant for the user."""
 
 
@@ -210,12 +210,12 @@ class DeploymentSpec:
         return replace(self, engine=engine, processes=tuple(changed))
 
     def endpoint_of(self, cluster: str) -> str:
-        """Where the cluster's writer listens. Raises LocalClusterError if there is no cluster of this name."""
+        """Where the cluster's writer listens. Raises DataDirectoryError if there is no cluster of this name."""
         if cluster == MAIN_VOLUME:
             return self.endpoint
         for process in self.instances_of(cluster):
             return process.endpoint
-        raise LocalClusterError(no_such_cluster(cluster))
+        raise DataDirectoryError(no_such_cluster(cluster))
 
     def matching(self, target: str) -> tuple[ProcessSpec, ...]:
         """The process of this name, or all processes of this zone. Empty if there is neither."""
@@ -237,11 +237,11 @@ class DeploymentSpec:
     def for_faults(self, target: str) -> tuple[ProcessSpec, ...]:
         """Like `matching`, without the instances of stopped clusters.
 
-        Raises LocalClusterError if the target is one.
+        Raises DataDirectoryError if the target is one.
         """
         for each in self.instances:
             if each.id == target and each.wanted is DesiredState.STOPPED:
-                raise LocalClusterError(
+                raise DataDirectoryError(
                     f"{target} belongs to {each.cluster}, which is stopped or paused; start it with"
                     f" `sixfold start-cluster {each.cluster}`"
                 )
@@ -261,11 +261,11 @@ class DeploymentSpec:
 
     @classmethod
     def from_json(cls, text: str) -> "DeploymentSpec":
-        """Raises LocalClusterError unless the text is what `to_json` writes."""
+        """Raises DataDirectoryError unless the text is what `to_json` writes."""
         try:
             found = json.loads(text)
             if found["format"] not in (2, 3, 4, 5, FORMAT):
-                raise LocalClusterError(
+                raise DataDirectoryError(
                     f"this deployment was created by another release (format {found['format']}; this"
                     f" release supports {FORMAT}): choose another data directory with --dir"
                 )
@@ -289,7 +289,7 @@ class DeploymentSpec:
                 MachineSpec(**{**machine, "stage": Stage(machine["stage"])}) if machine else None,
             )
         except (KeyError, TypeError, ValueError) as error:
-            raise LocalClusterError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error
+            raise DataDirectoryError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error
 
 
 def _process_from(found: dict[str, Any]) -> ProcessSpec:
@@ -372,11 +372,11 @@ class DataDirectory:
         try:
             text = self.spec_file.read_text(encoding="utf-8")
         except (FileNotFoundError, NotADirectoryError) as error:
-            raise LocalClusterError(f"no deployment in {self.path} (start one with `sixfold up`)") from error
+            raise DataDirectoryError(f"no deployment in {self.path} (start one with `sixfold up`)") from error
         except OSError as error:
-            raise LocalClusterError(f"cannot read {self.spec_file}: {error.strerror}") from error
+            raise DataDirectoryError(f"cannot read {self.spec_file}: {error.strerror}") from error
         except UnicodeDecodeError as error:
-            raise LocalClusterError(f"cluster.json is corrupt: {error}") from error
+            raise DataDirectoryError(f"cluster.json is corrupt: {error}") from error
         return DeploymentSpec.from_json(text)
 
     def save(self, spec: DeploymentSpec) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from cluster.engine import EngineName
 from cluster.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
-from launcher.data_directory import DeploymentSpec, LocalClusterError, ProcessSpec
+from launcher.data_directory import DataDirectoryError, DeploymentSpec, ProcessSpec
 from runtime.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_USUAL
@@ -34,7 +34,7 @@ def next_instance(
 ) -> ProcessSpec:
     """Plan a new instance of a cluster, on the first free host.
 
-    By default it has the first free name, and the cluster's engine and endpoint. Raises LocalClusterError if
+    By default it has the first free name, and the cluster's engine and endpoint. Raises DataDirectoryError if
     the cluster is full.
     """
     others = spec.instances_of(cluster)
@@ -62,9 +62,11 @@ def instance_at(
 
 
 def check_room(instances: int) -> None:
-    """Raises LocalClusterError if a cluster with so many instances is full."""
+    """Raises DataDirectoryError if a cluster with so many instances is full."""
     if instances >= INSTANCES_MAX:
-        raise LocalClusterError(f"a cluster can have at most {INSTANCES_MAX} instances, including the writer")
+        raise DataDirectoryError(
+            f"a cluster can have at most {INSTANCES_MAX} instances, including the writer"
+        )
 
 
 def next_name(cluster: str, taken: Collection[str]) -> str:
@@ -78,7 +80,7 @@ def free_endpoint(spec: DeploymentSpec, endpoints: Iterable[str]) -> str:
     for number in range(1, CLONES_MAX + 1):
         if f"127.0.{number}" not in taken:
             return f"127.0.{number}.1:{spec.base_port}"
-    raise LocalClusterError(
+    raise DataDirectoryError(
         f"a deployment on one machine can have at most {CLONES_MAX} clones; delete one first"
     )
 
@@ -94,6 +96,6 @@ def emptiest_zone(spec: DeploymentSpec, role: str, avoided: Collection[str] = ()
 
 
 def check_zone(spec: DeploymentSpec, az: str | None) -> None:
-    """Raises LocalClusterError if an operator has chosen a zone that does not exist."""
+    """Raises DataDirectoryError if an operator has chosen a zone that does not exist."""
     if az is not None and az not in spec.zones:
-        raise LocalClusterError(f"unknown zone {az!r}; choose one of {', '.join(spec.zones)}")
+        raise DataDirectoryError(f"unknown zone {az!r}; choose one of {', '.join(spec.zones)}")

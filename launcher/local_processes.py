@@ -23,7 +23,7 @@ from cluster.processes import (
 )
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory, DeploymentSpec, LocalClusterError, ProcessSpec
+from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec
 from launcher.nursery import ForkServer
 from runtime import engine_lock, linux
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
@@ -107,7 +107,7 @@ class ProcessSupervisor:
 
     async def run(self) -> None:
         """Reconcile the processes until cancelled."""
-        errors = ErrorLog("processes.unattended", OSError, LocalClusterError, level="error")
+        errors = ErrorLog("processes.unattended", OSError, DataDirectoryError, level="error")
         while True:
             with errors:  # if cluster.json cannot be read or used, the processes stay as they are
                 self.step()
@@ -147,7 +147,7 @@ class ProcessSupervisor:
             raise VolumeBusy(f"{target}: the deployment is stopping")
         try:
             ids = {process.id for process in self.spec().for_faults(target) if process.role != "control"}
-        except LocalClusterError as error:
+        except DataDirectoryError as error:
             raise InvalidRequest(str(error)) from error
         if not ids:
             raise InvalidRequest(f"no process or zone of this deployment is named {target!r}")
@@ -221,7 +221,7 @@ class ProcessSupervisor:
         """Edit cluster.json. Raises VolumeBusy."""
         try:
             self.folder.change(edit)
-        except (OSError, LocalClusterError) as error:
+        except (OSError, DataDirectoryError) as error:
             raise VolumeBusy(f"cannot save the desired state: {error}") from error
         self.wake()
 

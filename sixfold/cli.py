@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from sixfold import __version__
 from sixfold.errors import CommandFailed
 from volume.errors import VolumeError
@@ -95,6 +95,6 @@ def _app(typed: str) -> typer.Typer:
 def main() -> None:
     try:
         _app(typed=sys.argv[1] if len(sys.argv) > 1 else "")()
-    except (CommandFailed, LocalClusterError, VolumeError, OSError) as error:
+    except (CommandFailed, DataDirectoryError, VolumeError, OSError) as error:
         print(f"sixfold: {' '.join(str(error).split())}", file=sys.stderr)
         raise SystemExit(1) from None

@@ -21,7 +21,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.model import InstanceReport
 from control_plane.state.state import State
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from runtime.clock import RESTING_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
@@ -122,7 +122,7 @@ class AutoPauseController:
                 return
             try:
                 why = await self._pause(name)
-            except (VolumeError, OSError, LocalClusterError) as error:
+            except (VolumeError, OSError, DataDirectoryError) as error:
                 why = str(error) or type(error).__name__
             finally:
                 self._gateways.release(name)

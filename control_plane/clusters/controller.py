@@ -14,7 +14,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.state import cluster_specs, rules
 from control_plane.state.state import Rule, State
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from runtime.clock import RESTING_TICK_S, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
@@ -49,7 +49,7 @@ class ClusterController:
 
     async def _reconcile(self) -> None:
         for name in self._due(await self._metadata.state()):
-            with ErrorLog("upkeep.put_off", VolumeError, OSError, LocalClusterError, cluster=name):
+            with ErrorLog("upkeep.put_off", VolumeError, OSError, DataDirectoryError, cluster=name):
                 await self._reconcile_cluster(name)
 
     def _due(self, state: State) -> list[str]:

@@ -33,7 +33,7 @@ from control_plane.state import rules
 from control_plane.state.cluster_specs import assignment_of, change_instance
 from control_plane.state.model import Instance, WriterTerm
 from control_plane.state.state import State
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal
@@ -90,7 +90,7 @@ class FailoverController:
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
         errors = ErrorLog(
-            "failover.round_failed", VolumeError, OSError, LocalClusterError, cluster=self._cluster
+            "failover.round_failed", VolumeError, OSError, DataDirectoryError, cluster=self._cluster
         )
         try:
             while True:

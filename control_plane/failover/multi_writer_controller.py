@@ -36,7 +36,7 @@ from control_plane.state.fork_points import Bound, RestorePoint
 from control_plane.state.model import GroupMember, Instance, WriterTerm
 from control_plane.state.state import State
 from control_plane.volumes.forks import Forks, format_restore_point
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, run_loop
@@ -119,7 +119,7 @@ class MultiWriterController:
                 self._instance_health.refresh()
                 await reconcile()
 
-        errors = ErrorLog("writers.round_failed", VolumeError, OSError, LocalClusterError)
+        errors = ErrorLog("writers.round_failed", VolumeError, OSError, DataDirectoryError)
         await run_loop(step, lambda: until_tick(self._instance_watch.wait_s), wake=wake, errors=errors)
 
     async def _send_assignments(self) -> None:

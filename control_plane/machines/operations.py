@@ -12,7 +12,7 @@ from control_plane.state.cluster_specs import check_instance_name, check_not_sto
 from control_plane.state.model import Instance, Node
 from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
-from launcher.data_directory import LocalClusterError
+from launcher.data_directory import DataDirectoryError
 from volume.errors import InvalidRequest
 from volume.limits import TIER_USUAL
 
@@ -97,5 +97,5 @@ async def start_node(metadata: Metadata, machines: MachineRegistry, az: str) -> 
 def _as_refusal() -> Iterator[None]:
     try:
         yield
-    except LocalClusterError as error:
+    except DataDirectoryError as error:
         raise InvalidRequest(str(error)) from error

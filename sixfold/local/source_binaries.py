@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from cluster.engine import EngineName
-from launcher.data_directory import DataDirectory, LocalClusterError
+from launcher.data_directory import DataDirectory, DataDirectoryError
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.engines import bindir_of
@@ -29,7 +29,7 @@ def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Se
             return settings
     except (
         CommandFailed,
-        LocalClusterError,
+        DataDirectoryError,
         VolumeError,
         OSError,
     ):  # the deployment is stopped, corrupt or another user's

@@ -8,7 +8,7 @@ import pytest
 from cluster.engine import EngineName
 from cluster.processes import DesiredState
 from launcher.command_lines import command_line
-from launcher.data_directory import DataDirectory, DeploymentSpec, LocalClusterError
+from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec
 from launcher.local_instances import next_instance
 from sixfold.local.layout import cluster_spec
 
@@ -37,26 +37,26 @@ def test_a_spec_survives_its_file(tmp_path: Path) -> None:
     ],
 )
 def test_a_corrupt_spec_is_refused(text: str) -> None:
-    with pytest.raises(LocalClusterError):
+    with pytest.raises(DataDirectoryError):
         DeploymentSpec.from_json(text)
 
 
 def test_a_spec_that_is_not_text_is_corrupt(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     folder.spec_file.write_bytes(SPEC.to_json().encode().replace(b"az1", b"az\xb1"))
-    with pytest.raises(LocalClusterError, match=r"cluster\.json is corrupt"):
+    with pytest.raises(DataDirectoryError, match=r"cluster\.json is corrupt"):
         folder.load()
 
 
 def test_an_unreadable_spec_is_not_reported_as_missing(tmp_path: Path) -> None:
     folder = DataDirectory(tmp_path)
     folder.spec_file.mkdir()
-    with pytest.raises(LocalClusterError, match=r"read .*cluster.json: Is a directory"):
+    with pytest.raises(DataDirectoryError, match=r"read .*cluster.json: Is a directory"):
         folder.load()
 
 
 def test_a_directory_without_a_cluster_says_so(tmp_path: Path) -> None:
-    with pytest.raises(LocalClusterError, match="no deployment in"):
+    with pytest.raises(DataDirectoryError, match="no deployment in"):
         DataDirectory(tmp_path).load()
 
 

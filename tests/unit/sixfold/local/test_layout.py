@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from cluster.ports import BASE_PORT, BASE_PORT_MAX
-from launcher.data_directory import LocalClusterError, ProcessSpec
+from launcher.data_directory import DataDirectoryError, ProcessSpec
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, moved, next_storage, parse_size, with_readers
 
@@ -74,7 +74,7 @@ def test_readers_are_spread_over_the_zones() -> None:
 
 
 def test_a_cluster_has_sixteen_instances_at_most() -> None:
-    with pytest.raises(LocalClusterError, match="at most 16 instances"):
+    with pytest.raises(DataDirectoryError, match="at most 16 instances"):
         with_readers(cluster_spec(7000), 16)
 
 
