@@ -5,7 +5,7 @@ import sys
 from cluster.engine import EngineName
 from cluster.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
 from launcher.data_directory import (
-    MACHINE,
+    AGENT,
     MODULES,
     SUPERVISOR,
     DataDirectory,
@@ -17,7 +17,7 @@ from runtime.installation import module_name
 
 
 def machine_command_line(folder: DataDirectory) -> list[str]:
-    return _first_words(folder, "launcher.machine", MACHINE)
+    return _first_words(folder, "launcher.machine", AGENT)
 
 
 def supervisor_command_line(folder: DataDirectory) -> list[str]:

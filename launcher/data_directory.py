@@ -51,7 +51,7 @@ of clones.
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: `main` is restored from a backup."""
 
-MACHINE: Final = "machine"
+AGENT: Final = "machine"
 """The machine's agent: the process that runs all others on one of several machines."""
 
 SUPERVISOR: Final = "control.supervisor"
@@ -158,7 +158,7 @@ class DeploymentSpec:
     @property
     def ids(self) -> list[str]:
         """The names of all processes. The first one runs the others."""
-        return [*([MACHINE] if self.machine else []), *(process.id for process in self.processes)]
+        return [*([AGENT] if self.machine else []), *(process.id for process in self.processes)]
 
     def process(self, id: str) -> ProcessSpec:
         return next(process for process in self.processes if process.id == id)
@@ -193,7 +193,7 @@ class DeploymentSpec:
             each.id: f"127.0.0.1:{self.base_port + GROUP_PORTS.start + at}" for at, each in enumerate(members)
         }
 
-    def cluster_called(self, name: str) -> str:
+    def resolve_cluster(self, name: str) -> str:
         """Resolve a cluster's name. `main` is also known by the name that its restore gave it."""
         return MAIN_VOLUME if name == self.name and not self.instances_of(name) else name
 

@@ -18,7 +18,7 @@ from volume.limits import TIER_USUAL
 INSTANCES_MAX: Final = 16
 CLONES_MAX: Final = 254
 
-OWN_PORTS: Final = (INSTANCE_PORT, INSTANCE_METRICS_PORT)
+INSTANCE_PORTS: Final = (INSTANCE_PORT, INSTANCE_METRICS_PORT)
 """An instance's ports for RPCs and for metrics, as offsets from the base port."""
 
 
@@ -38,7 +38,7 @@ def next_instance(
     the cluster is full.
     """
     others = spec.instances_of(cluster)
-    check_room(len(others))
+    check_instance_limit(len(others))
     if not endpoint:
         endpoint = spec.endpoint_of(cluster) if others or cluster == MAIN_VOLUME else free_endpoint(spec, ())
     host, port = host_and_port(endpoint)
@@ -53,7 +53,7 @@ def next_instance(
 def instance_at(
     spec: DeploymentSpec, id: str, az: str, host: str, port: int, cluster: str, engine: EngineName
 ) -> ProcessSpec:
-    address, metrics = (f"{host}:{spec.base_port + offset}" for offset in OWN_PORTS)
+    address, metrics = (f"{host}:{spec.base_port + offset}" for offset in INSTANCE_PORTS)
     endpoint = "" if cluster == MAIN_VOLUME else f"{_network(host)}.1:{port}"
     sql = f"{host}:{port}"
     return ProcessSpec(
@@ -61,7 +61,7 @@ def instance_at(
     )
 
 
-def check_room(instances: int) -> None:
+def check_instance_limit(instances: int) -> None:
     """Raises DataDirectoryError if a cluster with so many instances is full."""
     if instances >= INSTANCES_MAX:
         raise DataDirectoryError(

@@ -36,7 +36,7 @@ events = get_logger("control.processes")
 SETTLE_S_MAX: Final = 3.0
 """How long processes may take to reach their desired state. Signals take effect in milliseconds."""
 
-END_S_MAX: Final = 10.0
+STOP_S_MAX: Final = 10.0
 """How long a process may take to exit after SIGTERM before it gets SIGKILL."""
 
 POLL_S: Final = 0.01
@@ -85,7 +85,7 @@ class ProcessSupervisor:
         self._records: dict[str, _ProcessRecord] = {}
         self._spec = folder.load()
         self._spec_version: tuple[int, int] | None = None
-        self.ending = False
+        self.is_stopping = False
         """True while all processes are being stopped."""
         self._wake = Signal()
 
@@ -114,7 +114,7 @@ class ProcessSupervisor:
             await self.wait_for_change()
 
     def step(self) -> None:
-        if self.ending or (self._fork_server is not None and not self._fork_server.is_ready()):
+        if self.is_stopping or (self._fork_server is not None and not self._fork_server.is_ready()):
             return
         for id, action in plan_processes(self.facts()).items():
             if action is Action.START:
@@ -143,7 +143,7 @@ class ProcessSupervisor:
 
         Raises VolumeBusy while the deployment is stopping.
         """
-        if self.ending:
+        if self.is_stopping:
             raise VolumeBusy(f"{target}: the deployment is stopping")
         try:
             ids = {process.id for process in self.spec().for_faults(target) if process.role != "control"}
@@ -159,7 +159,7 @@ class ProcessSupervisor:
         return sorted(ids)
 
     async def _set_desired_state(self, ids: set[str], wanted: DesiredState) -> None:
-        if self.ending:
+        if self.is_stopping:
             raise VolumeBusy(f"{', '.join(sorted(ids))}: the deployment is stopping")
         self.change(lambda spec: spec.with_wanted(ids, wanted))
         for id in ids:
@@ -187,7 +187,7 @@ class ProcessSupervisor:
     def has(self, role: str, id: str) -> bool:
         return any((process.role, process.id) == (role, id) for process in self._managed())
 
-    def engine_lives(self, id: str) -> bool:
+    def may_engine_be_alive(self, id: str) -> bool:
         """Is any process of the instance's database engine still alive?"""
         return engine_lock.is_held(self.folder.data_dir(id))
 
@@ -213,7 +213,7 @@ class ProcessSupervisor:
     async def stop_all(self) -> None:
         """Stop all processes, and restart none. Instances stop first, because they need the others."""
         managed = self._managed()
-        self.ending = True
+        self.is_stopping = True
         await self._terminate([process for process in managed if process.role == "instance"])
         await self._terminate(managed)
 
@@ -259,7 +259,7 @@ class ProcessSupervisor:
         )
 
     def _find(self, id: str, record: _ProcessRecord) -> pids.LiveProcess | None:
-        if record.child is not None and (alive := pids.look_at_child(record.child)) is not None:
+        if record.child is not None and (alive := pids.inspect_child(record.child)) is not None:
             return alive
         # A new process exits at once if another process of its name is running. Then the other one is
         # watched.
@@ -269,7 +269,7 @@ class ProcessSupervisor:
 
     def _record_exit(self, process: ProcessSpec, record: _ProcessRecord, now: float) -> None:
         record.last_exit = _describe_exit(record.child)
-        if self.ending or process.wanted is not DesiredState.RUNNING:
+        if self.is_stopping or process.wanted is not DesiredState.RUNNING:
             events.info("process.ended", id=process.id, pid=record.pid, how=record.last_exit)
         else:
             self._back_off("process.crashed", process.id, now - record.since, now)
@@ -324,7 +324,7 @@ class ProcessSupervisor:
         for id in ids:
             if (alive := self._find(id, self._record_of(id))) is not None:
                 pids.terminate(alive)
-        if await poll_until(lambda: self._all_dead(ids), POLL_S, END_S_MAX):
+        if await poll_until(lambda: self._all_dead(ids), POLL_S, STOP_S_MAX):
             return
         for facts in self._statuses_of(ids):
             if facts.pid is not None:

@@ -58,7 +58,7 @@ class MachineProcesses(ProcessSupervisor):
 
     async def stop_in_order(self, *, with_all_machines: bool) -> None:
         """Stop all processes role by role, because each role needs the later ones while it shuts down."""
-        self.ending = True
+        self.is_stopping = True
         self._fetches.close()
         managed = self._managed()
         control = [each for each in managed if each.role == "control"]

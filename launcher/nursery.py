@@ -45,7 +45,7 @@ class ForkedProcess:
         self._fork_server = fork_server
 
     def poll(self) -> int | None:
-        if pids.has_ended(self.pid):
+        if pids.has_exited(self.pid):
             return self.wait()  # the fork server reports the status in a moment
         self._fork_server.read_message()
         return self.returncode

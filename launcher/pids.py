@@ -60,7 +60,7 @@ def find(folder: DataDirectory, id: str) -> LiveProcess | None:
         pid = int(folder.pid_file(id).read_text())
     except (OSError, ValueError):
         return None
-    return look_at(folder, id, pid)
+    return inspect(folder, id, pid)
 
 
 def search(folder: DataDirectory, id: str) -> LiveProcess | None:
@@ -77,7 +77,7 @@ def search_all(folder: DataDirectory, ids: Iterable[str]) -> dict[str, LiveProce
     for pid in [int(entry.name) for entry in PROC.glob("[0-9]*")] if missing else ():
         words = _command_line(pid)
         for id in [id for id, pair in missing.items() if pair in words]:
-            if (alive := look_at(folder, id, pid)) is not None:
+            if (alive := inspect(folder, id, pid)) is not None:
                 with suppress(OSError):  # the disk may be full; then the next call searches again
                     write_pid(folder, id, pid)
                 found[id] = alive
@@ -85,7 +85,7 @@ def search_all(folder: DataDirectory, ids: Iterable[str]) -> dict[str, LiveProce
     return {id: alive for id, alive in found.items() if alive is not None}
 
 
-def look_at(folder: DataDirectory, id: str, pid: int) -> LiveProcess | None:
+def inspect(folder: DataDirectory, id: str, pid: int) -> LiveProcess | None:
     """The process with this pid, if it is alive and ours."""
     state = _state(pid)
     if state in DEAD_STATES or not (_marks(folder, id) <= _command_line(pid) or has_moved(folder, id, pid)):
@@ -105,8 +105,8 @@ def has_moved(folder: DataDirectory, id: str, pid: int) -> bool:
         return False
 
 
-def look_at_child(child: Child) -> LiveProcess | None:
-    """Like `look_at`, for a process that we have started. Its command line may not be there yet."""
+def inspect_child(child: Child) -> LiveProcess | None:
+    """Like `inspect`, for a process that we have started. Its command line may not be there yet."""
     state = _state(child.pid)
     if state in DEAD_STATES or child.returncode is not None:
         child.poll()
@@ -114,7 +114,7 @@ def look_at_child(child: Child) -> LiveProcess | None:
     return LiveProcess(child.pid, state in STOPPED_STATES)
 
 
-def has_ended(pid: int) -> bool:
+def has_exited(pid: int) -> bool:
     return _state(pid) in DEAD_STATES
 
 

@@ -57,7 +57,7 @@ def resolve_cluster_name(context: typer.Context, name: str) -> str:
     data_dir = DataDirectory(Path(context.params.get("dir", DEFAULT_DIR)))
     if name == MAIN_VOLUME or _is_remote(context) or not data_dir.exists():
         return name
-    return data_dir.load().cluster_called(name)
+    return data_dir.load().resolve_cluster(name)
 
 
 Cluster = Annotated[

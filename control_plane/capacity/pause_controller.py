@@ -116,7 +116,7 @@ class AutoPauseController:
         async with self._clusters.lock(name):
             state = await self._metadata.state()
             profile = state.spec(name)
-            if self._machines.ending or not (profile.capacity.pauses and profile.runs):
+            if self._machines.is_stopping or not (profile.capacity.pauses and profile.runs):
                 return
             if self._gateways.hold_of(name).number or not self._is_due(state, name):
                 return
@@ -167,7 +167,7 @@ class AutoPauseController:
 
     async def _resume(self, name: str, who: str) -> None:
         async with self._clusters.lock(name):
-            if (await self._metadata.state()).phase(name) not in PAUSED_PHASES or self._machines.ending:
+            if (await self._metadata.state()).phase(name) not in PAUSED_PHASES or self._machines.is_stopping:
                 return
             state = await self._metadata.change(
                 lambda now: capacity_rules.resume(now, name, who, self._clock.now())

@@ -97,7 +97,7 @@ class Autoscaler:
 
         There is none while it is being changed or has no writer.
         """
-        if self._machines.ending or self._clusters.lock(name).locked() or name not in _to_watch(state):
+        if self._machines.is_stopping or self._clusters.lock(name).locked() or name not in _to_watch(state):
             return None
         profile = state.spec(name)
         if name not in self._watched or self._watched[name][0].scaling != profile.scaling:

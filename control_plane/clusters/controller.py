@@ -64,7 +64,7 @@ class ClusterController:
         return is_due(state, name, history.now_s) and not is_delayed
 
     async def _reconcile_cluster(self, name: str) -> None:
-        if self._machines.ending:
+        if self._machines.is_stopping:
             return
         async with self._clusters.lock(name):
             if self._is_due(await self._metadata.state(), name):

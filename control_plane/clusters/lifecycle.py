@@ -62,7 +62,7 @@ class Clusters:
         clock: Clock,
     ) -> None:
         self.forks: Final = forks
-        self.routing_table: Final = RoutingTable(metadata, lambda: machines.first_port)
+        self.routing_table: Final = RoutingTable(metadata, lambda: machines.default_port)
         self.awake: Callable[[str, str], AbstractAsyncContextManager[None]] = lambda *_: nullcontext()
         """Resumes the cluster for a named caller, and prevents auto-pause within the block (control_plane/capacity/pause_controller.py)."""
         self._rpc_clients = rpc_clients

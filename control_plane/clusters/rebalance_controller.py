@@ -56,7 +56,7 @@ class RebalanceController:
         before, gone = await self._metadata.state(), self._machine_registry.gone()
         if self._rebalanced and self._rebalanced[0] is before and self._rebalanced[1] == gone:
             return
-        async with self._machine_registry.placing:
+        async with self._machine_registry.placement_lock:
             after = await self._metadata.change(lambda state: rebalance(state, gone))
         if after.endpoints != before.endpoints:
             self._clusters.routing_table.note_change()
@@ -76,7 +76,7 @@ class RebalanceController:
 
     async def _step(self, instance: Instance) -> None:
         state = await self._metadata.state()
-        if self._machine_registry.ending or instance not in instances_to_move(state):
+        if self._machine_registry.is_stopping or instance not in instances_to_move(state):
             return
         machine_for(
             state, instance, self._machine_registry.heard()
@@ -85,7 +85,7 @@ class RebalanceController:
             if not await self._may_stop(state, instance):
                 return
             await self._stop(instance)
-        async with self._machine_registry.placing:
+        async with self._machine_registry.placement_lock:
             state = await self._metadata.change(
                 lambda now: move_instance(now, instance.id, self._machine_registry.heard())
             )

@@ -129,7 +129,7 @@ class ClusterHandlers:
                 raise InvalidRequest(f"{each.id} is managed externally: stop and start its container instead")
 
     def _with_port(self, state: State, name: str, port: int) -> State:
-        wanted = port or self._machines.first_port
+        wanted = port or self._machines.default_port
         present = [
             each.address for each in state.endpoints if (each.cluster, each.name) == (name, WRITER_ENDPOINT)
         ]
@@ -137,7 +137,7 @@ class ClusterHandlers:
         if not wanted or any(host_and_port(each)[1] == wanted for each in present):
             return state
         self._machines.endpoints_for(name, port, state.endpoints)  # raises if the port is unavailable
-        return cluster_specs.set_port(state, name, port, self._machines.first_port)
+        return cluster_specs.set_port(state, name, port, self._machines.default_port)
 
     async def make_instance(self, request: pb.MakeInstanceRequest) -> None:
         await uninterrupted(self._make_instance(request))

@@ -111,7 +111,7 @@ class FailoverController:
                 return
 
     async def reconcile(self) -> None:
-        if self._machines.ending:
+        if self._machines.is_stopping:
             return
         if not (await self._metadata.state()).has_volume(self._cluster):
             return

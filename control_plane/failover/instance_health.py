@@ -110,7 +110,7 @@ class InstanceHealth:
         report = self.report_of(id)
         if report is not None and report.term == term:
             return report.role == "writer"
-        if self._machines.engine_lives(id):
+        if self._machines.may_engine_be_alive(id):
             return True
         return self._still_runs(id, self._instance_watch.seen.get(id))
 

@@ -115,7 +115,7 @@ class MultiWriterController:
 
     async def _run_loop(self, reconcile: Callable[[], Awaitable[None]], wake: Signal) -> None:
         async def step() -> None:
-            if not self._machines.ending and (await self._metadata.state()).members_with_volume():
+            if not self._machines.is_stopping and (await self._metadata.state()).members_with_volume():
                 self._instance_health.refresh()
                 await reconcile()
 
@@ -229,7 +229,9 @@ class MultiWriterController:
                 is_lost = self._candidate(state, member).liveness is Liveness.LOST
                 found.append(
                     MemberReport(
-                        member, has_volume, is_dead=is_lost and not self._machines.engine_lives(member.id)
+                        member,
+                        has_volume,
+                        is_dead=is_lost and not self._machines.may_engine_be_alive(member.id),
                     )
                 )
             elif (own := report.member).generation != group.generation or own.volume != state.volume(

@@ -31,9 +31,14 @@ class AddressConflicts:
     """Both sides of an address conflict, in the leading control plane of a deployment on machines."""
 
     def __init__(
-        self, metadata: Metadata, heard: Callable[[], set[str]], files: ConflictFiles, tls: Tls, clock: Clock
+        self,
+        metadata: Metadata,
+        reporting: Callable[[], set[str]],
+        files: ConflictFiles,
+        tls: Tls,
+        clock: Clock,
     ) -> None:
-        """`heard` returns the names of the machines that are reporting."""
+        """`reporting` returns the names of the machines that are reporting."""
         self.foreign_hosts: set[str] = set()
         """The hosts at which another deployment was found.
 
@@ -41,7 +46,7 @@ class AddressConflicts:
         at once.
         """
         self._metadata = metadata
-        self._heard = heard
+        self._reporting = reporting
         self._files = files
         self._tls = tls
         self._clock = clock
@@ -60,8 +65,10 @@ class AddressConflicts:
         self._files.mark_established()
 
     async def probe(self) -> None:
-        heard = self._heard()
-        silent = [it for it in self._metadata.known.present_machines() if it.arrived and it.name not in heard]
+        reporting = self._reporting()
+        silent = [
+            it for it in self._metadata.known.present_machines() if it.arrived and it.name not in reporting
+        ]
         self.foreign_hosts &= {each.host for each in silent}
         if silent:
             found = await claim_addresses(self._tls, [each.at(CONTROL_PORT) for each in silent])

@@ -20,7 +20,7 @@ from control_plane.state.model import Instance
 from control_plane.state.state import State
 from launcher.assignment import with_local_fields
 from launcher.data_directory import DeploymentSpec
-from launcher.local_instances import OWN_PORTS, check_zone, emptiest_zone, free_endpoint, next_instance
+from launcher.local_instances import INSTANCE_PORTS, check_zone, emptiest_zone, free_endpoint, next_instance
 from launcher.local_processes import ProcessSupervisor
 from proto import control_pb2 as pb
 from runtime.addresses import host_and_port
@@ -37,7 +37,7 @@ class LoopbackMachine(MachineRegistry):
         self._supervisor = supervisor
 
     def _state(self) -> State:
-        return replace(super()._state(), machines=(Machine(LOOPBACK, "", "127.0.0.1", self.first_port),))
+        return replace(super()._state(), machines=(Machine(LOOPBACK, "", "127.0.0.1", self.default_port),))
 
     # The agent
 
@@ -66,7 +66,7 @@ class LoopbackMachine(MachineRegistry):
         return await self._supervisor.set_wanted(target, wanted)
 
     async def stop_all(self) -> None:
-        self.ending = True
+        self.is_stopping = True
         await self._supervisor.stop_all()
 
     async def run(self) -> None:
@@ -81,8 +81,8 @@ class LoopbackMachine(MachineRegistry):
     def crashes(self) -> dict[str, int]:
         return self._supervisor.crashes()
 
-    def engine_lives(self, id: str) -> bool:
-        return self._supervisor.engine_lives(id)
+    def may_engine_be_alive(self, id: str) -> bool:
+        return self._supervisor.may_engine_be_alive(id)
 
     def has(self, role: str, id: str) -> bool:
         """Also True for a node that `sixfold add-node` has just listed, and after an interrupted removal."""
@@ -94,11 +94,11 @@ class LoopbackMachine(MachineRegistry):
     # The address plan
 
     @property
-    def first_port(self) -> int:
+    def default_port(self) -> int:
         return self._metadata.known.shared.base_port
 
     def endpoints_for(self, cluster: str, port: int, endpoints: Sequence[Endpoint]) -> list[Endpoint]:
-        port = port or self.first_port
+        port = port or self.default_port
         taken, spec = _writer_endpoints(endpoints), self._supervisor.spec()
         host, present = host_and_port(taken.get(cluster) or free_endpoint(spec, taken.values()))
         wanted = endpoints_at(f"{host}:{port}", cluster)
@@ -109,8 +109,8 @@ class LoopbackMachine(MachineRegistry):
     def _check_port(self, cluster: str, port: int, addresses: set[str]) -> None:
         if cluster == MAIN_VOLUME:
             raise InvalidRequest("only `sixfold up --base-port` can change the port of main")
-        if port not in PORTS or port - self.first_port in OWN_PORTS:
-            kept = " and ".join(str(self.first_port + each) for each in OWN_PORTS)
+        if port not in PORTS or port - self.default_port in INSTANCE_PORTS:
+            kept = " and ".join(str(self.default_port + each) for each in INSTANCE_PORTS)
             raise InvalidRequest(f"choose a port from {PORTS[0]} to {PORTS[-1]}, other than {kept}")
         for address in sorted(addresses):
             try:

@@ -41,7 +41,7 @@ async def start_instance(
     scaled: bool = False,
 ) -> Instance:
     """Place an instance, record it together with `finish`, and then start it."""
-    async with machines.placing:
+    async with machines.placement_lock:
         state = await metadata.state()
         check_tier(tier)
         if id:
@@ -71,7 +71,7 @@ async def start_cluster(
 
     Returns its instance's name, if it has one.
     """
-    async with machines.placing:
+    async with machines.placement_lock:
         state, placed = await metadata.state(), None
         with _as_refusal():
             endpoints = machines.endpoints_for(name, start.port, state.endpoints)
@@ -87,7 +87,7 @@ async def start_cluster(
 
 async def start_node(metadata: Metadata, machines: MachineRegistry, az: str) -> Node:
     """Record a new storage node on one of the metadata's machines, which then starts it."""
-    async with machines.placing:
+    async with machines.placement_lock:
         added = next_node(await metadata.state(), az)
         await metadata.change(put_nodes, [added], [])
         return added

@@ -106,9 +106,9 @@ def instance_on(state: State, instance: Instance, machine: Machine) -> Instance:
     return replace(instance, az=instance.az or machine.az, address=address, sql=sql, machine=machine.name)
 
 
-def machine_for(state: State, spec: Instance, heard: Collection[str]) -> Machine:
+def machine_for(state: State, spec: Instance, reporting: Collection[str]) -> Machine:
     """Choose the reachable machine with the fewest instances of the cluster, by zone and then by machine."""
-    if not (able := [each for each in eligible_machines(state, spec.az) if each.name in heard]):
+    if not (able := [each for each in eligible_machines(state, spec.az) if each.name in reporting]):
         raise VolumeBusy(f"no machine is reachable in {spec.az or 'any zone'}; `sixfold status` lists them")
     held = {each.process for each in state.holds}
     faulty = {each.machine for each in state.instances if each.id in held}

@@ -80,10 +80,10 @@ def instances_to_move(state: State) -> list[Instance]:
     ]
 
 
-def move_instance(state: State, id: str, heard: Collection[str]) -> State:
+def move_instance(state: State, id: str, reporting: Collection[str]) -> State:
     """Place a stopped instance on another machine. It keeps its name, and its zone if that has a machine."""
     instance = state.instance(id)
-    machine = placement_rules.machine_for(state, instance, heard)
+    machine = placement_rules.machine_for(state, instance, reporting)
     moved = placement_rules.instance_on(state, instance, machine)
     state = replace(state, holds=tuple(each for each in state.holds if each.process != id))
     return change_instance(

@@ -23,8 +23,8 @@ from control_plane.state.cluster_specs import PORTS
 from control_plane.state.model import Instance
 from control_plane.state.state import State
 from launcher.data_directory import ProcessSpec
-from launcher.local_instances import check_room, next_name
-from launcher.local_processes import END_S_MAX, SETTLE_S_MAX
+from launcher.local_instances import check_instance_limit, next_name
+from launcher.local_processes import SETTLE_S_MAX, STOP_S_MAX
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime.clock import Clock
@@ -54,9 +54,9 @@ class MachineRegistry:
     """The machine registry. It controls processes through the machines' assignments and reports."""
 
     def __init__(self, metadata: Metadata, clock: Clock, own_address: str = "") -> None:
-        self.ending = False
+        self.is_stopping = False
         """True while an operator is stopping the deployment."""
-        self.placing = asyncio.Lock()
+        self.placement_lock = asyncio.Lock()
         self._metadata = metadata
         self._clock = clock
         self._own_address = own_address
@@ -136,7 +136,7 @@ class MachineRegistry:
     def crashes(self) -> dict[str, int]:
         return {each.id: each.crashes for each in self.facts()}
 
-    def engine_lives(self, id: str) -> bool:
+    def may_engine_be_alive(self, id: str) -> bool:
         """Return True unless every process of the instance's engine has certainly exited."""
         return True  # a report may be stale, so a new writer waits for the old one's response or lease
 
@@ -159,7 +159,9 @@ class MachineRegistry:
 
     def desired_processes(self, machine: str) -> list[ProcessSpec]:
         return [
-            replace(each, wanted=DesiredState.STOPPED) if self.ending and each.role == "instance" else each
+            replace(each, wanted=DesiredState.STOPPED)
+            if self.is_stopping and each.role == "instance"
+            else each
             for each in self._processes_of(machine)
         ]
 
@@ -187,7 +189,7 @@ class MachineRegistry:
     # Address plan
 
     @property
-    def first_port(self) -> int:
+    def default_port(self) -> int:
         """The port of clusters that have none of their own; 0 if there is no such shared port."""
         return 0
 
@@ -202,7 +204,7 @@ class MachineRegistry:
     def place(self, spec: Instance, endpoints: Sequence[Endpoint]) -> Instance:
         """Plan an instance's machine and addresses, and its name if it has none. Changes nothing."""
         state = replace(self._state(), endpoints=tuple(endpoints))
-        check_room(len(state.instances_of(spec.cluster)))
+        check_instance_limit(len(state.instances_of(spec.cluster)))
         id = spec.id or next_name(spec.cluster, {each.id for each in state.instances})
         return self._with_addresses(state, replace(spec, id=id))
 
@@ -225,7 +227,7 @@ class MachineRegistry:
 
         An unreachable machine stops them later. Raises VolumeBusy if one does not exit.
         """
-        if not await self._until(lambda: not self._running(ids), END_S_MAX + SETTLE_S_MAX):
+        if not await self._until(lambda: not self._running(ids), STOP_S_MAX + SETTLE_S_MAX):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
 
     async def remove(self, id: str) -> None:
@@ -237,7 +239,7 @@ class MachineRegistry:
 
     async def set_wanted(self, target: str, wanted: DesiredState) -> list[str]:
         """Kill, freeze or resume a process, a zone or a machine. Returns the affected processes."""
-        if self.ending:
+        if self.is_stopping:
             raise VolumeBusy(f"{target}: the deployment is stopping")
         machines = targets_of(await self._metadata.state(), target)
         if wanted is not DesiredState.RUNNING and self.heard().isdisjoint(machines.values()):
@@ -253,7 +255,7 @@ class MachineRegistry:
 
     async def stop_all(self) -> None:
         """Stop the whole deployment. Instances stop first, because they need the other processes."""
-        self.ending = True
+        self.is_stopping = True
         with suppress(VolumeBusy):
             await self.stop([each.id for each in self._metadata.known.instances])
         reported = self._told_to_exit = set()

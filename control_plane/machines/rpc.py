@@ -116,7 +116,7 @@ class MachineHandlers:
         if not machine.removed:
             machine_registry.note(request)
         if request.fresh or not machine.arrived:
-            async with machine_registry.placing:
+            async with machine_registry.placement_lock:
                 await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))
             machine_registry.wake()
         reply = pb.ReportReply()
@@ -147,7 +147,7 @@ class MachineHandlers:
             raise InvalidRequest(
                 f"{name} is unreachable. Start it first, or add --lost if it is permanently lost"
             )
-        async with machine_registry.placing:
+        async with machine_registry.placement_lock:
             state = await self._metadata.change(
                 lambda state: join_rules.leave(state, name, stand_ins=request.stand_ins, lost=lost)
             )

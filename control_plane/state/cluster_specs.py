@@ -99,9 +99,9 @@ def set_parameters(state: State, name: str, options: ClusterParameters) -> State
     return change_spec(state, name, options=replace(options, version=old.version + 1))
 
 
-def set_port(state: State, name: str, port: int, first_port: int) -> State:
+def set_port(state: State, name: str, port: int, default_port: int) -> State:
     """Set the cluster's port; 0 selects that of `main`. Instances whose address changes must restart."""
-    moved = change_spec(move_to_port(state, name, port or first_port), name, port=port)
+    moved = change_spec(move_to_port(state, name, port or default_port), name, port=port)
     return moved if moved.instances == state.instances else transition(moved, name, Transition.RESTART)
 
 

@@ -136,7 +136,7 @@ def _start_deployment(
             status = status_with_retry(client)
         if not spec.awaits_restore or status.HasField("volume") or status.restore.state == "preparing":
             fetch_for(data_dir, engine)
-            return spec.cluster_called(new)
+            return spec.resolve_cluster(new)
         stop(data_dir, spec)  # an earlier restore left no cluster
         spec = spec.with_engine(engine)
         data_dir.save(spec)

@@ -98,7 +98,7 @@ def _selected_usage(reply: GetUsageReply, cluster: str, dir: Path, control: str 
             f"no usage was recorded in {reply.month}; months with usage: {', '.join(reply.months) or 'none'}"
         )
     if cluster and not control:
-        cluster = DataDirectory(dir).load().cluster_called(cluster)
+        cluster = DataDirectory(dir).load().resolve_cluster(cluster)
     chosen = [each for each in reply.usage if cluster in ("", each.cluster)]
     if not chosen:
         names = ", ".join(each.cluster for each in reply.usage)

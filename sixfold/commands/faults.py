@@ -15,7 +15,7 @@ import typer
 from cluster.processes import Action, DesiredState, ProcessStatus, plan_processes
 from launcher import pids
 from launcher.command_lines import command_line
-from launcher.data_directory import CONTROL_LOCK, MACHINE, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.data_directory import AGENT, CONTROL_LOCK, DataDirectory, DeploymentSpec, ProcessSpec
 from runtime.loops import poll_until_blocking
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
@@ -116,7 +116,7 @@ def _apply_directly(
     changed = [spec.process(id) for id in ids]
     for id, action in _pending_actions(data_dir, changed).items():
         if action is Action.START:
-            if not (spec.machine and pids.find(data_dir, MACHINE)):  # otherwise the machine's agent starts it
+            if not (spec.machine and pids.find(data_dir, AGENT)):  # otherwise the machine's agent starts it
                 _start(data_dir, spec, spec.process(id))
         elif (alive := pids.find(data_dir, id)) is not None:
             pids.send(alive.pid, pids.SIGNALS[action])

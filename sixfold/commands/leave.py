@@ -18,7 +18,7 @@ from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_addr
 from sixfold.regions import leave_region
 from volume.errors import MachineRemoved, PeerUnavailable
 
-LOOK_EVERY_S: Final = 0.5
+POLL_S: Final = 0.5
 SILENCE_S_MAX: Final = 20.0
 """How long the control plane may be unreachable. The machine that leaves may host its leader."""
 
@@ -133,7 +133,7 @@ def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> 
             left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
             if shown != (shown := left):
                 console.out(f"  {left} left on {request.machine}")
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_S)
             try:
                 reply, responded_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), time.monotonic()
             except PeerUnavailable as error:

@@ -16,7 +16,7 @@ from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console
 from sixfold.engines import login_of, writer_connection_lines
-from sixfold.local.launch import what_next
+from sixfold.local.launch import next_steps
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.master_key import (
     MasterKeyCommand,
@@ -100,6 +100,8 @@ def _print_result(new: str, status: ClusterStatus, elapsed_s: float, dir: Path, 
     data_dir = DataDirectory(dir)
     is_first = cluster == MAIN_VOLUME and control is None
     for line in (
-        what_next(data_dir.load(), data_dir, login) if is_first else writer_connection_lines(status, data_dir)
+        next_steps(data_dir.load(), data_dir, login)
+        if is_first
+        else writer_connection_lines(status, data_dir)
     ):
         console.out(line)

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from launcher import pids
-from launcher.data_directory import MACHINE, DataDirectory
+from launcher.data_directory import AGENT, DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
 from proto.machines_pb2 import LeaveRequest
 from sixfold.control_client import ControlClient
@@ -45,7 +45,7 @@ def take_over(
         )
     if machine.name in lost:
         raise CommandFailed(f"{machine.name} is this machine: specify the lost machines")
-    if pids.search(data_dir, MACHINE) is None:
+    if pids.search(data_dir, AGENT) is None:
         raise CommandFailed("this machine is stopped: run `sixfold up --detach` first")
     with ControlClient(control_address(dir)) as client:
         if _succeeds(client.status, ELECTION_S_MAX):

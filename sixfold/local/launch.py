@@ -45,7 +45,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         found.machines.add(host=spec.machine.host)
     state = "running" if started else f"already running in {folder.path}"
     console.out(missing or f"Sixfold is {state}. Connect with:")
-    for line in what_next(spec, folder, login_of(found.instances), found):
+    for line in next_steps(spec, folder, login_of(found.instances), found):
         console.out(line)
     for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
         console.out(line)
@@ -71,7 +71,7 @@ def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -
         raise
 
 
-def what_next(
+def next_steps(
     spec: DeploymentSpec, folder: DataDirectory, login: Login, found: pb.ClusterStatus | None = None
 ) -> list[str]:
     """Return the commands to try next, ready to copy."""

@@ -20,7 +20,7 @@ from volume.ids import MAIN_VOLUME
 
 READY_S_MAX: Final = 60.0
 OTHERS_S_MAX: Final = 30.0
-LOOK_EVERY_S: Final = 0.25
+POLL_S: Final = 0.25
 SILENCE_S_MAX: Final = 10.0
 """How long a control plane that has responded before may be unreachable, because it may be restarting."""
 
@@ -72,7 +72,7 @@ def status_with_retry(control: ControlClient, cluster: str = MAIN_VOLUME) -> pb.
         except VolumeError:
             if time.monotonic() > give_up_at:
                 raise CommandFailed("the control plane stopped responding: see `sixfold status`") from None
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_S)
 
 
 def status_or_none(client: ControlClient) -> pb.ClusterStatus | None:

@@ -18,11 +18,11 @@ from sixfold.errors import CommandFailed
 from sixfold.options import control_address
 from volume.errors import NotAllowed, VolumeError
 
-END_S_MAX: Final = 10.0
+STOP_S_MAX: Final = 10.0
 """The grace period between SIGTERM and SIGKILL."""
 
 KILL_S_MAX: Final = 3.0
-LOOK_EVERY_S: Final = 0.02
+POLL_S: Final = 0.02
 _ROUNDS_MAX: Final = 3
 
 
@@ -46,7 +46,7 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     # Stop the remaining processes. The control plane or the machine's agent goes first, because it would
     # restart the others. An agent stops them in order.
     if spec.machine:
-        _terminate(folder, spec.ids[:1], 3 * END_S_MAX)
+        _terminate(folder, spec.ids[:1], 3 * STOP_S_MAX)
     else:
         _stop_control_plane(folder, spec.control.id)
     spec = folder.load() if spec.machine else spec
@@ -92,12 +92,12 @@ def _terminate(folder: DataDirectory, ids: Sequence[str], within_s: float | None
     """Send SIGTERM to the processes, and SIGKILL to those that do not exit in time."""
     for alive in _alive_after(0.0, folder, ids):
         pids.terminate(alive)
-    for alive in _alive_after(within_s or END_S_MAX, folder, ids):
+    for alive in _alive_after(within_s or STOP_S_MAX, folder, ids):
         pids.send(alive.pid, SIGKILL)
     _alive_after(KILL_S_MAX, folder, ids)
 
 
 def _alive_after(seconds: float, folder: DataDirectory, ids: Sequence[str]) -> list[pids.LiveProcess]:
     """Wait up to `seconds` for the processes to exit, and return those that are still alive."""
-    poll_until_blocking(lambda: all(pids.find(folder, id) is None for id in ids), LOOK_EVERY_S, seconds)
+    poll_until_blocking(lambda: all(pids.find(folder, id) is None for id in ids), POLL_S, seconds)
     return [found for id in ids if (found := pids.find(folder, id)) is not None]

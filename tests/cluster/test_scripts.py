@@ -89,7 +89,7 @@ def test_down_stops_a_cluster_whose_directory_was_moved(cluster: Cluster) -> Non
     new = old.rename(old.with_name("moved"))
     try:
         assert "Stopped" in cluster.must("down", "--dir", "moved")
-        assert all(map(pids.has_ended, running))
+        assert all(map(pids.has_exited, running))
         with pytest.raises(FileNotFoundError, match="was moved"):
             pids.start(cluster.folder, "s1", ["true"])
     finally:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from cluster.engine import EngineName
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
-from launcher.pids import find, has_ended
+from launcher.pids import find, has_exited
 from runtime.addresses import host_and_port
 from sixfold.cluster_status import status_of
 from sixfold.commands.status import status_object
@@ -103,7 +103,7 @@ class Cluster:
         """kill -9. Returns when all have ended: on a busy machine that takes a while."""
         for pid in pids:
             os.kill(pid, signal.SIGKILL)
-        self.until(lambda: all(map(has_ended, pids)))
+        self.until(lambda: all(map(has_exited, pids)))
 
     # Status
 

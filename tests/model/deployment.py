@@ -135,7 +135,7 @@ class Deployment(Cluster):
         for pid in victims:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        self.until(lambda: all(map(pids.has_ended, victims)))
+        self.until(lambda: all(map(pids.has_exited, victims)))
 
     def succeed(self, *arguments: str) -> str:
         done = self.execute(*arguments)

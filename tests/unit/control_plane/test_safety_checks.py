@@ -78,7 +78,7 @@ def test_a_process_that_cannot_be_inspected_does_not_count_as_exited():
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
     try:
         with pytest.raises(OSError, match="Too many open files"):
-            pids.has_ended(os.getpid())
+            pids.has_exited(os.getpid())
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 

@@ -68,11 +68,11 @@ def test_other_programs_can_be_started_as_well(world: World) -> None:
 def test_a_killed_fork_server_is_replaced(world: World) -> None:
     serving = world.serve()
     os.kill(world.fork_server.pid, signal.SIGKILL)
-    while serving.poll() is None and not pids.has_ended(world.fork_server.pid):
+    while serving.poll() is None and not pids.has_exited(world.fork_server.pid):
         pass
     world.until_ready()
     assert world.run(*_ENDPOINTS, "--help").wait() == 0
-    assert not pids.has_ended(serving.pid), "it goes on"
+    assert not pids.has_exited(serving.pid), "it goes on"
     os.kill(serving.pid, signal.SIGKILL)
 
 

@@ -288,7 +288,7 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
         on_exit.set,
     )
     asked = asyncio.create_task(edge.shutdown(pb.ShutdownRequest()))
-    await world.until(lambda: world.local.ending)
+    await world.until(lambda: world.local.is_stopping)
     with pytest.raises(VolumeBusy, match="s1: the deployment is stopping"):
         await world.local.set_wanted("s1", DesiredState.RUNNING)
     asked.cancel()
@@ -300,7 +300,7 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
 async def test_a_process_that_ignores_sigterm_is_killed(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("launcher.local_processes.END_S_MAX", 0.05)
+    monkeypatch.setattr("launcher.local_processes.STOP_S_MAX", 0.05)
     world.programs["s1"] = STUBBORN
     world.local.step()
     await world.until(lambda: world.folder.stderr_file("s1").read_text() == "deaf\n")

@@ -13,7 +13,7 @@ from sixfold.commands.status import print_status
 from sixfold.display.output import console
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
-from sixfold.local.launch import what_next
+from sixfold.local.launch import next_steps
 from sixfold.local.settings import Settings, check_engines, prepare
 from sixfold.local.starting import start
 from sixfold.parsing.region_urls import parse_region
@@ -72,12 +72,12 @@ def test_dashes_and_underscores_name_the_same_setting(tmp_path: Path) -> None:
 def test_the_printed_command_ignores_a_password_for_another_server(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     folder = DataDirectory(tmp_path)
-    command, url, *_ = what_next(prepare(folder, _MYSQL), folder, Login())
+    command, url, *_ = next_steps(prepare(folder, _MYSQL), folder, Login())
     assert "mysql -h 127.0.0.1 -P 3340 -u sixfold main" in command
     assert url == "  mysql://sixfold@127.0.0.1:3340/main"
     assert parse_region("", url).sql == parse_region("", "mysql://127.0.0.1").sql == "127.0.0.1:3340"
     (tmp_path / ".my.cnf").write_text("[client]\npassword=other\n")
-    assert "mysql --no-defaults " in what_next(folder.load(), folder, Login())[0]
+    assert "mysql --no-defaults " in next_steps(folder.load(), folder, Login())[0]
 
 
 def test_the_container_refuses_mysql() -> None:

@@ -27,7 +27,7 @@ _FOUNDED = GroupBootstrap("run a", ())
 _ADDRESSES = {"db1": "h:1", "db2": "h:2", "db3": "h:3"}
 
 
-def _heard(id, state="unknown", counts=True, copied_at_s=0.0, **fields):
+def _reporting(id, state="unknown", counts=True, copied_at_s=0.0, **fields):
     member = GroupMember(id, id, counts=counts, copied_at_s=copied_at_s)
     said = {} if state == "unknown" else {"run": f"run {id}", "position": f"has {id}"}
     return MemberReport(member, state=MemberState(state), **said | fields)
@@ -39,56 +39,65 @@ def _step(founding, *members):
 
 def test_the_most_advanced_member_bootstraps_and_fetches_from_the_others():
     step = _step(
-        None, _heard("a", "waiting"), _heard("b", "waiting", transactions=9), _heard("c", counts=False)
+        None,
+        _reporting("a", "waiting"),
+        _reporting("b", "waiting", transactions=9),
+        _reporting("c", counts=False),
     )
     assert step == GroupBootstrap("run b", (("a", "has a"), ("b", "has b")))
 
 
 @pytest.mark.parametrize("state", ["unknown", "joining", "cut off"])
 def test_a_majority_does_not_bootstrap_without_a_member_that_may_have_the_last_commit(state):
-    assert _step(None, _heard("a", "waiting"), _heard("b", "waiting"), _heard("c", state)) == Wait(("c",))
+    assert _step(
+        None, _reporting("a", "waiting"), _reporting("b", "waiting"), _reporting("c", state)
+    ) == Wait(("c",))
 
 
 @pytest.mark.parametrize(
     ("founder", "other", "expected"),
     [
-        (_heard("a", "waiting"), "waiting", Wait()),
-        (_heard("a", "founding"), "waiting", Wait()),
-        (_heard("a", "waiting", run="another"), "waiting", NextGeneration()),
-        (_heard("a", "cut off"), "joining", NextGeneration()),
-        (_heard("a", "cut off"), "unknown", Wait(("b",))),
-        (_heard("a"), "waiting", Wait(("a",))),
+        (_reporting("a", "waiting"), "waiting", Wait()),
+        (_reporting("a", "founding"), "waiting", Wait()),
+        (_reporting("a", "waiting", run="another"), "waiting", NextGeneration()),
+        (_reporting("a", "cut off"), "joining", NextGeneration()),
+        (_reporting("a", "cut off"), "unknown", Wait(("b",))),
+        (_reporting("a"), "waiting", Wait(("a",))),
     ],
 )
 def test_a_generation_is_bootstrapped_only_once(founder, other, expected):
-    assert _step(_FOUNDED, founder, _heard("b", other)) == expected
+    assert _step(_FOUNDED, founder, _reporting("b", other)) == expected
 
 
 @pytest.mark.parametrize(
     ("b", "c", "expected"),
     [
-        (_heard("b", "waiting"), _heard("c", "waiting"), Admit("b", "run b")),
-        (_heard("b", "waiting"), _heard("c", "joining"), Wait()),
-        (_heard("b", has_volume=False, counts=False), _heard("c", "waiting"), Copy("b")),
-        (_heard("b", "waiting", outdated=True), _heard("c"), Copy("b")),
-        (_heard("b", "waiting", outdated=True, copied_at_s=_NOW_S - 1), _heard("c"), Admit("b", "run b")),
-        (_heard("b", is_dead=True), _heard("c"), StopCounting("b")),
-        (_heard("b", is_dead=True, counts=False), _heard("c", "waiting"), Admit("c", "run c")),
+        (_reporting("b", "waiting"), _reporting("c", "waiting"), Admit("b", "run b")),
+        (_reporting("b", "waiting"), _reporting("c", "joining"), Wait()),
+        (_reporting("b", has_volume=False, counts=False), _reporting("c", "waiting"), Copy("b")),
+        (_reporting("b", "waiting", outdated=True), _reporting("c"), Copy("b")),
+        (
+            _reporting("b", "waiting", outdated=True, copied_at_s=_NOW_S - 1),
+            _reporting("c"),
+            Admit("b", "run b"),
+        ),
+        (_reporting("b", is_dead=True), _reporting("c"), StopCounting("b")),
+        (_reporting("b", is_dead=True, counts=False), _reporting("c", "waiting"), Admit("c", "run c")),
     ],
 )
 def test_missing_members_join_a_running_group(b, c, expected):
-    assert _step(_FOUNDED, _heard("a", "online", sees=("a",)), b, c) == expected
+    assert _step(_FOUNDED, _reporting("a", "online", sees=("a",)), b, c) == expected
 
 
 def test_nothing_happens_to_a_member_until_the_group_has_expelled_it():
-    online = _heard("a", "online", sees=("a", "b", "c"))
-    assert _step(_FOUNDED, online, _heard("b", "waiting"), _heard("c", is_dead=True)) == Wait()
+    online = _reporting("a", "online", sees=("a", "b", "c"))
+    assert _step(_FOUNDED, online, _reporting("b", "waiting"), _reporting("c", is_dead=True)) == Wait()
 
 
-@pytest.mark.parametrize("gone", [_heard("b", is_dead=True), _heard("b", "waiting")])
+@pytest.mark.parametrize("gone", [_reporting("b", is_dead=True), _reporting("b", "waiting")])
 def test_no_member_joins_before_the_group_has_noticed_a_stopped_engine(gone):
-    online = _heard("a", "online", sees=("a", "b"))
-    assert _step(_FOUNDED, online, gone, _heard("c", "waiting", counts=False)) == Wait()
+    online = _reporting("a", "online", sees=("a", "b"))
+    assert _step(_FOUNDED, online, gone, _reporting("c", "waiting", counts=False)) == Wait()
 
 
 def _group():

@@ -41,7 +41,7 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer(tmp_path)
     assert [it.instance for it in (await machines.report_machine(reports[0])).wanted] == ["dev-db3"]
 
     clock.monotonic = lambda: 10.0
-    assert not machines.facts() and machines.engine_lives("dev-db1")
+    assert not machines.facts() and machines.may_engine_be_alive("dev-db1")
     with pytest.raises(VolumeBusy, match="no machine is reachable"):
         machines.place(spec, [])
     await metadata.close()

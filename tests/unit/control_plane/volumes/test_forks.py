@@ -378,7 +378,7 @@ def test_a_clone_that_fails_or_is_interrupted_leaves_nothing() -> None:
         assert len((await world.metadata.state()).volumes()) == 1
 
         async with (
-            world.clusters._machines.placing
+            world.clusters._machines.placement_lock
         ):  # the control plane stops between the fork and the instance
             creating = asyncio.create_task(world.clusters.create("main", "dev", None))
             await asyncio.sleep(5)

@@ -27,7 +27,7 @@ from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "POLL_S", 0.001)
-    monkeypatch.setattr(readiness, "LOOK_EVERY_S", 0.001)
+    monkeypatch.setattr(readiness, "POLL_S", 0.001)
     monkeypatch.setattr(nodes, "STUCK_S", 0.01)
 
 

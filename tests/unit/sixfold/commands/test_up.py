@@ -11,11 +11,11 @@ from cluster.engine import EngineName, Login
 from cluster.processes import DesiredState
 from launcher import pids
 from launcher.command_lines import machine_command_line
-from launcher.data_directory import MACHINE, DataDirectory, Stage
+from launcher.data_directory import AGENT, DataDirectory, Stage
 from proto.status_pb2 import ClusterStatus, Process
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up, startup_wait
-from sixfold.local.launch import run, what_next
+from sixfold.local.launch import next_steps, run
 from sixfold.local.layout import cluster_spec, next_storage
 from sixfold.local.readiness import last_lines, readiness_problem
 from sixfold.local.settings import Settings, check_engines, prepare
@@ -121,8 +121,8 @@ def test_the_last_lines_of_a_failed_process_are_found(tmp_path: Path) -> None:
 
 def test_the_suggested_commands_name_the_directory_unless_it_is_the_default(tmp_path: Path) -> None:
     spec = cluster_spec(7000)
-    assert any(line.endswith(" down") for line in what_next(spec, DataDirectory(Path(".sixfold")), Login()))
-    elsewhere = what_next(spec, DataDirectory(tmp_path / "a b"), Login())
+    assert any(line.endswith(" down") for line in next_steps(spec, DataDirectory(Path(".sixfold")), Login()))
+    elsewhere = next_steps(spec, DataDirectory(tmp_path / "a b"), Login())
     assert elsewhere[0].endswith("psql -h 127.0.0.1 -p 7000 -U sixfold main")
     assert elsewhere[-1].endswith(f" down --dir '{tmp_path}/a b'")
 
@@ -137,7 +137,7 @@ def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, mon
     monkeypatch.setattr(machine_up, "own_address", str)  # it refuses loopback
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     with idle_process(*machine_command_line(folder)[-4:]) as pid:
-        pids.write_pid(folder, MACHINE, pid)
+        pids.write_pid(folder, AGENT, pid)
         run(tmp_path, Settings(), detach=True)
     printed = capsys.readouterr().out
     assert (
