@@ -33,7 +33,7 @@ PageVersion = tuple[Lsn, bytes]
 """The LSN of a page's last change, and its content."""
 
 
-class BlockHead(NamedTuple):
+class BlockHeader(NamedTuple):
     """The decoded header of a block. The module's docstring describes the fields."""
 
     first: PageNumber
@@ -45,9 +45,9 @@ class BlockHead(NamedTuple):
         return sum(1 << place for place, lsn in enumerate(self.lsns) if lsn)
 
 
-def head_of(block: bytes) -> BlockHead:
+def head_of(block: bytes) -> BlockHeader:
     first, emptied, *lsns = _HEAD.unpack_from(block)
-    return BlockHead(first, emptied, lsns)
+    return BlockHeader(first, emptied, lsns)
 
 
 def block_of(page: PageNumber) -> PageNumber:
