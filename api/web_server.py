@@ -43,7 +43,7 @@ async def serve_until(
         timeout_graceful_shutdown=_LAST_REQUESTS_S,
     )
     config.load()
-    pending_connections = PendingConnections(stay_s=_CLIENT_S_MAX)
+    pending_connections = PendingConnections(pending_s=_CLIENT_S_MAX)
 
     def accept(**given: Any) -> asyncio.Protocol:
         http = HttpConnection(pending_connections, **given)

@@ -23,7 +23,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers, Stream
 from storage_node.layers.layer_file import LAYER_FORMAT
 from volume.errors import PeerUnavailable
-from volume.frame import seal_frame
+from volume.frame import encode_frame
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.limits import FRAME_BYTES_MAX, PAGE_SIZE_BYTES
 from volume.page import checksum, pack_change, pack_page
@@ -162,7 +162,7 @@ class Writer:
             size += len(records[-1])
             self.pages[page] = lsn, after
             if is_last or size >= FRAME_BYTES_MAX:
-                yield seal_frame(VOLUME, GROUP, EPOCH, records, self.vdl)
+                yield encode_frame(VOLUME, GROUP, EPOCH, records, self.vdl)
                 records, size = [], 0
 
     async def read(self, pages: Sequence[int]) -> None:

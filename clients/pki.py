@@ -14,7 +14,7 @@ from runtime.clock import until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
 from runtime.rpc.transport import Transport
-from runtime.tls.directory import CERTIFICATE_FILE, LOOK_S, Policy, Tls, write_policy, write_whole
+from runtime.tls.directory import CERTIFICATE_FILE, RELOAD_S, Policy, Tls, write_atomically, write_policy
 from volume.errors import VolumeError
 
 events = get_logger("tls")
@@ -50,7 +50,7 @@ async def keep_renewed(transport: Transport, tls: Tls, control: str) -> None:
     async def renew() -> None:
         request = pb.RenewRequest(certificate=path.read_text())
         if renewed := (await TRUST.ask(transport, control, request, pb.RenewReply)).certificate:
-            write_whole(path, renewed)
+            write_atomically(path, renewed)
             events.info("tls.renewed")
 
     await _repeat(renew, RENEW_S, _RETRY_S)
@@ -74,7 +74,7 @@ def with_tls_renewal(
             write_policy(tls.folder, policy_from(message))
 
         controller = asyncio.gather(
-            keep_renewed(transport, tls, control), _repeat(follow_policy, LOOK_S, LOOK_S)
+            keep_renewed(transport, tls, control), _repeat(follow_policy, RELOAD_S, RELOAD_S)
         )
         try:
             return await main(stopping)

@@ -10,7 +10,7 @@ from runtime.clock import Clock, until_tick
 from runtime.installation import module_name
 from runtime.loops import ErrorLog, Signal
 from runtime.rpc.transport import Transport
-from runtime.tls.directory import LOOK_S, Tls
+from runtime.tls.directory import RELOAD_S, Tls
 from volume.errors import VolumeError
 
 _RENEW_S: Final = 30 * 86_400
@@ -48,7 +48,7 @@ class SqlCertificate:
                     named, due_s = hosts, clock.now() + _RENEW_S
                     self.is_ready.set()
                     self._renewed.set()
-            await clock.sleep(until_tick(LOOK_S) if self.certificate else _RETRY_S)
+            await clock.sleep(until_tick(RELOAD_S) if self.certificate else _RETRY_S)
 
     def _hosts(self) -> list[str]:
         self._tls.refresh()

@@ -28,7 +28,7 @@ from launcher.supervisor import SupervisorProcess
 from runtime import lifecycle, logs
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, RealClock
-from runtime.encryption.master_key import cluster_key
+from runtime.encryption.master_key import load_data_key
 from runtime.metrics import serve_metrics
 from volume.errors import VolumeError
 
@@ -37,7 +37,7 @@ log = logs.get_logger("control")
 
 async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Event) -> int:
     clock = RealClock()
-    key = cluster_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
+    key = load_data_key(config.encryption)  # now, so that becoming the leader does not wait for a key service
     leadership = Leadership(config.dir, config.machine, config.listen, clock, tls=config.tls)
     if (store := await leadership.open(stop)) is None:
         return 0

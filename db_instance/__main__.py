@@ -17,10 +17,10 @@ from db_instance.server import InstanceService
 from runtime import engine_lock, logs
 from runtime.addresses import host_and_port
 from runtime.clock import RealClock
-from runtime.encryption.master_key import cluster_key
+from runtime.encryption.master_key import load_data_key
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
-from runtime.processor_time import family_cpu_s
+from runtime.processor_time import process_tree_cpu_s
 from runtime.rpc.socket_transport import SocketTransport
 from volume.errors import VolumeError
 from volume_client.local.encrypted_files import EncryptedCacheFiles
@@ -44,7 +44,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
         while engine_lock.is_held(config.dir) and not stopping.is_set():
             await asyncio.sleep(_POLL_S)
         cache_files: CacheFiles = CacheDirectory(config.dir / "cache")
-        if key := cluster_key(config.encryption):
+        if key := load_data_key(config.encryption):
             cache_files = EncryptedCacheFiles(cache_files, key)
         instance = DbInstance(
             config,
@@ -54,7 +54,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             kind_of(config.engine),
             Mount,
             cache_files,
-            family_cpu_s,
+            process_tree_cpu_s,
         )
         server = await transport.serve(config.listen, InstanceService(instance).handlers())
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))

@@ -21,7 +21,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 from db_instance.files import ROOT, TEMPORARY_FIRST, FileSystem, PagesMissing, Sync, VolumeTooSmall
 from db_instance.files.file_names import FileNames, Purpose
 from runtime.clock import Clock, until_tick
-from runtime.encryption.ciphers import SEAL_BYTES, AeadCipher, Key
+from runtime.encryption.ciphers import AEAD_OVERHEAD_BYTES, AeadCipher, Key
 from volume.ids import Lsn, PageNumber
 from volume.limits import MIB, PAGE_SIZE_BYTES
 
@@ -70,7 +70,7 @@ class LocalPages:
         self._folder = folder
         self._file = -1
         self._cipher = AeadCipher(Key.random()) if encrypted else None
-        self._slot_bytes = PAGE_SIZE_BYTES + (SEAL_BYTES if encrypted else 0)
+        self._slot_bytes = PAGE_SIZE_BYTES + (AEAD_OVERHEAD_BYTES if encrypted else 0)
 
     def get(self, number: int) -> bytes:
         stored = os.pread(self._file, self._slot_bytes, number * self._slot_bytes)

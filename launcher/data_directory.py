@@ -35,11 +35,11 @@ from cluster.ports import GROUP_PORTS
 from cluster.processes import DesiredState
 from runtime.addresses import address_at
 from runtime.deployment import ID_LENGTH
-from runtime.encryption.encrypted_disk import is_sealed
+from runtime.encryption.encrypted_disk import is_encrypted_file
 from runtime.encryption.master_key import ENCRYPTION_FILE
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 FORMAT: Final = 6
 """Format 5 knows only loopback. Format 4 has no api process and no stopped clusters.
@@ -86,7 +86,7 @@ class ProcessSpec:
     metrics: str
     sql: str = ""
     """Instances only: where clients reach this instance, whether it is the writer or a reader."""
-    tier: int = TIER_USUAL
+    tier: int = TIER_DEFAULT
     """Instances only: the promotion tier. In a failover, the lowest tier is promoted first."""
     cluster: str = MAIN_VOLUME
     """Instances only: the cluster that this instance belongs to. All clusters share the other processes."""
@@ -351,7 +351,7 @@ class DataDirectory:
     @property
     def is_encrypted(self) -> bool:
         """True even if encryption.json is lost, so that no process starts to store unencrypted data."""
-        return os.path.lexists(self.encryption_file) or any(map(is_sealed, self.path.glob("*/node")))
+        return os.path.lexists(self.encryption_file) or any(map(is_encrypted_file, self.path.glob("*/node")))
 
     def data_dir(self, id: str) -> Path:
         return self.path / id

@@ -13,7 +13,7 @@ from cluster.ports import INSTANCE_METRICS_PORT, INSTANCE_PORT
 from launcher.data_directory import DataDirectoryError, DeploymentSpec, ProcessSpec
 from runtime.addresses import host_and_port
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 INSTANCES_MAX: Final = 16
 CLONES_MAX: Final = 254
@@ -25,7 +25,7 @@ INSTANCE_PORTS: Final = (INSTANCE_PORT, INSTANCE_METRICS_PORT)
 def next_instance(
     spec: DeploymentSpec,
     az: str,
-    tier: int = TIER_USUAL,
+    tier: int = TIER_DEFAULT,
     cluster: str = MAIN_VOLUME,
     engine: EngineName | None = None,
     *,

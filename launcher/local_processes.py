@@ -26,7 +26,7 @@ from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec
 from launcher.nursery import ForkServer
 from runtime import engine_lock, linux
-from runtime.clock import RESTING_TICK_S, Clock, until_tick
+from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, Signal, poll_until
 from volume.errors import InvalidRequest, VolumeBusy
@@ -127,7 +127,7 @@ class ProcessSupervisor:
         now = self._clock.monotonic()
         restarts = [each.start_at - now for each in self._records.values() if each.start_at > now]
         is_starting = self._fork_server is not None and not self._fork_server.is_ready()
-        interval_s = until_tick(RESTING_TICK_S if self._is_idle() else _RECONCILE_S)
+        interval_s = until_tick(LONG_IDLE_TICK_S if self._is_idle() else _RECONCILE_S)
         await self._wake.wait(_STARTUP_POLL_S if is_starting else min([interval_s, *restarts]))
 
     def _is_idle(self) -> bool:

@@ -38,7 +38,7 @@ class RealClock:
         await asyncio.sleep(seconds)
 
 
-RESTING_TICK_S: Final = 4.0
+LONG_IDLE_TICK_S: Final = 4.0
 """The interval of background loops that expect no work while no instance runs."""
 
 

@@ -51,7 +51,7 @@ def memory_metrics() -> Iterator[Metric]:
 
 async def serve_metrics(host: str, port: int, registry: CollectorRegistry) -> asyncio.Server:
     """Start the metrics server. Raises OSError if the port is in use."""
-    pending_connections = PendingConnections(stay_s=_REQUEST_S)
+    pending_connections = PendingConnections(pending_s=_REQUEST_S)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = cast(asyncio.Transport, writer.transport)

@@ -12,7 +12,7 @@ A backend's children count once they exit."""
 _CPUCLOCK_SCHED: Final = 2
 
 
-def family_cpu_s() -> float:
+def process_tree_cpu_s() -> float:
     return _ticks(str(os.getpid()), _GENERATIONS) / os.sysconf("SC_CLK_TCK")
 
 

@@ -20,7 +20,7 @@ async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
     return await asyncio.shield(task)
 
 
-def runs_to_its_end(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+def uninterruptible(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Make every call of the function `uninterrupted`."""
 
     @wraps(function)
@@ -31,7 +31,7 @@ def runs_to_its_end(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P
 
 
 @asynccontextmanager
-async def ending_in_order() -> AsyncIterator[AsyncExitStack]:
+async def uninterruptible_exit_stack() -> AsyncIterator[AsyncExitStack]:
     """Yield an AsyncExitStack that runs all its callbacks, even if the task is cancelled meanwhile.
 
     The cancellation is raised after the last callback.

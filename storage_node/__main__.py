@@ -14,7 +14,7 @@ from runtime.addresses import address_argument, host_and_port
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
 from runtime.disk import RealDisk, locked_directory
-from runtime.encryption.master_key import add_encryption_option, cluster_key
+from runtime.encryption.master_key import add_encryption_option, load_data_key
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
 from runtime.objects.keyring import Keyring
@@ -57,7 +57,7 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
         try:
             # Take the lock first: opening removes incomplete files, which a node that is still running may be writing.
             until_stopped.enter_context(locked_directory(arguments.dir))
-            key = cluster_key(arguments.encryption)
+            key = load_data_key(arguments.encryption)
             disk = disk_for(RealDisk(arguments.dir), key)
             node = StorageNode(
                 arguments.id,

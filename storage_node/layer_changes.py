@@ -5,7 +5,7 @@ A change of a running segment holds the segment's lock, and writes the manifest 
 
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 
-from runtime.uninterrupted import runs_to_its_end
+from runtime.uninterrupted import uninterruptible
 from storage_node.layers.compaction import Plan
 from storage_node.layers.coverage import Coverage, LayerInfo
 from storage_node.layers.layer_directory import LayerAttributes, OpenLayers
@@ -124,7 +124,7 @@ async def take_fetched(segment: SegmentStore, name: str, path: str) -> None:
             await segment.save()
 
 
-@runs_to_its_end
+@uninterruptible
 async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage) -> bool:
     """Replace the layers of a healthy segment with copied ones that are further ahead.
 
@@ -148,7 +148,7 @@ async def adopt(segment: SegmentStore, copied: Mapping[str, LayerAttributes], co
         return True
 
 
-@runs_to_its_end
+@uninterruptible
 async def repair(segment: SegmentStore, copied: Mapping[str, LayerAttributes], coverage: Coverage) -> bool:
     """Replace the layers of a corrupt segment with copied ones.
 

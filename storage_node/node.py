@@ -10,12 +10,12 @@ import asyncio
 import random
 from typing import Final
 
-from runtime.clock import RESTING_TICK_S, Clock, until_tick
+from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.disk import Disk
 from runtime.logs import get_logger
 from runtime.objects.keyring import Keyring
 from runtime.rpc.transport import Transport
-from runtime.uninterrupted import runs_to_its_end
+from runtime.uninterrupted import uninterruptible
 from storage_node import layer_changes
 from storage_node.backup_reads import BackupReads
 from storage_node.compactor import Compactor
@@ -153,7 +153,7 @@ class StorageNode:
         if segment.layers.remote:
             self.fetcher.wake()
 
-    @runs_to_its_end
+    @uninterruptible
     async def create_segment(
         self, volume: VolumeId, id: SegmentId, membership: QuorumSet, origin: SegmentOrigin | None = None
     ) -> None:
@@ -189,7 +189,7 @@ class StorageNode:
             self._add(segment)
             events.info("segment.created", node=self.id, volume=volume, segment=str(id))
 
-    @runs_to_its_end
+    @uninterruptible
     async def drop_segment(self, volume: VolumeId, group: GroupId, membership_epoch: int) -> None:
         """Remove a segment that is not a member of its group in this epoch. This is idempotent."""
         await self.restorer.abandon((volume, group))
@@ -264,7 +264,7 @@ class StorageNode:
         """Check the free space, sync log for which no sync was requested, and flush the segments that are due."""
         while True:
             was_idle = self.host.is_idle
-            if await self.host.wait_for_log(until_tick(RESTING_TICK_S if was_idle else _IDLE_TICK_S)):
+            if await self.host.wait_for_log(until_tick(LONG_IDLE_TICK_S if was_idle else _IDLE_TICK_S)):
                 await asyncio.sleep(_TICK_S)
             if was_idle and (not self.host.is_idle or self.gossip.lacks_log()):
                 self.gossip.now()  # its next round may be far off

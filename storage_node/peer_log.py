@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.chain import Chain
-from volume.frame import seal_frames
+from volume.frame import encode_frames
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.redo_record import encode_record
 
@@ -50,7 +50,7 @@ class PeerLog:
         counts = chain.timeline.counts
         records = [encode_record(each) for each in self._layers.deltas.records_of(layer) if counts(each.lsn)]
         epoch = chain.timeline.epoch
-        frames = seal_frames(self._volume, self._group, epoch, records, chain.known_vdl)
+        frames = encode_frames(self._volume, self._group, epoch, records, chain.known_vdl)
         return _CachedFrames(
             layer, epoch, [frame for _, frame in frames], [last_lsn for last_lsn, _ in frames]
         )

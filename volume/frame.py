@@ -67,7 +67,7 @@ class FrameHeader(NamedTuple):
         return HEADER_SIZE + self.body_size
 
 
-def seal_frame(volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence[bytes], vdl: Lsn) -> bytes:
+def encode_frame(volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence[bytes], vdl: Lsn) -> bytes:
     """Build a frame from encoded records, which must be consecutive in the group's chain."""
     first_lsn, prev_lsn, *_ = RECORD_HEADER.unpack_from(records[0])
     last_lsn = lsn_of(records[-1])
@@ -78,14 +78,14 @@ def seal_frame(volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence
     return b"".join((head, _CRC.pack(extend_checksum(checksum(head), body)), body))
 
 
-def seal_frames(
+def encode_frames(
     volume: VolumeId, group: GroupId, epoch: Epoch, records: Sequence[bytes], vdl: Lsn
 ) -> list[tuple[Lsn, bytes]]:
     """Split encoded records into as many frames as they need. Return each frame with its last LSN."""
     if 0 < sum(map(len, records)) <= FRAME_BYTES_MAX:
-        return [(lsn_of(records[-1]), seal_frame(volume, group, epoch, records, vdl))]
+        return [(lsn_of(records[-1]), encode_frame(volume, group, epoch, records, vdl))]
     return [
-        (lsn_of(portion[-1]), seal_frame(volume, group, epoch, portion, vdl))
+        (lsn_of(portion[-1]), encode_frame(volume, group, epoch, portion, vdl))
         for portion in split_by_size(records, FRAME_BYTES_MAX, len)
     ]
 
@@ -155,10 +155,10 @@ def frame_records(frame: bytes) -> list[RedoRecord]:
     return list(iter_records(frame[HEADER_SIZE:]))
 
 
-def reseal(header: FrameHeader, records: Sequence[RedoRecord]) -> bytes:
+def reencode_frame(header: FrameHeader, records: Sequence[RedoRecord]) -> bytes:
     """Build a frame from these records, with the volume, group, epoch and VDL of `header`."""
     encoded = [encode_record(record) for record in records]
-    return seal_frame(header.volume, header.group, header.epoch, encoded, header.vdl)
+    return encode_frame(header.volume, header.group, header.epoch, encoded, header.vdl)
 
 
 def clip_frame(frame: bytes, keep: Callable[[Lsn], bool]) -> bytes | None:
@@ -168,4 +168,4 @@ def clip_frame(frame: bytes, keep: Callable[[Lsn], bool]) -> bytes | None:
     kept = [record for record in records if keep(record.lsn)]
     if len(kept) == len(records):
         return frame
-    return reseal(header, kept) if kept else None
+    return reencode_frame(header, kept) if kept else None

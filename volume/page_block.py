@@ -24,7 +24,7 @@ from volume.page import ZERO_PAGE
 BLOCK_PAGES: Final = 4
 _HEAD: Final = struct.Struct(f"<IB{BLOCK_PAGES}Q")
 
-PLACES: Final = tuple(
+OFFSETS_BY_MASK: Final = tuple(
     tuple(place for place in range(BLOCK_PAGES) if mask >> place & 1) for mask in range(1 << BLOCK_PAGES)
 )
 """Indexed by mask, which has a bit for each page of a block: the offsets of those pages from the block's first page."""
@@ -45,7 +45,7 @@ class BlockHeader(NamedTuple):
         return sum(1 << place for place, lsn in enumerate(self.lsns) if lsn)
 
 
-def head_of(block: bytes) -> BlockHeader:
+def block_header(block: bytes) -> BlockHeader:
     first, emptied, *lsns = _HEAD.unpack_from(block)
     return BlockHeader(first, emptied, lsns)
 

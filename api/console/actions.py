@@ -16,7 +16,7 @@ from cluster.roles import Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import logs
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 log = logs.get_logger("console")
 
@@ -30,7 +30,7 @@ Answer = dict[str, Any]
 
 async def _add_reader(control: ControlClient, *, cluster: str, az: str = "") -> Answer:
     added = await control.ask(
-        pb.AddInstanceRequest(cluster=cluster, az=az, tier=TIER_USUAL), pb.AddInstanceReply
+        pb.AddInstanceRequest(cluster=cluster, az=az, tier=TIER_DEFAULT), pb.AddInstanceReply
     )
     return {"instance": added.instance, "az": added.az}
 

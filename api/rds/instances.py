@@ -17,7 +17,7 @@ from api.rds.parameter_groups import INSTANCE_GROUPS
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
-from volume.limits import TIER_LAST
+from volume.limits import TIER_MAX
 
 _FILTERS: Final = {
     "db-cluster-id": "DBClusterIdentifier",
@@ -84,8 +84,8 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields, engine: str
             raise ApiError(
                 "InvalidParameterCombination", f"{name} belongs to the cluster: use ModifyDBCluster"
             )
-    if not 0 <= given.get("PromotionTier", 0) <= TIER_LAST:
-        raise invalid(f"PromotionTier must be from 0 to {TIER_LAST}")
+    if not 0 <= given.get("PromotionTier", 0) <= TIER_MAX:
+        raise invalid(f"PromotionTier must be from 0 to {TIER_MAX}")
     if not given.get("DBInstanceClass", "db.").startswith("db."):
         raise invalid("DBInstanceClass is a name such as db.r6g.large or db.serverless")
     fields = fields_to_store(given, "DBInstance", record.fields)

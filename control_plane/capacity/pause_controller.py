@@ -22,7 +22,7 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.model import InstanceReport
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
-from runtime.clock import RESTING_TICK_S, Clock, until_tick
+from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import Signal, run_loop
 from runtime.uninterrupted import uninterrupted
@@ -77,7 +77,7 @@ class AutoPauseController:
         async with asyncio.TaskGroup() as tasks:
             await run_loop(
                 partial(self._reconcile, tasks),
-                lambda: until_tick(RESTING_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S),
+                lambda: until_tick(LONG_IDLE_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S),
                 wake=self._wakeup,
             )
 

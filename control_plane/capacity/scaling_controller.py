@@ -19,7 +19,7 @@ from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.loops import run_loop
 from volume.errors import VolumeError
-from volume.limits import TIER_LAST
+from volume.limits import TIER_MAX
 
 events = get_logger("control.scaling")
 
@@ -128,7 +128,7 @@ class Autoscaler:
                     return
                 for _ in range(step.count):
                     await start_instance(
-                        self._metadata, self._machines, name, tier=TIER_LAST, finish=record, scaled=True
+                        self._metadata, self._machines, name, tier=TIER_MAX, finish=record, scaled=True
                     )
             self._clusters.wake()
         else:

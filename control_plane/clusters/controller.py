@@ -15,7 +15,7 @@ from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.state import cluster_specs, rules
 from control_plane.state.state import Rule, State
 from launcher.data_directory import DataDirectoryError
-from runtime.clock import RESTING_TICK_S, until_tick
+from runtime.clock import LONG_IDLE_TICK_S, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy, VolumeError
@@ -44,7 +44,7 @@ class ClusterController:
         self._dirty |= {name for name in state.named() if state.is_cluster(name)}
         await run_loop(
             self._reconcile,
-            lambda: until_tick(RESTING_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S),
+            lambda: until_tick(LONG_IDLE_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S),
         )
 
     async def _reconcile(self) -> None:

@@ -34,7 +34,7 @@ from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
 from control_plane.volumes.forks import Forks, format_restore_point
 from control_plane.volumes.restore_rules import assign_name
-from runtime.clock import RESTING_TICK_S, Clock, until_tick
+from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import Signal
 from volume.errors import InvalidRequest, VolumeError, no_such_cluster
@@ -82,7 +82,7 @@ class Clusters:
                 await self.reconcile_controllers()
                 await self._delete_expired_volumes()
                 await self._wakeup.wait(
-                    until_tick(RESTING_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S)
+                    until_tick(LONG_IDLE_TICK_S if self._metadata.known.all_clusters_idle else _POLL_S)
                 )
         finally:
             for name in list(self._running):

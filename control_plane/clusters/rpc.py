@@ -29,7 +29,7 @@ from runtime.clock import Clock
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 
 class ClusterHandlers:
@@ -143,7 +143,10 @@ class ClusterHandlers:
         await uninterrupted(self._make_instance(request))
 
     async def _make_instance(self, request: pb.MakeInstanceRequest) -> Instance:
-        name, tier = request.cluster or MAIN_VOLUME, request.tier if request.HasField("tier") else TIER_USUAL
+        name, tier = (
+            request.cluster or MAIN_VOLUME,
+            request.tier if request.HasField("tier") else TIER_DEFAULT,
+        )
         async with self._clusters.awake(name, "a new instance"), self._clusters.lock(name):
             self._clusters.refuse_multi_writer(await self._metadata.state(), name)
             added = await start_instance(

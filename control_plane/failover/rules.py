@@ -19,7 +19,7 @@ from enum import Enum, auto
 from typing import Final
 
 from control_plane.state.model import WriterTerm
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 STEADY_S: Final = 10.0
 """A writer that has served for this long does not count as a failed start, whatever stops it."""
@@ -45,7 +45,7 @@ class Candidate:
 
     id: str
     liveness: Liveness = Liveness.HEALTHY
-    tier: int = TIER_USUAL
+    tier: int = TIER_DEFAULT
     cpus: int = 1
     lag_bytes: int = 0
     why: str = ""

@@ -14,7 +14,7 @@ from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
 from launcher.data_directory import DataDirectoryError
 from volume.errors import InvalidRequest
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 
 class ClusterStartOptions(NamedTuple):
@@ -34,7 +34,7 @@ async def start_instance(
     machines: MachineRegistry,
     cluster: str,
     az: str = "",
-    tier: int = TIER_USUAL,
+    tier: int = TIER_DEFAULT,
     *,
     id: str = "",
     finish: Rule = unchanged,

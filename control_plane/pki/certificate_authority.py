@@ -12,7 +12,14 @@ from control_plane.state.pki_model import Pki
 from control_plane.state.state import State
 from runtime.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.tls.directory import AUTHORITY_KEY_FILE, CERTIFICATE_FILE, Policy, Tls, write_policy, write_whole
+from runtime.tls.directory import (
+    AUTHORITY_KEY_FILE,
+    CERTIFICATE_FILE,
+    Policy,
+    Tls,
+    write_atomically,
+    write_policy,
+)
 from volume.errors import InvalidRequest
 
 
@@ -35,7 +42,7 @@ async def adopt_ca(metadata: Metadata, tls: Tls | None) -> None:
     write_policy(tls.folder, policy_of(state))
     own = tls.folder / CERTIFICATE_FILE
     if certificate := renewed(state, own.read_text(), name_of(tls), time.time()):
-        write_whole(own, certificate)
+        write_atomically(own, certificate)
 
 
 def name_of(tls: Tls) -> str:

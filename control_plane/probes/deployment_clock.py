@@ -9,7 +9,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.clock_history import ClockHistory, stored_history, with_history
 from control_plane.state.model import NodeId
-from runtime.clock import RESTING_TICK_S, SKEW_S, Clock
+from runtime.clock import LONG_IDLE_TICK_S, SKEW_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
 from volume.errors import VolumeError
@@ -79,7 +79,7 @@ class DeploymentClock:
     async def run(self) -> None:
         """Keep the stored history current, until cancelled."""
         try:
-            await run_loop(self._save_if_due, RESTING_TICK_S)
+            await run_loop(self._save_if_due, LONG_IDLE_TICK_S)
         finally:
             await self._save()
 

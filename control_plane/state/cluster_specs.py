@@ -16,7 +16,7 @@ from control_plane.state.rules import change_spec, put_endpoints, put_nodes, tra
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_LAST
+from volume.limits import TIER_MAX
 
 TTL_S_MAX: Final = 10 * 365 * 24 * 3600
 PORTS: Final = range(1024, 65535)
@@ -143,8 +143,8 @@ def check_instance_name(state: State, id: str) -> None:
 
 
 def check_tier(tier: int) -> None:
-    if tier > TIER_LAST:
-        raise InvalidRequest(f"invalid tier {tier}: the highest is {TIER_LAST}")
+    if tier > TIER_MAX:
+        raise InvalidRequest(f"invalid tier {tier}: the highest is {TIER_MAX}")
 
 
 def change_instance(state: State, id: str, **fields: Any) -> State:

@@ -19,7 +19,7 @@ from cluster.writer_group import GroupBootstrap
 from control_plane.state.machine_model import LOOPBACK
 from proto import instance_pb2
 from volume.ids import LSN_ZERO, MAIN_VOLUME, Epoch, GroupId, Lsn, SegmentId, VolumeId
-from volume.limits import MIB, TIER_USUAL
+from volume.limits import MIB, TIER_DEFAULT
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 from volume.timeline import Timeline
@@ -58,7 +58,7 @@ class Instance:
     address: str
     sql: str = ""
     """Where its engine listens."""
-    tier: int = TIER_USUAL
+    tier: int = TIER_DEFAULT
     """The promotion tier, 0 to 15. In a failover, the lowest tier is promoted first."""
     cluster: str = MAIN_VOLUME
     """The cluster that it belongs to. A cluster has the name of its volume."""

@@ -20,7 +20,7 @@ from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.tasks import start
 from runtime.clock import until_tick
 from runtime.loops import ErrorLog, Signal, run_loop
-from runtime.uninterrupted import ending_in_order
+from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeBusy, VolumeError
 from volume.ids import VolumeId
 from volume.limits import GIB
@@ -153,7 +153,7 @@ class Reader(InstanceRole):
     async def _run_on_snapshot(self, point: ReadPoint) -> None:
         """Run the engine on a read snapshot. Return when the engine has exited, or when the reader needs a new snapshot."""
         config, clock = self.context.config, self.context.clock
-        async with ending_in_order() as stack:
+        async with uninterruptible_exit_stack() as stack:
             snapshot = await self._open_read_snapshot(point)
             stack.enter_context(self.context.usage_counters.counting(snapshot.traffic))
             stack.push_async_callback(snapshot.close)

@@ -6,7 +6,7 @@ Silence counts against a reader only while a writer serves, so readers continue 
 from typing import Final
 
 from db_instance.engines.engine import Activity
-from volume.limits import READER_SILENCE_S
+from volume.limits import READER_STALL_S
 
 _GAP_S_MAX: Final = 2.0
 """While a writer serves, a reader gets a confirmation of that at least once a second."""
@@ -29,7 +29,7 @@ class ReplicationWatch:
         """Return why replication has stalled; empty if it has not. `asked_s` is when the engine was queried for its
         activity."""
         silent_s = min(self._until_s, asked_s) - max(self._since_s, asked_s - activity.silent_s)
-        if activity.trouble or silent_s < READER_SILENCE_S:
+        if activity.trouble or silent_s < READER_STALL_S:
             return activity.trouble
         reason = f" ({activity.silence_reason})" if activity.silence_reason else ""
         return f"it has received nothing from the writer for {activity.silent_s:.0f} s{reason}"

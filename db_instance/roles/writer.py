@@ -23,7 +23,7 @@ from db_instance.space_reclamation import empty_free_pages
 from db_instance.tasks import start, until_first_ends
 from db_instance.upgrading import snapshot_before
 from db_instance.volume_files import VolumeFiles
-from runtime.uninterrupted import ending_in_order
+from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeBusy, VolumeError
 from volume.limits import LEASE_S
 from volume_client.control_client import VolumeControl
@@ -93,7 +93,7 @@ class Writer(InstanceRole):
 
     async def run(self) -> None:
         self.volume = volume = await self._open(self.volume_name)
-        async with ending_in_order() as stack:
+        async with uninterruptible_exit_stack() as stack:
             stack.enter_context(self.context.usage_counters.counting(volume.traffic))
             stack.push_async_callback(volume.close)
             if volume.id != self.database.volume:
@@ -140,16 +140,16 @@ class Writer(InstanceRole):
 
     async def _renew(self, volume: Volume) -> None:
         while True:
-            until_s = self.context.lease.until_s = volume.answers_until_s
+            until_s = self.context.lease.until_s = volume.lease_expiry_s
             await volume.until_lease_beyond(until_s)
 
     async def _until_leased(self, volume: Volume) -> None:
         """Return once storage has confirmed the epoch. Without a lease, the watchdog would kill the engine at once."""
-        while volume.answers_until_s < self.context.clock.monotonic() + LEASE_S / 2:
+        while volume.lease_expiry_s < self.context.clock.monotonic() + LEASE_S / 2:
             if volume.fenced.done():
                 raise volume.fenced.result()
             await self.context.clock.sleep(_POLL_S)
-        self.context.lease.until_s = volume.answers_until_s
+        self.context.lease.until_s = volume.lease_expiry_s
 
     async def _serve(self, volume: Volume, renewing: asyncio.Future[Any]) -> None:
         """Mount the volume's files and run the engine on them. Return when the engine must restart; raise if the
@@ -159,7 +159,7 @@ class Writer(InstanceRole):
         write may have left half a block.
         """
         config = self.context.config
-        async with ending_in_order() as stack:
+        async with uninterruptible_exit_stack() as stack:
             stack.callback(self._engine_ended.set)
             stack.push_async_callback(self.until_engine_ended)
             served = await stack.enter_async_context(self.mounted(volume))

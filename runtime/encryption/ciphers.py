@@ -11,7 +11,7 @@ from typing import Final
 
 KEY_BYTES: Final = 32
 _NONCE_BYTES: Final = 12
-SEAL_BYTES: Final = _NONCE_BYTES + 16
+AEAD_OVERHEAD_BYTES: Final = _NONCE_BYTES + 16
 """The overhead of one encrypted chunk: its nonce and its authentication tag."""
 
 _BLOCK_BYTES: Final = 16
@@ -51,7 +51,7 @@ class AeadCipher:
         self._cipher, self._invalid_tag = AESGCM(key.secret), InvalidTag
         self._nonces = itertools.count(secrets.randbelow(2**96 - 2**64))
         self._plain_bytes = chunk_bytes
-        self._stored_bytes = chunk_bytes + SEAL_BYTES
+        self._stored_bytes = chunk_bytes + AEAD_OVERHEAD_BYTES
 
     def seal(self, data: bytes, position: bytes = b"") -> bytes:
         nonce = next(self._nonces).to_bytes(_NONCE_BYTES)
@@ -76,7 +76,9 @@ class AeadCipher:
         view, size, found = memoryview(stored), self._stored_bytes, []
         for number, at in enumerate(range(0, len(view), size), offset // self._plain_bytes):
             chunk = view[at : at + size]
-            found.append(self.open(chunk, number.to_bytes(8)) or bytes(max(0, len(chunk) - SEAL_BYTES)))
+            found.append(
+                self.open(chunk, number.to_bytes(8)) or bytes(max(0, len(chunk) - AEAD_OVERHEAD_BYTES))
+            )
         return b"".join(found)
 
     def stored_range(self, offset: int, size: int) -> tuple[int, int]:

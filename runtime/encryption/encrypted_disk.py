@@ -159,7 +159,7 @@ class EncryptedFile:
         self._file.forget(offset, size + _MEMORY_PAGE_BYTES)  # the kernel evicts only whole pages
 
 
-def is_sealed(path: Path) -> bool:
+def is_encrypted_file(path: Path) -> bool:
     with suppress(OSError), path.open("rb") as file:
         return _intact_head(file.read(HEAD_BYTES)) is not None
     return False

@@ -7,7 +7,7 @@ one request, as it does without encryption. Names and sizes are not hidden.
 from collections.abc import Sequence
 from typing import Final
 
-from runtime.encryption.ciphers import SEAL_BYTES, AeadCipher, Key
+from runtime.encryption.ciphers import AEAD_OVERHEAD_BYTES, AeadCipher, Key
 from runtime.objects.store import ObjectStore
 
 KEY_OBJECT: Final = "key"
@@ -46,5 +46,5 @@ class EncryptedObjectStore:
 
 
 def _plain_size(stored: int) -> int:
-    chunks = -(-stored // (_CHUNK_BYTES + SEAL_BYTES))
-    return max(0, stored - chunks * SEAL_BYTES)
+    chunks = -(-stored // (_CHUNK_BYTES + AEAD_OVERHEAD_BYTES))
+    return max(0, stored - chunks * AEAD_OVERHEAD_BYTES)

@@ -227,7 +227,7 @@ def master_id_in(path: Path) -> str:
         return ""
 
 
-def cluster_key(path: Path | None) -> DataKey | None:
+def load_data_key(path: Path | None) -> DataKey | None:
     """Load the data key for a process with `--encryption PATH`. Return None without that option."""
     if path is None:
         return None

@@ -25,17 +25,21 @@ OnRefusal = Callable[[Caller, str], None]
 class PendingConnections:
     """The connections of one port that have not authenticated yet, limited in number and in lifetime."""
 
-    def __init__(self, on_refusal: OnRefusal = lambda who, reason: None, stay_s: float | None = None) -> None:
-        """`stay_s` overrides PENDING_S_MAX."""
+    def __init__(
+        self, on_refusal: OnRefusal = lambda who, reason: None, pending_s: float | None = None
+    ) -> None:
+        """`pending_s` overrides PENDING_S_MAX."""
         self._on_refusal = on_refusal
-        self._stay_s = stay_s
+        self._pending_s = pending_s
         self._pending: dict[CloseConnection, tuple[Caller, asyncio.TimerHandle]] = {}
         self._by_host: dict[str, list[CloseConnection]] = {}
         """Each host's connections, oldest first."""
 
     def enter(self, end: CloseConnection, who: Caller) -> None:
         late = "it has shown no certificate or valid token in time"
-        timer = asyncio.get_running_loop().call_later(self._stay_s or PENDING_S_MAX, self._evict, end, late)
+        timer = asyncio.get_running_loop().call_later(
+            self._pending_s or PENDING_S_MAX, self._evict, end, late
+        )
         self._pending[end] = who, timer
         self._by_host.setdefault(who.host, []).append(end)
         if len(self._pending) > PENDING_MAX:

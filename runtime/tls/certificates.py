@@ -28,9 +28,9 @@ from runtime.tls.directory import (
     AUTHORITY_KEY_FILE,
     SHARED_NAME,
     Policy,
+    write_atomically,
     write_identity,
     write_policy,
-    write_whole,
 )
 from volume.errors import InvalidRequest
 
@@ -162,12 +162,12 @@ def _issue(
     return _signed(draft, _key(authority.key))
 
 
-def found_cluster(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
+def bootstrap_ca(folder: Path, name: str, hosts: Iterable[str], *, accepts_plain: bool = False) -> None:
     """Bootstrap the first machine's TLS directory.
     The control plane later moves the CA's key from there into the metadata."""
     now, key = time.time(), make_key()
     authority = make_ca("cluster", now)
-    write_whole(folder / AUTHORITY_KEY_FILE, authority.key)
+    write_atomically(folder / AUTHORITY_KEY_FILE, authority.key)
     write_policy(folder, Policy(accepts_plain))
     write_identity(folder, authority.certificate, sign(authority, make_request(key), name, hosts, now), key)
 

@@ -32,7 +32,7 @@ CERTIFICATE_FILE: Final = "machine.crt"
 KEY_FILE: Final = "machine.key"
 POLICY_FILE: Final = "policy.json"
 POLICY_FORMAT: Final = 1
-LOOK_S: Final = 2.0
+RELOAD_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,7 @@ class Tls:
 
     def _schedule_enforcement(self) -> None:
         self._timer_loop = asyncio.get_running_loop()
-        self._timer_loop.call_later(until_tick(LOOK_S), self._enforce_policy)
+        self._timer_loop.call_later(until_tick(RELOAD_S), self._enforce_policy)
 
     def _enforce_policy(self) -> None:
         self.refresh()
@@ -187,7 +187,7 @@ def ca_hash(certificate: str) -> str:
 def write_identity(folder: Path, authority: str, certificate: str, key: str) -> None:
     """Write a machine's TLS files. machine.crt is written last, so a directory that has it is complete."""
     for name, text in ((AUTHORITY_FILE, authority), (KEY_FILE, key), (CERTIFICATE_FILE, certificate)):
-        write_whole(folder / name, text)
+        write_atomically(folder / name, text)
 
 
 def read_policy(folder: Path) -> Policy:
@@ -211,10 +211,10 @@ def write_policy(folder: Path, policy: Policy) -> None:
     """Write the policy, unless the file already has this content."""
     path, text = folder / POLICY_FILE, json.dumps({"format": POLICY_FORMAT, **asdict(policy)})
     if not path.exists() or path.read_bytes() != text.encode():
-        write_whole(path, text)
+        write_atomically(path, text)
 
 
-def write_whole(path: Path, text: str) -> None:
+def write_atomically(path: Path, text: str) -> None:
     """Atomically replace a file that only its owner may read. Several processes may do so concurrently."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=".new-", delete=False) as file:

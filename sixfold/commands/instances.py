@@ -14,7 +14,7 @@ from sixfold.display.region_status import primary_changes
 from sixfold.local.readiness import until_writer_serves, wait_until_ready
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_LAST, TIER_USUAL
+from volume.limits import TIER_DEFAULT, TIER_MAX
 
 
 def add_reader(
@@ -26,9 +26,9 @@ def add_reader(
     tier: Annotated[
         int,
         typer.Option(
-            min=0, max=TIER_LAST, help="Promotion tier. A failover promotes a reader of the lowest tier."
+            min=0, max=TIER_MAX, help="Promotion tier. A failover promotes a reader of the lowest tier."
         ),
-    ] = TIER_USUAL,
+    ] = TIER_DEFAULT,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:

@@ -9,7 +9,14 @@ import typer
 
 from clients.pki import CONTROL_FILE, policy_from
 from proto import trust_pb2 as pb
-from runtime.tls.directory import AUTHORITY_FILE, KEY_FILE, ca_hash, write_identity, write_policy, write_whole
+from runtime.tls.directory import (
+    AUTHORITY_FILE,
+    KEY_FILE,
+    ca_hash,
+    write_atomically,
+    write_identity,
+    write_policy,
+)
 from runtime.user_files import chunks_of, decode_text
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
@@ -47,7 +54,7 @@ def certificate(
         reply = _certify(client, pb.CertifyRequest(name=name, hosts=host), folder)
     console.out(f"Wrote the certificate of {name} to {folder}. The CA's hash is {ca_hash(reply.authority)}.")
     if not reply.is_machine:
-        write_whole(folder / CONTROL_FILE, where.address)
+        write_atomically(folder / CONTROL_FILE, where.address)
         console.out(f"Start the processes there with --tls {folder.absolute()}")
 
 

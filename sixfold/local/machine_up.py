@@ -83,13 +83,13 @@ def found(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     """Convert a stopped loopback deployment into the first of several machines. After an interruption, call
     this again.
     """
-    from runtime.tls.certificates import found_cluster  # slow to import
+    from runtime.tls.certificates import bootstrap_ca  # slow to import
 
     assert settings.listen is not None
     machine = MachineSpec(FIRST_NAME, settings.az or "az1", settings.listen, Stage.FOUNDING, is_first=True)
     base_port = folder.load().base_port
     write_password(folder.password_file, _first_password(folder))
-    found_cluster(folder.tls_dir, machine.name, [machine.host])
+    bootstrap_ca(folder.tls_dir, machine.name, [machine.host])
     folder.save_control_planes([machine.at(base_port + CONTROL_PORT)])
     return folder.change(lambda spec: replace(spec, machine=machine, endpoint=machine.at(base_port)))
 

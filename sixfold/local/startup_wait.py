@@ -27,7 +27,7 @@ from sixfold.local.readiness import (
 from sixfold.local.settings import Settings, is_taken
 from sixfold.options import control_address
 from volume.ids import MAIN_VOLUME
-from volume.limits import TIER_USUAL
+from volume.limits import TIER_DEFAULT
 
 READY_S_MAX: Final = 180.0
 ALONE_S_MAX: Final = 20.0
@@ -157,5 +157,5 @@ def _add_readers(client: ControlClient, status: pb.ClusterStatus, readers: int) 
     """Add the missing readers. Return False if none were missing."""
     missing = readers + 1 - len(status.instances) if readers else 0
     for _ in range(missing):
-        client.change(AddInstanceRequest(cluster=MAIN_VOLUME, tier=TIER_USUAL))
+        client.change(AddInstanceRequest(cluster=MAIN_VOLUME, tier=TIER_DEFAULT))
     return missing > 0

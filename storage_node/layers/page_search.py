@@ -15,7 +15,7 @@ from storage_node.segment.page_changes import PageChanges, changes_where, merged
 from volume.ids import LSN_ZERO, Lsn, PageNumber
 from volume.packed_pages import PackedPages
 from volume.page import checksum, pack_page
-from volume.page_block import PLACES, block_of, head_of, masks_of, unpack_blocks
+from volume.page_block import OFFSETS_BY_MASK, block_header, block_of, masks_of, unpack_blocks
 from volume.page_parts import NEVER_WRITTEN, PageParts, materialize_if_long, records_are_long
 from volume.redo_record import FLAG_WHOLE_PAGE, HEADER
 from volume.timeline import Timeline
@@ -82,7 +82,7 @@ class PageSearch:
             for entry, _ in found:
                 masks[entry.page] &= ~entry.mask
             self._wanted = [
-                PageNumber(first + place) for first, mask in masks.items() for place in PLACES[mask]
+                PageNumber(first + place) for first, mask in masks.items() for place in OFFSETS_BY_MASK[mask]
             ]
 
     def _mark_complete(self, pages: set[PageNumber]) -> None:
@@ -144,7 +144,7 @@ class PageSearch:
         """Return the LSN of the version to which a page's changes apply, as parts without an image."""
         if oldest.is_self_contained or (block := self._block_by_page.get(page)) is None:
             return NEVER_WRITTEN
-        head = head_of(block)
+        head = block_header(block)
         return PageParts(head.lsns[page - head.first])
 
     @cached_property
@@ -153,7 +153,7 @@ class PageSearch:
         return {
             entry.page + place: block
             for entry, block in reversed(self._blocks)
-            for place in PLACES[entry.mask]
+            for place in OFFSETS_BY_MASK[entry.mask]
         }
 
     def parts(self, page: PageNumber) -> PageParts:

@@ -7,7 +7,7 @@ import psycopg
 import pymysql
 import pytest
 
-from runtime.tls.certificates import found_cluster
+from runtime.tls.certificates import bootstrap_ca
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, connect, hosts, needs_root
 from tests.machines.joining import create_deployment, grow
@@ -32,7 +32,7 @@ def _ask(engine, host, port, password, authority, statement):
 
 @pytest.mark.parametrize("engine", ["postgres", "mysql"])
 def test_clients_and_readers_verify_the_engine(engine, tmp_path):
-    found_cluster(foreign := tmp_path / "foreign", "m1", [])
+    bootstrap_ca(foreign := tmp_path / "foreign", "m1", [])
     with hosts(2, tmp_path / "logs") as (a, b):
         password = grow([a, b], "--engine", engine, "--base-port", str(SQL_PORT))
         ours = str(a.folder / "tls/authority.crt")

@@ -367,7 +367,7 @@ def commits_answered_at_once() -> None:
 def lease_ignored() -> None:
     from volume_client.volume import Volume
 
-    Volume.answers_until_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
+    Volume.lease_expiry_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
 
 
 def evicted_above_the_vdl() -> None:

@@ -19,7 +19,7 @@ from db_instance.mount.protocol import HEADER_BYTES, Operation
 from runtime.clock import Clock
 from runtime.rpc.log_messages import encode_log
 from tests.simulation.twin_io import VARINT, Channel, number_of
-from volume.frame import seal_frame
+from volume.frame import encode_frame
 from volume.page import ZERO_PAGE, checksum
 from volume.redo_record import COMMIT_STAMP, FLAG_CPL, FLAG_WHOLE_PAGE, RedoRecord, encode_record
 from volume_client.writing.fast_log import LogReport
@@ -292,7 +292,7 @@ class CommitTwin:
         end = self._end
         self._stamp = max(self._stamp, int(1e6 * self._clock.now()) + end.stamp_offset_us)
         records = [self._record(page, is_last=page is pages[-1]) for page in pages]
-        self._frames.append(seal_frame(end.volume, end.group, end.epoch, records, self._vdl))
+        self._frames.append(encode_frame(end.volume, end.group, end.epoch, records, self._vdl))
         self._sent_s = self._clock.monotonic()
         message = encode_log(end.volume, end.epoch, self._vdl, self._frames[-1:])
         taken = [node.send([message]) for node in self._nodes]

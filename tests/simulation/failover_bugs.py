@@ -34,7 +34,7 @@ def two_writers() -> None:
     from volume_client.volume import Volume
 
     Chain.check_writer = lambda self, epoch: None  # type: ignore[method-assign]
-    Volume.answers_until_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
+    Volume.lease_expiry_s = property(lambda self: 1e12)  # type: ignore[assignment, method-assign]
 
 
 def the_old_volume_keeps_its_writer_after_a_backtrack() -> None:

@@ -159,4 +159,4 @@ class Instance:
         self.engine = SqliteEngine(name, self.files, self._holds_lease, self._rng)
 
     def _holds_lease(self) -> bool:
-        return self.volume is not None and self._clock.monotonic() < self.volume.answers_until_s
+        return self.volume is not None and self._clock.monotonic() < self.volume.lease_expiry_s

@@ -10,7 +10,7 @@ from volume.ids import GroupId, Lsn, PageNumber
 from volume.quorum_set import Member
 
 _SMOOTHING: Final = 0.1
-_FORGETTING_S: Final = 5.0
+_DECAY_S: Final = 5.0
 """Without new reads, the mean decays to a third in this time, so a node that was slow once is tried again."""
 
 _PAGES_OF_A_SMALL_READ: Final = 8
@@ -67,7 +67,7 @@ class Latencies:
 
     def of(self, node: str, now_s: float) -> float:
         mean, seen_s = self._seen.get(node, (0.0, 0.0))
-        return max(_MEAN_MIN_S, mean * float(3.0 ** ((seen_s - now_s) / _FORGETTING_S)))
+        return max(_MEAN_MIN_S, mean * float(3.0 ** ((seen_s - now_s) / _DECAY_S)))
 
     def recent(self, node: str, now_s: float, within_s: float) -> float:
         """Return the mean, or 0 if the node has had no read within `within_s`."""

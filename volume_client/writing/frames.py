@@ -9,7 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from volume.frame import seal_frames
+from volume.frame import encode_frames
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, page_base
 from volume.limits import LSN_ALLOCATION_LIMIT
 from volume.redo_record import FLAG_CPL, HEADER
@@ -77,7 +77,7 @@ class Framer:
         frames = [
             Frame(group, last_lsn, frame)
             for group, own in records.items()
-            for last_lsn, frame in seal_frames(self._volume, group, self._epoch, own, vdl)
+            for last_lsn, frame in encode_frames(self._volume, group, self._epoch, own, vdl)
         ]
         return SentCommit(Lsn(lsn - 1), tuple((group, ends[group]) for group in records)), frames
 

@@ -38,7 +38,7 @@ from db_instance.engines.mysql.shipping import SEMISYNC_REPLICA, BinlogShipping,
 from db_instance.engines.mysql.table_name_case import SETTING, TableNameCase
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
-from volume.limits import MIB, READER_SILENCE_S
+from volume.limits import MIB, READER_STALL_S
 
 _IDENTITY: Final = "identity"
 """A marker file with the numbers of the cluster and of its history for which the server's UUID was chosen."""
@@ -246,7 +246,7 @@ class Mysql:
                 state = await self._replication.state()
             except SqlError as error:
                 raise NotYet(f"MySQL is not responding to its instance: {error}") from error
-            if state.has_stopped or state.silent_s > READER_SILENCE_S:
+            if state.has_stopped or state.silent_s > READER_STALL_S:
                 raise NotYet(f"it gets no binary log from the writer: {state.error}")
             if state.is_connected:
                 return

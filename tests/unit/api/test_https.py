@@ -11,7 +11,7 @@ from api.control_client import ControlClient
 from api.web_server import serve_until
 from runtime.aws_signature import ensure_access_key, read_access_key
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.tls.certificates import found_cluster
+from runtime.tls.certificates import bootstrap_ca
 from runtime.tls.directory import Tls
 
 
@@ -24,7 +24,7 @@ def _pages(connection):
 
 
 async def test_https_beside_http(tmp_path):
-    found_cluster(tmp_path, "m1", ["127.0.0.1"])
+    bootstrap_ca(tmp_path, "m1", ["127.0.0.1"])
     ensure_access_key(tmp_path / "keys")
     tls, stopping, listener = Tls.load(tmp_path), asyncio.Event(), socket.create_server(("127.0.0.1", 0))
     address = listener.getsockname()

@@ -13,7 +13,7 @@ from runtime import metrics
 from runtime.aws_signature import AccessKey
 from runtime.rpc import pending_connections
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.tls.certificates import found_cluster
+from runtime.tls.certificates import bootstrap_ca
 from runtime.tls.directory import Tls
 
 _GET = b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
@@ -28,7 +28,7 @@ _STALLED = {
 
 @asynccontextmanager
 async def _api(folder, *, has_tls):
-    found_cluster(folder, "m1", ["127.0.0.1"])
+    bootstrap_ca(folder, "m1", ["127.0.0.1"])
     tls = Tls.load(folder) if has_tls else None
     stopping, listener = asyncio.Event(), socket.create_server(("127.0.0.1", 0))
     plane = ControlClient(SocketTransport(tls), f"127.0.0.1:{listener.getsockname()[1]}", folder)

@@ -17,7 +17,7 @@ from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import GROUP_PAGES, PLACE, BackedUpDeployment, backed_up
 from tests.unit.volume_client.volume_world import page, soon
 from volume.errors import ArchiveDamaged, CorruptRecord, InvalidRequest, NotRestorable
-from volume.frame import seal_frame
+from volume.frame import encode_frame
 from volume.limits import MIB
 from volume.redo_record import RedoRecord, encode_record
 from volume.timeline import EMPTY_TIMELINE
@@ -252,7 +252,7 @@ async def test_a_backup_that_vanishes_is_not_called_restorable_and_continues_whe
 def test_a_chunk_without_one_groups_log_is_refused() -> None:
     def frame(group: int, lsn: int, before: int) -> bytes:
         record = encode_record(RedoRecord(lsn, before, 0, 1 + group * GROUP_PAGES, 0, 0, b"x"))
-        return seal_frame(1, group, 1, [record], 0)
+        return encode_frame(1, group, 1, [record], 0)
 
     draft = ChunkBuilder(LogPosition(0, 0, EMPTY_TIMELINE, ()), EMPTY_TIMELINE)
     assert not draft.add(0, frame(0, 3, 1))

@@ -183,7 +183,7 @@ class SimInstance:
                 self.last_row = ""
             if self._assignment.database.HasField("standing"):
                 await self._region.prepare(engine)
-            while not self._assignment.alone and SimClock().monotonic() > volume.answers_until_s:
+            while not self._assignment.alone and SimClock().monotonic() > volume.lease_expiry_s:
                 await asyncio.sleep(_START_S)
             self.engine = engine
             self._set_serves(not self._region.halted)

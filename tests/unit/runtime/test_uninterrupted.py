@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from runtime.uninterrupted import ending_in_order
+from runtime.uninterrupted import uninterruptible_exit_stack
 
 
 async def test_started_work_completes_although_the_task_is_cancelled_again() -> None:
@@ -16,7 +16,7 @@ async def test_started_work_completes_although_the_task_is_cancelled_again() -> 
         ended.append(name)
 
     async def live() -> None:
-        async with ending_in_order() as stack:
+        async with uninterruptible_exit_stack() as stack:
             stack.push_async_callback(end, "first")
             stack.push_async_callback(end, "second")
             raise ValueError

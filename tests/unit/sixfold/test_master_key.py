@@ -13,7 +13,7 @@ from control_plane.state import rules
 from control_plane.state.model import Node, NodeId
 from launcher.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
-from runtime.encryption.master_key import KeySource, WrappedKey, cluster_key
+from runtime.encryption.master_key import KeySource, WrappedKey, load_data_key
 from runtime.objects.opening import DirectoryObjectStore
 from sixfold.commands.change_key import _rotate_deployment_key, change_key
 from sixfold.errors import CommandFailed
@@ -73,19 +73,19 @@ def test_a_plain_cluster_and_a_key_beside_the_data_are_refused(folder, old) -> N
 
 
 def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, old) -> None:
-    key, new = cluster_key(folder.encryption_file), KeySource(str(tmp_path / "new.key"))
+    key, new = load_data_key(folder.encryption_file), KeySource(str(tmp_path / "new.key"))
     assert (
         _rotate_deployment_key(folder, None, new)
         == _rotate_deployment_key(folder, old, new)
         == key.wrapped().master_id
     )
     (tmp_path / "old.key").unlink()
-    assert cluster_key(folder.encryption_file) == key
+    assert load_data_key(folder.encryption_file) == key
 
 
 def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
     objects, new = DirectoryObjectStore(tmp_path / "backup"), KeySource(str(tmp_path / "new.key"))
-    encryption = BackupEncryption(cluster_key(folder.encryption_file))
+    encryption = BackupEncryption(load_data_key(folder.encryption_file))
     asyncio.run(encryption.claim(objects, "identity", "main"))
     access = backup_access(objects.url, old)
     change_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
@@ -97,17 +97,17 @@ def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
 
 async def test_another_cluster_does_not_replace_the_key_of_a_backup(tmp_path, folder, old) -> None:
     objects, other = DirectoryObjectStore(tmp_path / "backup"), DataDirectory(tmp_path / "other")
-    await BackupEncryption(key := cluster_key(folder.encryption_file)).claim(objects, "one", "main")
+    await BackupEncryption(key := load_data_key(folder.encryption_file)).claim(objects, "one", "main")
     use_master_key(other, old)
     with pytest.raises(InvalidRequest, match="another cluster"):
-        await BackupEncryption(cluster_key(other.encryption_file)).claim(objects, "two", "main")
+        await BackupEncryption(load_data_key(other.encryption_file)).claim(objects, "two", "main")
     assert await stored_key(objects) == key.wrapped()
 
 
 async def test_the_metadata_opens_only_with_the_key(tmp_path, folder) -> None:
     path, key, node = (
         tmp_path / "m.db",
-        cluster_key(folder.encryption_file),
+        load_data_key(folder.encryption_file),
         Node(NodeId("hidden"), "az1", "h:1"),
     )
     await (metadata := Metadata(SqliteStore(path), key=key)).change(rules.put_nodes, [node], [])

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import Final
 
-from volume.frame import FrameHeader, read_header, seal_frame
+from volume.frame import FrameHeader, encode_frame, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, PageNumber, VolumeId
 from volume.page import PACKED_ZEROS, ZERO_PAGE, checksum, pack_change, pack_page
 from volume.redo_record import COMMIT_STAMP, FLAG_CPL, FLAG_WHOLE_PAGE, RedoRecord, encode_record
@@ -78,7 +78,7 @@ class GroupLog:
 
 
 def frame_of(records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0) -> bytes:
-    return seal_frame(VOLUME, GROUP, Epoch(epoch), [encode_record(record) for record in records], Lsn(vdl))
+    return encode_frame(VOLUME, GROUP, Epoch(epoch), [encode_record(record) for record in records], Lsn(vdl))
 
 
 def framed(records: Sequence[RedoRecord], epoch: int = 1, vdl: int = 0) -> tuple[FrameHeader, bytes]:

@@ -22,7 +22,7 @@ from tests.unit.storage_node.seven_nodes import FILLING, SevenNodes, with_seven
 from tests.unit.storage_node.single_store import FOLDER, copy_layers, opened_store, with_store
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptPage, VolumeBusy, VolumeError
-from volume.frame import FrameHeader, read_header, seal_frame
+from volume.frame import FrameHeader, encode_frame, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, SegmentId
 from volume.redo_record import encode_record
 from volume.segment_state import SegmentState
@@ -103,7 +103,7 @@ def test_a_copy_that_does_not_fit_leaves_the_free_space_to_the_log(
             await node.host.sync_segments(await node.append(VOLUME, Epoch(1), frames, LSN_ZERO, LSN_ZERO))
 
         for _ in range(60):
-            frame = seal_frame(VOLUME, _OTHER, Epoch(1), [encode_record(log.write(1))], LSN_ZERO)
+            frame = encode_frame(VOLUME, _OTHER, Epoch(1), [encode_record(log.write(1))], LSN_ZERO)
             appends.append(asyncio.create_task(append([(read_header(frame), frame)])))
             await asyncio.sleep(0.01)
         await asyncio.gather(*appends)

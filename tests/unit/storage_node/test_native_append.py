@@ -24,7 +24,7 @@ from storage_node.server import StorageService
 from tests.harness.waiting import wait_until_async
 from tests.unit.volume.quorum_model import quorum_set
 from volume.errors import CorruptRecord, StaleEpoch
-from volume.frame import seal_frame
+from volume.frame import encode_frame
 from volume.ids import LSN_ZERO, Epoch, SegmentId
 from volume.redo_record import RedoRecord, encode_record
 from volume.timeline import Timeline
@@ -102,7 +102,7 @@ class Writer:
         lsns = range(self.ends[group] + 1, self.ends[group] + 1 + records)
         encoded = [encode_record(RedoRecord(lsn, lsn - 1, 0, 1, 0, 0, os.urandom(30))) for lsn in lsns]
         self.ends[group] += records
-        self.frames[group].append(seal_frame(self.volume, group, EPOCH, encoded, LSN_ZERO))
+        self.frames[group].append(encode_frame(self.volume, group, EPOCH, encoded, LSN_ZERO))
         return encode_log(self.volume, EPOCH, LSN_ZERO, self.frames[group][-1:])
 
     async def until_acknowledged(self):

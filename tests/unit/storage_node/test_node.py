@@ -41,7 +41,7 @@ from volume.errors import (
     UnknownSegment,
     VolumeBusy,
 )
-from volume.frame import read_header, seal_frame
+from volume.frame import encode_frame, read_header
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId, VolumeId
 from volume.limits import LEASE_S, PIN_S
 from volume.redo_record import encode_record
@@ -580,7 +580,7 @@ def test_the_hot_log_of_a_dropped_segment_is_removed(
         for _ in range(10):
             await append_pages(node, log, [1, 2, 3])
             if is_shared:
-                frame = seal_frame(
+                frame = encode_frame(
                     VOLUME, GroupId(1), EPOCH_ONE, [encode_record(other_log.write(1))], LSN_ZERO
                 )
                 await node.host.sync_segments(
@@ -723,7 +723,7 @@ def test_a_segment_that_must_not_flush_yet_keeps_no_other_from_it(monkeypatch: p
         await segment.install(first.annul(Epoch(2), Lsn(5), Lsn(100)), LSN_ZERO)
         await segment.install(first.annul(Epoch(3), Lsn(8), Lsn(110)), LSN_ZERO)
         segment.offer(*framed(records[5:8]))  # the layer there is reaches further
-        frame = seal_frame(VOLUME, other.id.group, Epoch(1), [encode_record(records[0])], LSN_ZERO)
+        frame = encode_frame(VOLUME, other.id.group, Epoch(1), [encode_record(records[0])], LSN_ZERO)
         other.offer(read_header(frame), frame)
         monkeypatch.setattr(flusher, "_NODE_FLUSH_BYTES", 1)
         assert segment.memory.size_bytes > other.memory.size_bytes

@@ -35,7 +35,7 @@ from volume.errors import (
     UnknownSegment,
     VolumeError,
 )
-from volume.frame import read_header, seal_frame, split_frames
+from volume.frame import encode_frame, read_header, split_frames
 from volume.ids import LSN_ZERO, Epoch, GroupId, Lsn, SegmentId
 from volume.limits import LEASE_S
 from volume.quorum_set import QuorumSet
@@ -62,7 +62,7 @@ def _acknowledged(reply: pb.AppendReply) -> dict[int, int]:
 
 def _in_group(group: GroupId) -> bytes:
     """The first frame of another group."""
-    return seal_frame(VOLUME, group, EPOCH_ONE, [encode_record(GroupLog().write(1))], LSN_ZERO)
+    return encode_frame(VOLUME, group, EPOCH_ONE, [encode_record(GroupLog().write(1))], LSN_ZERO)
 
 
 def _told(newer: pb.Membership) -> tuple[int, list[tuple[int, str, str, str, bool]]]:

@@ -10,10 +10,10 @@ from volume.frame import (
     HEADER_SIZE,
     check_frame,
     clip_frame,
+    encode_frame,
     frame_records,
     read_header,
-    reseal,
-    seal_frame,
+    reencode_frame,
     split_frames,
 )
 from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
@@ -35,7 +35,7 @@ def _records(gaps: list[int], base: int = 100) -> list[RedoRecord]:
 def _frame(gaps: list[int], base: int = 100, vdl: int = 90) -> bytes:
     records = _records(gaps, base)
     encoded = [encode_record(record) for record in records]
-    return seal_frame(VolumeId(1), GroupId(2), Epoch(3), encoded, Lsn(vdl))
+    return encode_frame(VolumeId(1), GroupId(2), Epoch(3), encoded, Lsn(vdl))
 
 
 @given(gaps)
@@ -46,7 +46,7 @@ def test_a_frame_round_trips(gaps: list[int]) -> None:
     assert header[:8] == (1, 2, len(gaps), 3, 100, records[0].lsn, records[-1].lsn, 90)
     assert header.size == len(frame) == HEADER_SIZE + header.body_size
     assert frame_records(frame) == records
-    assert reseal(header, records) == frame
+    assert reencode_frame(header, records) == frame
 
 
 def test_any_flipped_bit_is_refused() -> None:

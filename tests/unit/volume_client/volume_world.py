@@ -231,7 +231,7 @@ def scl(volume: Volume) -> dict[str, Lsn]:
 
 def holds(volume: Volume) -> bool:
     """Does the writer hold its lease?"""
-    return SimClock().monotonic() < volume.answers_until_s
+    return SimClock().monotonic() < volume.lease_expiry_s
 
 
 def clients(volume: Volume) -> dict[str, NodeClient]:

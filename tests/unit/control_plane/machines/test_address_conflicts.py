@@ -21,13 +21,13 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory
 from runtime.clock import RealClock
 from runtime.rpc.socket_transport import SocketTransport
-from runtime.tls.certificates import found_cluster
+from runtime.tls.certificates import bootstrap_ca
 from runtime.tls.directory import Tls
 from tests.harness.waiting import wait_until_async
 
 
 def new_authority(path):
-    found_cluster(path, "m1", ["127.0.0.1"])
+    bootstrap_ca(path, "m1", ["127.0.0.1"])
     return Tls.load(path)
 
 

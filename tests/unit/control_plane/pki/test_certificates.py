@@ -34,8 +34,8 @@ from runtime.rpc.admission import AdmissionPolicy
 from runtime.rpc.callers import caller
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
-from runtime.tls.certificates import LIFETIME_S, found_cluster, make_key, make_request
-from runtime.tls.directory import Policy, Tls, ca_hash, write_identity, write_policy, write_whole
+from runtime.tls.certificates import LIFETIME_S, bootstrap_ca, make_key, make_request
+from runtime.tls.directory import Policy, Tls, ca_hash, write_atomically, write_identity, write_policy
 from tests.harness.waiting import wait_until_async
 from volume.errors import InvalidRequest, MachineRemoved, NotTrusted
 
@@ -86,14 +86,14 @@ class Cluster:
         return Tls.load(self.folder / name)
 
     async def found(self):
-        found_cluster(self.folder / "m1", "m1", ["127.0.0.1"])
+        bootstrap_ca(self.folder / "m1", "m1", ["127.0.0.1"])
         await self.start_control(tls := Tls.load(self.folder / "m1"))
         return tls
 
     async def age(self, tls, name, age_s):
         request = make_request((tls.folder / "machine.key").read_text())
         old = certify(await self.metadata.state(), request, name, ["10.1.2.3"], time.time() - age_s)
-        write_whole(tls.folder / "machine.crt", old)
+        write_atomically(tls.folder / "machine.crt", old)
         return old
 
 
@@ -152,11 +152,11 @@ async def test_a_revoked_name_is_refused_permanently(cluster):
 
 
 async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, monkeypatch):
-    monkeypatch.setattr(pki, "LOOK_S", 0.01)
+    monkeypatch.setattr(pki, "RELOAD_S", 0.01)
     own = await cluster.found()
     tls, _ = await cluster.certificate("host", own), await cluster.certificate("lost", own)
     old, path = await cluster.age(tls, "host", LIFETIME_S - 60), tls.folder / "machine.crt"
-    write_whole(tls.folder / CONTROL_FILE, cluster.control)
+    write_atomically(tls.folder / CONTROL_FILE, cluster.control)
 
     async def service(_stopping):
         await cluster.ask(own, pb.RevokeRequest(name="lost"), pb.RevokeReply)
@@ -179,13 +179,13 @@ async def test_the_control_plane_takes_the_key_and_repairs_its_own_certificate(c
     await cluster.age(own, "m1", 2 * LIFETIME_S)
     await cluster.start_control(own)
     assert not (await cluster.ask(own, pb.GetPolicyRequest(), pb.Policy)).accepts_plain
-    found_cluster(cluster.folder / "other", "m1", [])
+    bootstrap_ca(cluster.folder / "other", "m1", [])
     with pytest.raises(InvalidRequest, match="belong to another deployment"):
         await cluster.start_control(Tls.load(cluster.folder / "other"))
 
 
 async def test_an_engine_gets_a_new_certificate_when_a_machine_joins(cluster, monkeypatch):
-    monkeypatch.setattr(sql_certificate, "LOOK_S", 0.01)
+    monkeypatch.setattr(sql_certificate, "RELOAD_S", 0.01)
     tls, files, reloaded = await cluster.found(), {}, asyncio.Event()
     identity = Identity(tls, "db1", "10.0.0.1")
 
@@ -230,7 +230,7 @@ async def test_another_region_is_called_with_its_token(cluster):
     async def token_of_caller(_request):
         return caller().token.encode()
 
-    found_cluster(cluster.folder / "west", "m1", [])
+    bootstrap_ca(cluster.folder / "west", "m1", [])
     west, handlers = Tls.load(cluster.folder / "west"), Handlers({"who": token_of_caller})
     policy = AdmissionPolicy()
     policy.admits_unauthenticated = True

@@ -116,7 +116,7 @@ async def test_a_mixed_cluster_speaks_tls_where_it_can(world):
 
 @pytest.mark.parametrize("name", ["m2", None])
 async def test_open_streams_end_when_the_policy_refuses_them(world, monkeypatch, name):
-    monkeypatch.setattr(tls_directory, "LOOK_S", 0.02)
+    monkeypatch.setattr(tls_directory, "RELOAD_S", 0.02)
     server = world.machine("m1", policy=Policy(accepts_plain=True))
     address = await world.serve(server)
     ends, stays = (world.client(it and world.machine(it)).open_stream(address, "echo") for it in (name, "m3"))
