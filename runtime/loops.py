@@ -7,7 +7,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
-from typing import Literal, NoReturn
+from typing import Any, Literal, NoReturn
 
 from runtime.clock import until_tick
 from runtime.logs import get_logger
@@ -106,6 +106,22 @@ async def run_loop(
         else:
             assert delay_s is not None, "nothing would wake this loop"
             await asyncio.sleep(delay_s)
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
+    """Cancel the tasks, and wait until all have finished. Their errors are ignored."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def until_readable(descriptor: int) -> None:
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(descriptor)
 
 
 async def poll_until(
