@@ -1,7 +1,7 @@
 """Sends small commits immediately to only four storage nodes, and to the other two in batches.
 
 A commit first goes to all six nodes. The four that acknowledge it first receive the next commits immediately, and the
-others receive them every BATCH_S. The four are chosen again after a few batches, after an idle period, and when a
+others receive them every BATCH_S. The four are chosen again after a second, after an idle period, and when a
 commit is not durable within HEDGE_S. An isolated commit therefore reaches every node immediately, and a slow node is
 soon replaced among the four.
 """
@@ -20,7 +20,7 @@ from volume_client.writing.send_queue import Batch
 HEDGE_S: Final = 0.01
 """On a busy machine, healthy nodes often need 5 ms. Each needless hedge costs CPU, which makes more commits late."""
 
-_BATCHES_PER_CHOICE: Final = 5
+_BATCHES_PER_CHOICE: Final = 20
 """A choice costs one commit on the general path, on six nodes."""
 
 _SMALL_BYTES_MAX: Final = 64 * KIB

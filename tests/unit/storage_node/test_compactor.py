@@ -14,9 +14,9 @@ from tests.unit.storage_node.single_node import append_pages, with_node
     ("why", "log_came", "pages_read", "is_behind", "rest_ms"),
     [
         ("a tenth of a core when nobody asks for anything", False, 0, False, 9),
-        ("thirty milliseconds while log comes", True, 0, False, 30),
-        ("as long for a few reads", False, 2, False, 30),
-        ("much longer while somebody scans", False, 256, False, 50),
+        ("longest while only log arrives", True, 0, False, 150),
+        ("thirty milliseconds for a few reads, which its result speeds up", True, 2, False, 30),
+        ("longer during a scan", False, 256, False, 50),
         ("whether log comes or not", True, 256, False, 50),
         ("not at all when it falls behind", True, 2, True, 0),
         ("half the time for a scan when it falls behind", True, 256, True, 1),
