@@ -12,6 +12,7 @@ from runtime.clock import Clock
 from runtime.metrics import DurationHistogram
 from volume.errors import PeerUnavailable, QuorumLost, VolumeError
 from volume.ids import GroupId, Lsn
+from volume.limits import READ_PAGES_MAX
 from volume.quorum_set import Member
 from volume_client.reading.node_stream import NodeStream, PagesAnswer
 from volume_client.reading.read_plan import (
@@ -22,6 +23,7 @@ from volume_client.reading.read_plan import (
     hedge_after,
     preferred_segments,
     read_order,
+    weight_of,
 )
 from volume_client.versions import Versions
 
@@ -36,8 +38,9 @@ _RANKING_S: Final = 0.02
 _STRIPE_PAGES: Final = 16_384
 """The preferred segments serve alternate stripes of this size, so only one node's kernel reads ahead for a scan."""
 
-_QUEUED_READS_MAX: Final = 8
-"""While a preferred segment has this many reads in flight, further ones go to the least busy segment."""
+_SMALL_BACKLOG: Final = 8.0
+_LARGE_BACKLOG: Final = 8 * weight_of(READ_PAGES_MAX)
+"""A small or a large read goes to the least busy segment while the preferred one has this much work, in small reads."""
 
 
 class _Ranking(NamedTuple):
@@ -177,7 +180,7 @@ class SegmentChooser:
             self._rankings[wanted.group] = ranking
         if preferred := ranking.preferred:
             member = preferred[wanted.pages[0] // _STRIPE_PAGES % len(preferred)]
-            if self._work[member.node] < _QUEUED_READS_MAX * weight:
+            if self._work[member.node] < (_LARGE_BACKLOG if weight > 1 else _SMALL_BACKLOG):
                 return member
         best, least_s = None, inf
         for member, cost_s in ranking.costs:
