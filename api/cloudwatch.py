@@ -22,8 +22,8 @@ from api.aurora_metrics import (
     statistic,
 )
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
-from api.json_protocol import BadBody, read_json
+from api.errors import ApiError, invalid, invalid_combination
+from api.json_protocol import read_json
 from api.query import QueryCodec
 from api.records import Fields
 from cluster.roles import Action
@@ -48,10 +48,7 @@ async def answer(control: ControlClient, request: Request, body: bytes, signed: 
     if target := request.headers.get("x-amz-target"):
         action = _offered(target.rpartition(".")[2])
         control = await control.admit(Action.LOOK, f"cloudwatch:{action}")
-        try:
-            given = await asyncio.to_thread(read_json, "cloudwatch", action, body)
-        except BadBody as error:
-            raise invalid(str(error)) from None
+        given = await asyncio.to_thread(read_json, "cloudwatch", action, body, "InvalidParameterValue")
         content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](control, given))
         return Response(content, media_type="application/x-amz-json-1.0")
     action, given = _CODEC.read(body)
@@ -164,7 +161,7 @@ async def get_metric_statistics(control: ControlClient, given: Fields) -> Fields
     plain = {name: statistic(name) for name in given.get("Statistics", [])}
     extended = {name: statistic(name) for name in given.get("ExtendedStatistics", [])}
     if not plain and not extended:
-        raise ApiError("InvalidParameterCombination", "specify Statistics or ExtendedStatistics")
+        raise invalid_combination("specify Statistics or ExtendedStatistics")
     points = []
     for time_s, values in (await _values(control, given)).items():
         point: Fields = {name: float(value_of(values)) for name, value_of in plain.items()}

@@ -27,11 +27,25 @@ def invalid(message: str) -> ApiError:
     return ApiError("InvalidParameterValue", message)
 
 
+def invalid_combination(message: str) -> ApiError:
+    return ApiError("InvalidParameterCombination", message)
+
+
+def bad_request(message: str) -> ApiError:
+    """Return the Data API's error for a request that it cannot run."""
+    return ApiError("BadRequestException", message)
+
+
+def database_error(message: str) -> ApiError:
+    """Return the Data API's error for a failed statement or login."""
+    return ApiError("DatabaseErrorException", message)
+
+
 def from_control_error(error: VolumeError) -> ApiError:
     """Translate a control plane error for the client. AWS's clients retry after a status of 500 or more."""
     match error:
         case Protected():
-            return ApiError("InvalidParameterCombination", str(error))
+            return invalid_combination(str(error))
         case InvalidRequest():
             return invalid(str(error))
         case NotAllowed():

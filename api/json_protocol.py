@@ -11,6 +11,8 @@ from typing import Any, Final
 import botocore.session
 from botocore.model import ServiceModel, Shape
 
+from api.errors import ApiError
+
 _TYPES: Final[dict[str, tuple[str, tuple[type, ...]]]] = {
     "structure": ("an object", (dict,)),
     "list": ("a list", (list,)),
@@ -24,10 +26,8 @@ _TYPES: Final[dict[str, tuple[str, tuple[type, ...]]]] = {
 }
 
 
-class BadBody(Exception):
-    """The request body is not JSON, or does not match the operation's model."""
-
-    pass
+class _BadBody(Exception):
+    """The request body does not match the operation's model."""
 
 
 @cache
@@ -36,13 +36,18 @@ def service_model(service: str) -> ServiceModel:
     return botocore.session.get_session().get_service_model(service)
 
 
-def read_json(service: str, operation: str, body: bytes) -> dict[str, Any]:
-    """Parse and validate a body. Null fields are omitted, and blobs stay in base64. Raises BadBody."""
+def read_json(service: str, operation: str, body: bytes, error_code: str) -> dict[str, Any]:
+    """Parse and validate a body. Null fields are omitted, and blobs stay in base64.
+
+    Raises ApiError with `error_code`, because each service has its own code for a malformed request.
+    """
     shape = service_model(service).operation_model(operation).input_shape
     try:
         fields: dict[str, Any] = _checked(shape, json.loads(body or b"{}"), "the body")
     except (ValueError, RecursionError):
-        raise BadBody("the body is not JSON") from None
+        raise ApiError(error_code, "the body is not JSON") from None
+    except _BadBody as error:
+        raise ApiError(error_code, str(error)) from None
     return fields
 
 
@@ -52,7 +57,7 @@ def _checked(shape: Shape, value: Any, name: str) -> Any:
         return value
     words, types = _TYPES[kind]
     if type(value) not in types:
-        raise BadBody(f"{name} must be {words}")
+        raise _BadBody(f"{name} must be {words}")
     if kind == "structure":
         return _checked_members(shape, value, name)
     if kind == "list":
@@ -60,16 +65,16 @@ def _checked(shape: Shape, value: Any, name: str) -> Any:
     if isinstance(value, str):
         _check_text(shape, value, name)
     elif isinstance(value, int) and not -(2**63) <= value < 2**63:
-        raise BadBody(f"{name} does not fit into 64 bits")
+        raise _BadBody(f"{name} does not fit into 64 bits")
     return value
 
 
 def _checked_members(shape: Shape, value: dict[str, Any], name: str) -> dict[str, Any]:
     given = {key: each for key, each in value.items() if each is not None}
     if unknown := [key for key in given if key not in shape.members]:
-        raise BadBody(f"{name} has no field {unknown[0][:64]!a}, only {', '.join(shape.members)}")
+        raise _BadBody(f"{name} has no field {unknown[0][:64]!a}, only {', '.join(shape.members)}")
     if missing := [key for key in shape.required_members if key not in given]:
-        raise BadBody(f"{name} lacks {', '.join(missing)}")
+        raise _BadBody(f"{name} lacks {', '.join(missing)}")
     return {key: _checked(shape.members[key], each, key) for key, each in given.items()}
 
 
@@ -79,11 +84,11 @@ def _check_text(shape: Shape, text: str, name: str) -> None:
         data = text.encode()
         size = len(base64.b64decode(data, validate=True) if is_blob else text)
     except ValueError:
-        raise BadBody(f"{name} is not valid {'base64' if is_blob else 'Unicode'}") from None
+        raise _BadBody(f"{name} is not valid {'base64' if is_blob else 'Unicode'}") from None
     unit = "bytes" if is_blob else "characters"
     if size > shape.metadata.get("max", size):
-        raise BadBody(f"{name} may have at most {shape.metadata['max']} {unit}")
+        raise _BadBody(f"{name} may have at most {shape.metadata['max']} {unit}")
     if size < shape.metadata.get("min", 0):
-        raise BadBody(f"{name} needs at least {shape.metadata['min']} {unit}")
+        raise _BadBody(f"{name} needs at least {shape.metadata['min']} {unit}")
     if text not in shape.metadata.get("enum", [text]):
-        raise BadBody(f"{name} must be one of {', '.join(shape.metadata['enum'])}")
+        raise _BadBody(f"{name} must be one of {', '.join(shape.metadata['enum'])}")

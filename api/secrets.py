@@ -16,7 +16,7 @@ from starlette.responses import JSONResponse, Response
 from api.arns import arn
 from api.control_client import ControlClient
 from api.errors import ApiError
-from api.json_protocol import BadBody, read_json
+from api.json_protocol import read_json
 from api.records import ApiRecord, Fields, get_records, put_records
 from cluster.roles import Action
 from runtime.aws_signature import SignatureScope
@@ -166,8 +166,5 @@ async def answer(control: ControlClient, request: Request, body: bytes, _: Signa
             "InvalidAction", f"Sixfold's Secrets Manager does not support {action[:64]}, only {known}."
         )
     control = await control.admit(Action.USE, f"secretsmanager:{action}")
-    try:
-        given = await asyncio.to_thread(read_json, "secretsmanager", action, body)
-    except BadBody as error:
-        raise ApiError("InvalidParameterException", str(error)) from None
+    given = await asyncio.to_thread(read_json, "secretsmanager", action, body, "InvalidParameterException")
     return JSONResponse(await _OPERATIONS[action](control, given), media_type="application/x-amz-json-1.1")

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from api.data.session import DataSession, unavailable
 from api.data.target import CallTarget
-from api.errors import ApiError
+from api.errors import ApiError, bad_request, database_error
 
 T = TypeVar("T")
 Work = Callable[[DataSession], Awaitable[T]]
@@ -119,9 +119,9 @@ class Connections:
                 f"Transaction {transaction_id} is not found. It has ended or expired, or has another cluster or secret.",
             )
         if target.database not in ("", transaction.target.database):
-            raise ApiError("BadRequestException", "Name the same database as in BeginTransaction, or none.")
+            raise bad_request("Name the same database as in BeginTransaction, or none.")
         if not transaction.expiry:
-            raise ApiError("DatabaseErrorException", "Transaction is still running a query")
+            raise database_error("Transaction is still running a query")
         transaction.expiry.cancel()
         transaction.expiry = None
         return transaction

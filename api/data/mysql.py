@@ -19,7 +19,7 @@ from api.data.parameters import Parameter, Parameters
 from api.data.placeholders import for_mysql
 from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
-from api.errors import ApiError
+from api.errors import database_error
 
 _CANCEL_S: Final = 2
 _ROWS_AT_ONCE: Final = 200
@@ -50,9 +50,9 @@ async def connect(account: Account) -> "MysqlSession":
     except (aiomysql.Error, OSError) as error:
         if error.args and error.args[0] == _NO_PLUGIN:
             denied = f"Access denied for user '{account.user}'; Error code: 1045; SQLState: 28000"
-            raise ApiError("DatabaseErrorException", denied) from None
+            raise database_error(denied) from None
         if error.args and error.args[0] in _REFUSALS:
-            raise ApiError("DatabaseErrorException", _format_error(error)) from None
+            raise database_error(_format_error(error)) from None
         raise unavailable(str(error.args[-1] if error.args else "no connection")) from None
 
 
@@ -166,7 +166,7 @@ class MysqlSession:
                 self._connection.close()
                 raise connection_lost() from None
             self._connection._result = None  # an error is the last result
-            raise ApiError("DatabaseErrorException", _format_error(error)) from None
+            raise database_error(_format_error(error)) from None
         self._in_statement = False
         if rows.refusal:
             raise rows.refusal

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from api.data.parameters import Parameter
 from api.data.results import Column
-from api.errors import ApiError
+from api.errors import bad_request
 
 _NOT_NULL, _UNSIGNED, _BINARY, _AUTO_INCREMENT = 1, 32, 128, 512
 _NO_CHARSET: Final = 63
@@ -73,7 +73,7 @@ def literal(parameter: Parameter) -> str:
             return str(int(number))
         case float() as number:
             if not math.isfinite(number):
-                raise ApiError("BadRequestException", "MySQL has neither NaN nor Infinity.")
+                raise bad_request("MySQL has neither NaN nor Infinity.")
             return f"{number:.17e}"
         case bytes() as data:
             return f"_binary X'{data.hex()}'"
@@ -87,7 +87,7 @@ def _decimal(text: str) -> str:
     """Format a decimal without an exponent, which would make MySQL read it as a double."""
     digits = format(Decimal(text), "f")
     if sum(map(str.isdigit, digits)) > 65:
-        raise ApiError("BadRequestException", "MySQL's DECIMAL has at most 65 digits.")
+        raise bad_request("MySQL's DECIMAL has at most 65 digits.")
     return digits
 
 

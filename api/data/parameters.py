@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from datetime import date, datetime, time
 from typing import Any, Final, NamedTuple
 
-from api.errors import ApiError
+from api.errors import bad_request
 
 _DATE: Final = r"\d{4}-\d\d-\d\d"
 _TIME: Final = r"\d\d:\d\d(:\d\d(\.\d{1,9})?)?"
@@ -40,13 +40,13 @@ def read_parameters(listed: Iterable[Mapping[str, Any]]) -> Parameters:
     for each in listed:
         name = each.get("name")
         if not name:
-            raise ApiError("BadRequestException", "Every parameter needs a name.")
+            raise bad_request("Every parameter needs a name.")
         if name in parameters:
-            raise ApiError("BadRequestException", f"The parameter {name} is given twice.")
+            raise bad_request(f"The parameter {name} is given twice.")
         try:
             parameters[name] = _hinted(_value(each.get("value", {})), each.get("typeHint", ""))
         except ValueError as error:
-            raise ApiError("BadRequestException", f"Cannot use the parameter {name}: {error}.") from None
+            raise bad_request(f"Cannot use the parameter {name}: {error}.") from None
     return parameters
 
 

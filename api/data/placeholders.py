@@ -7,7 +7,7 @@ import re
 from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
-from api.errors import ApiError
+from api.errors import bad_request
 
 _SHARED: Final = r"| :{2,} | :(?P<name>\w+) | \w[\w$]* | ."
 
@@ -70,11 +70,11 @@ def _pieces(lexer: re.Pattern[str], sql: str, given: Container[str]) -> list[tup
             name = ""  # a[1:2], label:LOOP
         if name and name not in given:
             if brackets <= 0:
-                raise ApiError("BadRequestException", f"Cannot find parameter: {name}")
+                raise bad_request(f"Cannot find parameter: {name}")
             name = ""  # a[:2]
         pieces.append((text, name))
     if native and any(name for _, name in pieces):
-        raise ApiError("BadRequestException", f"Write every parameter as :name, not as {native}.")
+        raise bad_request(f"Write every parameter as :name, not as {native}.")
     return pieces
 
 

@@ -22,7 +22,7 @@ from api.data.placeholders import for_postgres
 from api.data.postgres_types import ColumnSource, PostgresValue, bound, column, without_nul
 from api.data.results import MAX_MESSAGE_BYTES, Column, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
-from api.errors import ApiError
+from api.errors import ApiError, bad_request, database_error
 from cluster.engine import Login
 
 _CANCEL_S: Final = 2
@@ -83,9 +83,9 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
         # libpq reports no SQLSTATE for a failed login.
         reason = str(error).rpartition("FATAL:")[2].strip().partition("\n")[0]
         if re.fullmatch(r'database ".*" does not exist', reason):
-            raise ApiError("DatabaseErrorException", f"ERROR: {reason}; SQLState: 3D000") from None
+            raise database_error(f"ERROR: {reason}; SQLState: 3D000") from None
         if _REFUSAL.search(reason):
-            raise ApiError("DatabaseErrorException", f"ERROR: {reason}; SQLState: 28P01") from None
+            raise database_error(f"ERROR: {reason}; SQLState: 28P01") from None
         raise unavailable(reason) from None
 
 
@@ -102,9 +102,8 @@ async def _check_password(account: Account) -> None:
     for stored, expired in found.rows:
         right = await asyncio.to_thread(passwords.matches, account.user, account.password, _text(stored))
         if not right or expired == b"t":
-            raise ApiError(
-                "DatabaseErrorException",
-                f'ERROR: password authentication failed for user "{account.user}"; SQLState: 28P01',
+            raise database_error(
+                f'ERROR: password authentication failed for user "{account.user}"; SQLState: 28P01'
             )
 
 
@@ -140,9 +139,8 @@ class PostgresSession:
 
     async def commit(self) -> None:
         if (await self._execute(b"COMMIT", (), Rows())).command_status != b"COMMIT":
-            raise ApiError(
-                "DatabaseErrorException",
-                "ERROR: The transaction was rolled back, because one of its statements had failed; SQLState: 25P02",
+            raise database_error(
+                "ERROR: The transaction was rolled back, because one of its statements had failed; SQLState: 25P02"
             )
 
     async def rollback(self) -> None:
@@ -203,9 +201,7 @@ class PostgresSession:
                 raise rows.refusal  # a transaction reads to the end instead: cancelling would abort it
         assert result is not None
         if result.status in _COPIES:
-            raise ApiError(
-                "BadRequestException", "The Data API has no COPY. Use BatchExecuteStatement or SELECT."
-            )
+            raise bad_request("The Data API has no COPY. Use BatchExecuteStatement or SELECT.")
         while await self._next_result():
             pass
         return result
@@ -248,4 +244,4 @@ def _error(result: PGresult) -> ApiError:
     parts = [
         f"{name}: {text}" for name, field in fields.items() if (text := _text(result.error_field(field)))
     ]
-    return ApiError("DatabaseErrorException", "; ".join([*parts, f"SQLState: {state}"]))
+    return database_error("; ".join([*parts, f"SQLState: {state}"]))

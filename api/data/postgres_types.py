@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from api.data.parameters import Parameter
 from api.data.results import Array, Column
-from api.errors import ApiError
+from api.errors import ApiError, bad_request
 
 _HINT_OIDS: Final = {
     "DATE": 1082,
@@ -64,9 +64,7 @@ def bound(parameter: Parameter) -> PostgresValue:
 def without_nul(text: str) -> bytes:
     """Encode the text and reject NUL, at which libpq would silently truncate it."""
     if "\0" in text:
-        raise ApiError(
-            "BadRequestException", "PostgreSQL's text cannot hold U+0000. Send such data as a blobValue."
-        )
+        raise bad_request("PostgreSQL's text cannot hold U+0000. Send such data as a blobValue.")
     return text.encode()
 
 

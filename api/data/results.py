@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from api.errors import ApiError
+from api.errors import ApiError, bad_request
 
 MAX_ROW_BYTES: Final = 64 * 1024
 MAX_RESULT_BYTES: Final = 1024 * 1024
@@ -85,10 +85,9 @@ def row_too_large() -> ApiError:
 
 def _result_too_large(max_bytes: int) -> ApiError:
     """Build the error. Clients search for one of these two sentences, and then read in pages."""
-    return ApiError(
-        "BadRequestException",
+    return bad_request(
         "Database response exceeded size limit. Database returned more than the allowed response size limit"
-        f" of {max_bytes >> 20} MiB: use LIMIT or a cursor.",
+        f" of {max_bytes >> 20} MiB: use LIMIT or a cursor."
     )
 
 
@@ -151,7 +150,7 @@ def _plain(value: Any) -> Any:
 def _formatted(columns: list[Column], rows: list[list[Any]]) -> str:
     labels = [column.metadata["label"] for column in columns]
     if len(set(labels)) < len(labels):
-        raise ApiError("BadRequestException", "For JSON, each column needs a name of its own: use AS.")
+        raise bad_request("For JSON, each column needs a name of its own: use AS.")
     objects, size = [], 1
     for row in rows:
         record = dict(zip(labels, map(_plain, row), strict=True))

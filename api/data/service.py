@@ -13,8 +13,8 @@ from api.data.parameters import read_parameters
 from api.data.results import MAX_JSON_BYTES, MAX_RESULT_BYTES, Result, Rows
 from api.data.session import DataSession
 from api.data.target import CallTarget, find_target
-from api.errors import ApiError
-from api.json_protocol import BadBody, read_json
+from api.errors import ApiError, bad_request
+from api.json_protocol import read_json
 from api.records import Fields
 from cluster.roles import Action
 from runtime.aws_signature import SignatureScope
@@ -53,14 +53,12 @@ class DataApi:
     async def call(self, control: ControlClient, path: str, body: bytes) -> Fields:
         if path not in self._operations:  # Aurora, too, has ExecuteSql only for Serverless v1
             known = ", ".join(name for name, _ in self._operations.values())
-            raise ApiError("BadRequestException", f"The Data API does not support {path[1:64]}. Use {known}.")
+            raise bad_request(f"The Data API does not support {path[1:64]}. Use {known}.")
         name, operation = self._operations[path]
         try:
             control = await control.admit(Action.USE, f"rds-data:{name}")
-            given = await asyncio.to_thread(read_json, "rds-data", name, body)
+            given = await asyncio.to_thread(read_json, "rds-data", name, body, "BadRequestException")
             target = await find_target(control, given)
-        except BadBody as error:
-            raise ApiError("BadRequestException", str(error)) from None
         except NotAllowed as error:
             raise ApiError("AccessDeniedException", str(error), 403) from None
         except VolumeError as error:

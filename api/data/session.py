@@ -5,7 +5,7 @@ from typing import Protocol
 
 from api.data.parameters import Parameters
 from api.data.results import Result, Rows
-from api.errors import ApiError
+from api.errors import ApiError, database_error
 from volume.errors import NotAllowed
 
 
@@ -60,8 +60,7 @@ def unavailable(reason: str) -> ApiError:
 
 def connection_lost() -> ApiError:
     """Return an error that SDKs do not retry. They must not, because the statement may have committed."""
-    return ApiError(
-        "DatabaseErrorException",
+    return database_error(
         "ERROR: The connection to the writer was lost, as in a failover. An open transaction is rolled back."
-        " A commit, or a statement outside a transaction, may or may not have taken effect; SQLState: 08006",
+        " A commit, or a statement outside a transaction, may or may not have taken effect; SQLState: 08006"
     )

@@ -8,7 +8,7 @@ from api.arns import arn
 from api.control_client import ControlClient
 from api.data import mysql, postgres
 from api.data.session import Account, DataSession, unavailable
-from api.errors import ApiError
+from api.errors import ApiError, bad_request
 from api.records import ApiRecord, Fields, get_records
 from api.resume import is_resuming, resume
 from api.secrets import find_secret
@@ -53,11 +53,9 @@ class CallTarget(NamedTuple):
 
 async def find_target(control: ControlClient, given: Fields) -> CallTarget:
     if given.get("schema"):
-        raise ApiError(
-            "BadRequestException", "The parameter schema is not supported. Name the schema in the SQL."
-        )
+        raise bad_request("The parameter schema is not supported. Name the schema in the SQL.")
     if "\0" in given.get("database", ""):
-        raise ApiError("BadRequestException", "The name of a database cannot hold U+0000.")
+        raise bad_request("The name of a database cannot hold U+0000.")
     # The secret is read first, so that the cluster's state includes any rotation that the secret shows.
     secret = await find_secret(control, given["secretArn"])
     cluster = await _cluster(control, given["resourceArn"])
@@ -83,9 +81,7 @@ async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:
     for cluster in (await control.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster:
         if named and cluster.name == named[1] and not cluster.is_snapshot:
             return cluster
-    raise ApiError(
-        "BadRequestException", f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn."
-    )
+    raise bad_request(f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn.")
 
 
 def _check_writer(cluster: pb.Cluster) -> None:

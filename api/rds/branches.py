@@ -12,7 +12,7 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_fields
 from api.rds.inventory import Inventory, read_inventory
@@ -64,9 +64,7 @@ async def describe_branches(control: ControlClient, given: Fields) -> Fields:
     inventory, root = await read_inventory(control), name_in(given.get("DBClusterIdentifier", ""))
     if name := given.get("BranchName"):
         if not root and not name.startswith("arn:"):
-            raise ApiError(
-                "InvalidParameterCombination", "give the branch's ARN, or also DBClusterIdentifier"
-            )
+            raise invalid_combination("give the branch's ARN, or also DBClusterIdentifier")
         found = _matching(inventory, root, name)
     else:
         found = [each for each in _branches(inventory) if root in ("", each["Root"])]
@@ -119,9 +117,7 @@ def _source_and_ttl(inventory: Inventory, root: pb.Cluster, given: Fields) -> tu
             raise invalid(f"TtlSeconds must be from 1 to {_TTL_S_MAX}, which is 90 days")
         return root, ttl_s
     if "TtlSeconds" in given:
-        raise ApiError(
-            "InvalidParameterCombination", "a branch of a branch expires with its parent: omit TtlSeconds"
-        )
+        raise invalid_combination("a branch of a branch expires with its parent: omit TtlSeconds")
     source = inventory.cluster(_find(inventory, root.name, given["SourceBranchName"])["BranchArn"])
     left_s = source.expires_s - time.time()
     return source, max(1, int(left_s)) if left_s > 0 else _TTL_S

@@ -4,7 +4,7 @@ from typing import Final
 
 from api.arns import name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, fetch_programs
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
@@ -109,7 +109,7 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
             raise invalid(f"{name} must be from {least} to {most}")
     for name, instead in _NOT_OFFERED.items():
         if given.get(name):
-            raise ApiError("InvalidParameterCombination", f"Sixfold does not support {name}: {instead}")
+            raise invalid_combination(f"Sixfold does not support {name}: {instead}")
     fields = fields_to_store(given, "DBCluster", record.fields)
     if "Tags" in given:
         fields["TagList"] = with_tags([], given["Tags"])
@@ -144,9 +144,7 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
-        raise ApiError(
-            "InvalidParameterCombination", "a cluster cannot be renamed: clone it under the new name"
-        )
+        raise invalid_combination("a cluster cannot be renamed: clone it under the new name")
     record = _changed(inventory, inventory.record("cluster", cluster.name), given)
     secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
@@ -180,9 +178,7 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
             "InvalidDBClusterStateFault", f"{cluster.name} still has instances: delete {names} first"
         )
     if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
-        raise ApiError(
-            "InvalidParameterCombination", "specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot"
-        )
+        raise invalid_combination("specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot")
     if given.get("FinalDBSnapshotIdentifier"):
         await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
     await control.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)

@@ -5,7 +5,7 @@ from typing import Final
 
 from api.arns import arn, name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.tags import with_tags
@@ -85,7 +85,7 @@ def _changed(
     new = pb.CustomEndpoint(name=old.name, spread=_SPREADS.get(kind, old.spread))
     only, besides = (given.get(key) for key in ("StaticMembers", "ExcludedMembers"))
     if only and besides:
-        raise ApiError("InvalidParameterCombination", "give either StaticMembers or ExcludedMembers")
+        raise invalid_combination("give either StaticMembers or ExcludedMembers")
     new.only.extend(old.only if only is None and not besides else _members(inventory, cluster, only or []))
     new.besides.extend(
         old.besides if besides is None and not only else _members(inventory, cluster, besides or [])

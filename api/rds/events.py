@@ -7,7 +7,7 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import invalid, invalid_combination
 from api.rds.listing import paged
 from api.records import Fields
 from proto import clusters_pb2 as pb
@@ -23,9 +23,7 @@ _SOURCES: Final = {
 
 async def describe_events(control: ControlClient, given: Fields) -> Fields:
     if given.get("SourceIdentifier") and not given.get("SourceType"):
-        raise ApiError(
-            "InvalidParameterCombination", "SourceIdentifier needs a SourceType, such as db-cluster"
-        )
+        raise invalid_combination("SourceIdentifier needs a SourceType, such as db-cluster")
     since_s, until_s = _span(given)
     found, seen = [], Counter[float]()
     for each in (await control.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event:
@@ -44,7 +42,7 @@ def _span(given: Fields) -> tuple[float, float]:
     has_length = "StartTime" in given and "Duration" in given
     until_s = given.get("EndTime", since_s + length_s if has_length else math.inf)
     if until_s < since_s:
-        raise ApiError("InvalidParameterCombination", "StartTime must not be after EndTime")
+        raise invalid_combination("StartTime must not be after EndTime")
     return since_s, until_s
 
 

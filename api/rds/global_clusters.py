@@ -5,7 +5,7 @@ from typing import Final
 
 from api.arns import ACCOUNT, arn, name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError
+from api.errors import ApiError, invalid_combination
 from api.rds.descriptions import cluster_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
@@ -82,7 +82,7 @@ async def create_global_cluster(control: ControlClient, given: Fields) -> Fields
         raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
     source = given.get("SourceDBClusterIdentifier")
     if not source or found.inventory.cluster(source).name != MAIN_VOLUME:
-        raise ApiError("InvalidParameterCombination", HOW_TO_ADD_REGIONS)
+        raise invalid_combination(HOW_TO_ADD_REGIONS)
     if found.record.version:
         raise ApiError(
             "GlobalClusterQuotaExceededFault", f"there can be one global cluster, and {found.name} exists"
@@ -105,10 +105,7 @@ async def describe_global_clusters(control: ControlClient, given: Fields) -> Fie
 async def modify_global_cluster(control: ControlClient, given: Fields) -> Fields:
     found = await _named(control, given)
     if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
-        raise ApiError(
-            "InvalidParameterCombination",
-            f"the version cannot be changed from {version}: Sixfold provides it",
-        )
+        raise invalid_combination(f"the version cannot be changed from {version}: Sixfold provides it")
     record = found.record.with_fields({key: given[key] for key in ("DeletionProtection",) if key in given})
     if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
         record = ApiRecord(arn(_KIND, name), record.fields)
@@ -118,9 +115,7 @@ async def modify_global_cluster(control: ControlClient, given: Fields) -> Fields
 async def delete_global_cluster(control: ControlClient, given: Fields) -> Fields:
     found = await _named(control, given)
     if found.record.fields.get("DeletionProtection"):
-        raise ApiError(
-            "InvalidParameterCombination", f"{found.name} is protected: disable deletion protection first"
-        )
+        raise invalid_combination(f"{found.name} is protected: disable deletion protection first")
     if found.members:
         raise ApiError(_STATE, f"{found.name} is not empty: RemoveFromGlobalCluster removes each member")
     await put_records(control, found.record.removed())
@@ -150,7 +145,7 @@ async def switchover_global_cluster(control: ControlClient, given: Fields) -> Fi
 async def failover_global_cluster(control: ControlClient, given: Fields) -> Fields:
     """Make the target the primary. If it already is, nothing changes, so a client may retry."""
     if given.get("AllowDataLoss") and given.get("Switchover"):
-        raise ApiError("InvalidParameterCombination", "give either AllowDataLoss or Switchover")
+        raise invalid_combination("give either AllowDataLoss or Switchover")
     found = await _named(control, given)
     target = found.member(given["TargetDbClusterIdentifier"])
     try:

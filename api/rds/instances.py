@@ -7,7 +7,7 @@ from typing import Final
 
 from api.arns import name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import ZONES, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
 from api.rds.inventory import Inventory, read_inventory
@@ -49,9 +49,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
     if name in inventory.instances:
         raise ApiError("DBInstanceAlreadyExists", f"an instance named {name} already exists")
     if engine_named(given["Engine"]) != cluster.engine:
-        raise ApiError(
-            "InvalidParameterCombination", f"{cluster.name} has the engine {ENGINES[cluster.engine]}"
-        )
+        raise invalid_combination(f"{cluster.name} has the engine {ENGINES[cluster.engine]}")
     if cluster.stopped or not cluster.ready:
         raise ApiError(
             "InvalidDBClusterStateFault", f"{cluster.name} is not currently in the available state"
@@ -81,9 +79,7 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields, engine: str
     """Validate the request's parameters, and return the instance's record with them applied."""
     for name in _OF_THE_CLUSTER:
         if given.get(name):
-            raise ApiError(
-                "InvalidParameterCombination", f"{name} belongs to the cluster: use ModifyDBCluster"
-            )
+            raise invalid_combination(f"{name} belongs to the cluster: use ModifyDBCluster")
     if not 0 <= given.get("PromotionTier", 0) <= TIER_MAX:
         raise invalid(f"PromotionTier must be from 0 to {TIER_MAX}")
     if not given.get("DBInstanceClass", "db.").startswith("db."):
@@ -106,9 +102,7 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
-        raise ApiError(
-            "InvalidParameterCombination", "an instance cannot be renamed: add one with the new name"
-        )
+        raise invalid_combination("an instance cannot be renamed: add one with the new name")
     record = _changed(inventory, inventory.record("db", instance.name), given, cluster.engine)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
@@ -120,9 +114,7 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
 async def reboot_db_instance(control: ControlClient, given: Fields) -> Fields:
     cluster, instance = (await read_inventory(control)).instance(given["DBInstanceIdentifier"])
     if given.get("ForceFailover"):
-        raise ApiError(
-            "InvalidParameterCombination", "ForceFailover is not for Aurora: use FailoverDBCluster"
-        )
+        raise invalid_combination("ForceFailover is not for Aurora: use FailoverDBCluster")
     if cluster.stopped:
         raise ApiError("InvalidDBInstanceState", f"{cluster.name} is stopped: use StartDBCluster")
     await control.ask(pb.ChangeInstanceRequest(name=instance.name, restart=True), pb.ChangeReply)
@@ -137,6 +129,6 @@ async def delete_db_instance(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("FinalDBSnapshotIdentifier"):
-        raise ApiError("InvalidParameterCombination", "a final snapshot belongs to DeleteDBCluster")
+        raise invalid_combination("a final snapshot belongs to DeleteDBCluster")
     await control.ask(pb.DropInstanceRequest(name=instance.name), pb.ChangeReply)
     return {"DBInstance": instance_fields(inventory, cluster, instance) | {"DBInstanceStatus": "deleting"}}

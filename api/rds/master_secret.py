@@ -9,7 +9,7 @@ import uuid
 from typing import Final, NamedTuple
 
 from api.control_client import ControlClient
-from api.errors import ApiError
+from api.errors import invalid_combination
 from api.records import ApiRecord, Fields
 from api.secrets import find_secret, new_secret
 from proto import clusters_pb2 as pb
@@ -40,14 +40,14 @@ def password_change(cluster: ApiRecord, secret: ApiRecord | None, user: str, giv
     managed = given.get("ManageMasterUserPassword", secret is not None)
     password, rotate = given.get("MasterUserPassword"), given.get("RotateMasterUserPassword")
     if managed and password:
-        raise _conflict(
+        raise invalid_combination(
             "a managed password cannot be set: give MasterUserPassword with ManageMasterUserPassword=false"
         )
     if rotate and not managed:
-        raise _conflict("RotateMasterUserPassword needs ManageMasterUserPassword")
+        raise invalid_combination("RotateMasterUserPassword needs ManageMasterUserPassword")
     if secret and not managed:
         if not password:
-            raise _conflict("give a MasterUserPassword in place of the managed one")
+            raise invalid_combination("give a MasterUserPassword in place of the managed one")
         return PasswordChange(password, [cluster.with_fields({_FIELD: None}).saved(), secret.removed()])
     if not managed or (secret and not rotate):
         return PasswordChange(password, [cluster.saved()])
@@ -65,7 +65,3 @@ def _with_new_password(
     value = json.dumps({"username": user, "password": password})
     version = {"SecretString": value, "VersionId": str(uuid.uuid4()), "LastChangedDate": time.time()}
     return PasswordChange(password, [cluster.saved(), secret.with_fields(version).saved()])
-
-
-def _conflict(message: str) -> ApiError:
-    return ApiError("InvalidParameterCombination", message)

@@ -6,7 +6,7 @@ from typing import Final
 
 from api.arns import arn, name_in
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import default_group
 from api.rds.engines import ENGINES, check_parameters, engine_named
 from api.rds.inventory import Inventory, read_inventory
@@ -46,9 +46,7 @@ class _Groups:
     def for_engine(self, inventory: Inventory, identifier: str, engine: str) -> ApiRecord:
         group = self.find(inventory, identifier)
         if engine_named(group.fields["DBParameterGroupFamily"]) != engine:
-            raise ApiError(
-                "InvalidParameterCombination", f"{identifier} is not a group for {ENGINES[engine]}"
-            )
+            raise invalid_combination(f"{identifier} is not a group for {ENGINES[engine]}")
         return group
 
     async def create(self, control: ControlClient, given: Fields, parameters: Fields | None = None) -> Fields:
@@ -104,7 +102,7 @@ class _Groups:
     async def reset(self, control: ControlClient, given: Fields) -> Fields:
         names = {each.get("ParameterName", "").lower() for each in given.get("Parameters", [])}
         if bool(names) == bool(given.get("ResetAllParameters")):
-            raise ApiError("InvalidParameterCombination", "give either Parameters or ResetAllParameters")
+            raise invalid_combination("give either Parameters or ResetAllParameters")
         inventory = await read_inventory(control)
         group = self._own(inventory, given)
         left = {

@@ -3,7 +3,7 @@
 import time
 
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from api.rds.clusters import new_cluster
 from api.rds.descriptions import cluster_answer, cluster_fields
 from api.rds.inventory import Inventory, read_inventory
@@ -40,10 +40,7 @@ async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fie
 
 def _source(inventory: Inventory, given: Fields) -> pb.Cluster:
     if ("SourceDBClusterIdentifier" in given) == ("SourceDbClusterResourceId" in given):
-        raise ApiError(
-            "InvalidParameterCombination",
-            "give either SourceDBClusterIdentifier or SourceDbClusterResourceId",
-        )
+        raise invalid_combination("give either SourceDBClusterIdentifier or SourceDbClusterResourceId")
     if "SourceDBClusterIdentifier" in given:
         return inventory.cluster(given["SourceDBClusterIdentifier"])
     for each in inventory.clusters.values():
@@ -60,7 +57,7 @@ def _time_s(given: Fields) -> float | None:
     if time_s is None and (given.get("UseLatestRestorableTime") or kind == "copy-on-write"):
         return None
     if time_s is None or given.get("UseLatestRestorableTime"):
-        raise ApiError("InvalidParameterCombination", "give either RestoreToTime or UseLatestRestorableTime")
+        raise invalid_combination("give either RestoreToTime or UseLatestRestorableTime")
     if time_s > time.time():
         raise invalid(f"RestoreToTime is in the future: it is now {format_time(time.time())}")
     return float(time_s)

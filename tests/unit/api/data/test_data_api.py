@@ -10,7 +10,7 @@ from api.data.placeholders import for_mysql, for_postgres
 from api.data.postgres_types import ColumnSource
 from api.data.results import MAX_ROW_BYTES, Result, Rows, answer
 from api.errors import ApiError
-from api.json_protocol import BadBody, read_json
+from api.json_protocol import read_json
 
 GIVEN = {"a", "b", "1"}
 
@@ -146,5 +146,5 @@ def test_an_md5_password_is_checked():
 )
 def test_a_body_must_fit_the_model(change, words):
     body = json.dumps({"resourceArn": "r" * 11, "secretArn": "s" * 11, "sql": ""} | change)
-    with pytest.raises(BadBody, match=words):
-        read_json("rds-data", "ExecuteStatement", body.encode())
+    with pytest.raises(ApiError, match=words):
+        read_json("rds-data", "ExecuteStatement", body.encode(), "BadRequestException")
