@@ -7,6 +7,7 @@ import argparse
 import asyncio
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 from clients.pki import with_tls_renewal
@@ -25,9 +26,9 @@ async def serve(
     control: str,
     folder: Path,
     keys: AccessKey,
+    tls: Tls | None,
+    deployment: str,
     stopping: asyncio.Event,
-    tls: Tls | None = None,
-    deployment: str = "",
 ) -> int:
     await _until_first_client(listener, stopping)
     if stopping.is_set():
@@ -36,13 +37,8 @@ async def serve(
     from api.web_server import serve_until
 
     transport, region_transport = SocketTransport(tls, deployment=deployment), SocketTransport(tls)
-    await serve_until(
-        stopping,
-        listener,
-        ControlClient(transport, control, folder, region_transport=region_transport),
-        keys,
-        tls,
-    )
+    client = ControlClient(transport, control, folder, region_transport=region_transport)
+    await serve_until(stopping, listener, client, keys, tls)
     await transport.close()
     await region_transport.close()
     return 0
@@ -84,14 +80,8 @@ def main() -> int:
     except (OSError, ValueError) as error:
         print(f"sixfold: {error}", file=sys.stderr)
         return 1
-    return run(
-        with_tls_renewal(
-            lambda stopping: serve(
-                listener, found.control, found.dir, keys, stopping, found.tls, found.deployment
-            ),
-            found.tls,
-        )
-    )
+    service = partial(serve, listener, found.control, found.dir, keys, found.tls, found.deployment)
+    return run(with_tls_renewal(service, found.tls))
 
 
 if __name__ == "__main__":

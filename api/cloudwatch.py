@@ -100,16 +100,12 @@ async def get_metric_data(control: ControlClient, given: Fields) -> Fields:
     """Handle GetMetricData. NextToken holds the query and the next point's time, so new samples do not shift
     the pages.
     """
-    queries, room = (
-        _queries(given["MetricDataQueries"]),
-        min(given.get("MaxDatapoints", _POINTS_MAX), _POINTS_MAX),
-    )
+    queries = _queries(given["MetricDataQueries"])
+    room = min(given.get("MaxDatapoints", _POINTS_MAX), _POINTS_MAX)
     if room < 1:
         raise invalid("MaxDatapoints must be at least 1")
-    if (order := given.get("ScanBy", "TimestampDescending")) not in (
-        "TimestampAscending",
-        "TimestampDescending",
-    ):
+    order = given.get("ScanBy", "TimestampDescending")
+    if order not in ("TimestampAscending", "TimestampDescending"):
         raise invalid("ScanBy must be TimestampAscending or TimestampDescending")
     sign = 1 if order == "TimestampAscending" else -1
     first, from_s = _position(given.get("NextToken"), len(queries))

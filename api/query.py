@@ -45,9 +45,8 @@ class QueryCodec:
         if action not in self.model.operation_names:
             raise ApiError("InvalidAction", f"{self.model.service_name} has no action {action!r}")
         shape = self.model.operation_model(action).input_shape
-        return action, _structure(
-            shape.members if shape else {}, shape.required_members if shape else [], tree, ""
-        )
+        members, required = (shape.members, shape.required_members) if shape else ({}, [])
+        return action, _structure(members, required, tree, "")
 
     def write(self, action: str, answer: Fields) -> bytes:
         """Encode a response, omitting fields that are None or not in the action's output shape."""

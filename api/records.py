@@ -53,6 +53,11 @@ class ApiRecord:
         )
 
 
+def pick(fields: Fields, *names: str) -> Fields:
+    """Return those of the named fields that are present."""
+    return {name: fields[name] for name in names if name in fields}
+
+
 async def get_records(control: ControlClient, prefix: str) -> dict[str, ApiRecord]:
     """The records whose keys begin with the prefix, by key."""
     reply = await control.ask(pb.GetRecordsRequest(prefix=prefix), pb.GetRecordsReply)

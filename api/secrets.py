@@ -17,7 +17,7 @@ from api.arns import arn
 from api.control_client import ControlClient
 from api.errors import ApiError
 from api.json_protocol import read_json
-from api.records import ApiRecord, Fields, get_records, put_records
+from api.records import ApiRecord, Fields, get_records, pick, put_records
 from cluster.roles import Action
 from runtime.aws_signature import SignatureScope
 
@@ -77,29 +77,25 @@ def _refuse_deleted(secret: ApiRecord) -> None:
         )
 
 
-def _only(fields: Fields, *names: str) -> Fields:
-    return {name: fields[name] for name in names if name in fields}
-
-
 async def _create_secret(control: ControlClient, given: Fields) -> Fields:
     if not re.fullmatch(r"[A-Za-z0-9/_+=.@-]+", given["Name"]):
         raise ApiError("InvalidParameterException", "A name consists of letters, digits and /_+=.@-")
-    if len(_only(given, *_VALUES)) != 1:
+    if len(pick(given, *_VALUES)) != 1:
         raise ApiError("InvalidParameterException", "Give either SecretString or SecretBinary.")
     if given.get("AddReplicaRegions"):
         raise ApiError(
             "InvalidParameterException", "Sixfold does not replicate secrets: leave out AddReplicaRegions."
         )
-    fields = _only(given, *_VALUES, "Description", "KmsKeyId", "Tags")
+    fields = pick(given, *_VALUES, "Description", "KmsKeyId", "Tags")
     fields["VersionId"] = given.get("ClientRequestToken") or str(uuid.uuid4())
     if secret := await find_secret(control, given["Name"]):
         _refuse_deleted(secret)
-        if _only(secret.fields, *fields) != fields:  # otherwise this is a retry
+        if pick(secret.fields, *fields) != fields:  # otherwise this is a retry
             raise ApiError("ResourceExistsException", f"The secret {given['Name']} already exists.")
     else:
         secret = new_secret(given["Name"], fields)
         await put_records(control, secret.saved())
-    return _only(secret.fields, "ARN", "Name", "VersionId")
+    return pick(secret.fields, "ARN", "Name", "VersionId")
 
 
 async def _get_secret_value(control: ControlClient, given: Fields) -> Fields:
@@ -108,14 +104,13 @@ async def _get_secret_value(control: ControlClient, given: Fields) -> Fields:
     version = secret.fields["VersionId"]
     if (given.get("VersionId", version), given.get("VersionStage", _STAGE)) != (version, _STAGE):
         raise ApiError("ResourceNotFoundException", f"Only the version {_STAGE} of a secret is kept.")
-    return _only(secret.fields, "ARN", "Name", "VersionId", "CreatedDate", *_VALUES) | {
-        "VersionStages": [_STAGE]
-    }
+    value = pick(secret.fields, "ARN", "Name", "VersionId", "CreatedDate", *_VALUES)
+    return value | {"VersionStages": [_STAGE]}
 
 
 async def _describe_secret(control: ControlClient, given: Fields) -> Fields:
     fields = (await _existing(control, given)).fields
-    return _only(fields, *_DESCRIBED) | {
+    return pick(fields, *_DESCRIBED) | {
         "VersionIdsToStages": {fields["VersionId"]: [_STAGE]},
         "LastChangedDate": fields.get("LastChangedDate", fields["CreatedDate"]),
         "RotationEnabled": False,
@@ -139,14 +134,14 @@ async def _delete_secret(control: ControlClient, given: Fields) -> Fields:
         {"DeletedDate": now_s, "DeletionDate": now_s + (0 if at_once else days * _DAY_S)}
     )
     await put_records(control, secret.removed() if at_once else secret.saved())
-    return _only(secret.fields, "ARN", "Name", "DeletionDate")
+    return pick(secret.fields, "ARN", "Name", "DeletionDate")
 
 
 async def _restore_secret(control: ControlClient, given: Fields) -> Fields:
     secret = await _existing(control, given)
-    fields = _only(secret.fields, *secret.fields.keys() - {"DeletedDate", "DeletionDate"})
+    fields = pick(secret.fields, *secret.fields.keys() - {"DeletedDate", "DeletionDate"})
     await put_records(control, ApiRecord(secret.key, fields, secret.cluster, version=secret.version).saved())
-    return _only(fields, "ARN", "Name")
+    return pick(fields, "ARN", "Name")
 
 
 _OPERATIONS: Final[dict[str, Callable[[ControlClient, Fields], Awaitable[Fields]]]] = {

@@ -38,11 +38,15 @@ class Section:
     size: int
     crc: int
 
-    def records(self, data: bytes) -> Iterator[tuple[PageNumber, bytes]]:
-        """Check the section's bytes, and yield each record's page and bytes. Raises ArchiveDamaged."""
+    def checked(self, data: bytes) -> bytes:
+        """Return the section's bytes if they are intact. Raises ArchiveDamaged."""
         if len(data) != self.size or checksum(data) != self.crc:
             raise ArchiveDamaged(f"read {self.name}: its log is corrupt (checksum mismatch)")
-        for _, frame in split_frames(data):
+        return data
+
+    def records(self, data: bytes) -> Iterator[tuple[PageNumber, bytes]]:
+        """Check the section's bytes, and yield each record's page and bytes. Raises ArchiveDamaged."""
+        for _, frame in split_frames(self.checked(data)):
             yield from split_records(frame, HEADER_SIZE)
 
 

@@ -14,10 +14,9 @@ from typing import Final
 from backup.chunks import decode_chunk, encode_chunk
 from backup.contents import BackupIndex, Span
 from backup.store import BackupStore
-from volume.errors import ArchiveDamaged, ObjectExists
+from volume.errors import ObjectExists
 from volume.ids import LSN_ZERO, Lsn
 from volume.limits import MIB
-from volume.page import checksum
 
 _MERGED_BYTES_MAX: Final = 16 * MIB
 _CHUNKS_MIN: Final = 8
@@ -71,9 +70,7 @@ async def merge(archive: BackupStore, index: BackupIndex, span: Span, run: list[
     frames: list[list[bytes]] = [[] for _ in range(max(len(chunk.head.sections) for chunk in chunks))]
     for chunk, data in zip(chunks, found, strict=True):
         for group, section in chunk.sections.items():
-            frames[group].append(data[section.offset : section.offset + section.size])
-            if checksum(frames[group][-1]) != section.crc:
-                raise ArchiveDamaged(f"read {chunk.name}: its log is corrupt (checksum mismatch)")
+            frames[group].append(section.checked(data[section.offset : section.offset + section.size]))
     commit_lsn = max(chunk.head.commit_lsn for chunk in chunks)
     data = encode_chunk(run[0], chunks[-1].head.end, commit_lsn, [b"".join(each) for each in frames])
     name = replace(span, joined=((run[0], run[-1]),)).chunk_name(run[0])

@@ -110,22 +110,15 @@ async def plan_restore(
         (usable[-1], _END_US) if time_us is None else await _locate(archive, index, time_us, now_us)
     )
     base = await archive.base([each for each in span.bases if each.time_us <= until_us][-1])
-    chunks: list[LogChunk] = []
-    async for chunk in chunks_from(archive, span, base.mark.lsn, until_us):
-        chunks.append(chunk)
+    chunks = [chunk async for chunk in chunks_from(archive, span, base.mark.lsn, until_us)]
     is_last = not chunks or chunks[-1].head.end.time_us <= until_us
     mark = await _last_commit(archive, base.mark, chunks, until_us)
-    if (
-        is_last
-        and not span.whole
-        and span != index.spans[-1]
-        and time_us not in (None, wall_us(mark.time_us))
-    ):
+    ends_in_gap = is_last and not span.whole and span != index.spans[-1]
+    if ends_in_gap and time_us not in (None, wall_us(mark.time_us)):
         raise NotRestorable(f"the backup at {archive.url} has a gap after {_text(wall_us(mark.time_us))}")
     needed = tuple(each for each in chunks if each.head.after < mark.lsn)
-    return RestorePlan(
-        mark, span.facts, base, needed, is_last and (time_us is None or span == index.spans[-1])
-    )
+    is_end = is_last and (time_us is None or span == index.spans[-1])
+    return RestorePlan(mark, span.facts, base, needed, is_end)
 
 
 def earliest_us(span: Span) -> int:

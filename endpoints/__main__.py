@@ -184,11 +184,8 @@ class Endpoints:
             return
         if not proxy.route.paused:
             proxy.record_activity()
-        if (
-            proxy.route.paused
-            or proxy.route.pausing
-            or not any(each.serves for each in self._targets if each.cluster == endpoint.cluster)
-        ):
+        serves = any(each.serves for each in self._targets if each.cluster == endpoint.cluster)
+        if proxy.route.paused or proxy.route.pausing or not serves:
             async with asyncio.timeout(WRITER_TIMEOUT_S):
                 if endpoint.engine is EngineName.POSTGRES:
                     await spoken()
@@ -209,14 +206,14 @@ async def _start_when_free(relay: Relay) -> None:
 
 async def serve(
     control: str,
-    names: str,
+    names: str | None,
+    tls: Tls | None,
+    host: str,
+    metrics: str | None,
+    deployment: str,
     stopping: asyncio.Event,
-    tls: Tls | None = None,
-    host: str = "",
-    metrics: str = "",
-    deployment: str = "",
 ) -> int:
-    """Serve until `stopping` is set. `names` is the DNS server's address, or empty for none."""
+    """Serve until `stopping` is set. `names` is the DNS server's address, if there is one."""
     transport = SocketTransport(tls, deployment=deployment)
     endpoints = Endpoints(transport, control, host, tls)
     if metrics:
@@ -254,20 +251,10 @@ def main() -> int:
     add_deployment_option(parser)
     found = parser.parse_args()
     logs.configure(found.dir / "log" / f"{found.id}.log")
-    return run(
-        with_tls_renewal(
-            lambda stopping: serve(
-                found.control,
-                found.names or "",
-                stopping,
-                found.tls,
-                found.host,
-                found.metrics or "",
-                found.deployment,
-            ),
-            found.tls,
-        )
+    service = partial(
+        serve, found.control, found.names, found.tls, found.host, found.metrics, found.deployment
     )
+    return run(with_tls_renewal(service, found.tls))
 
 
 if __name__ == "__main__":

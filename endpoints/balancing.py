@@ -44,7 +44,6 @@ def rank_targets(
 
 def readers_or_writer(targets: Iterable[Target]) -> list[Target]:
     """The readers that serve clients; if there are none, the writer."""
-    serving = [each for each in targets if each.serves and not each.leaving] or [
-        it for it in targets if it.serves
-    ]
+    serving = [each for each in targets if each.serves]
+    serving = [each for each in serving if not each.leaving] or serving
     return [each for each in serving if not each.writes] or serving

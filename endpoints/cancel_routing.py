@@ -10,22 +10,18 @@ A MySQL client logs in through a new connection and sends KILL QUERY, so the rel
 session.
 """
 
-import struct
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
 from cluster.endpoint import Target
+from endpoints.gateway.postgres.messages import ASKS_FOR_GSS, ASKS_FOR_TLS, CANCEL, OPENING
 
-_HEAD: Final = struct.Struct("!II")
-"""A client's first packets begin with their size and a code."""
-
-_CANCEL: Final = 80877102
 _CANCEL_SIZES: Final = range(16, 12 + 256 + 1)
 """A key has 4 bytes; since PostgreSQL 18 up to 256."""
 
-_ASKS_FOR_ENCRYPTION: Final = (_HEAD.pack(8, 80877103), _HEAD.pack(8, 80877104))
+_ASKS_FOR_ENCRYPTION: Final = (OPENING.pack(8, ASKS_FOR_TLS), OPENING.pack(8, ASKS_FOR_GSS))
 """SSLRequest and GSSENCRequest. If the server declines, the client continues in plain text."""
 
 _TLS_HANDSHAKE: Final = b"\x16"
@@ -60,17 +56,14 @@ class StartupParser:
         data, self._has_begun = self._held + data, True
         at = 0
         while data.startswith(_ASKS_FOR_ENCRYPTION, at):
-            at += _HEAD.size
+            at += OPENING.size
         self._held = data[at:]
-        if len(self._held) < _HEAD.size:
+        if len(self._held) < OPENING.size:
             return data[:at]
-        size, code = _HEAD.unpack_from(self._held)
-        if code != _CANCEL or size not in _CANCEL_SIZES:
-            self.is_over, self.hides_cancel_requests, self._held = (
-                True,
-                data.startswith(_TLS_HANDSHAKE, at),
-                b"",
-            )
+        size, code = OPENING.unpack_from(self._held)
+        if code != CANCEL or size not in _CANCEL_SIZES:
+            self.is_over, self._held = True, b""
+            self.hides_cancel_requests = data.startswith(_TLS_HANDSHAKE, at)
             return data
         if len(self._held) >= size:
             self.is_over, self.cancel_request = True, self._held[:size]

@@ -32,11 +32,8 @@ async def run_sql(
     A statement's error is part of the response, because earlier statements may have results.
     """
     if _runs.locked():
-        raise ApiError(
-            "Busy",
-            f"The console is already running {RUNS_MAX} scripts: try again when one has finished.",
-            429,
-        )
+        message = f"The console is already running {RUNS_MAX} scripts: try again when one has finished."
+        raise ApiError("Busy", message, 429)
     async with _runs:
         await _until_resumed(control, cluster, instance)
         status = (await control.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply)).status

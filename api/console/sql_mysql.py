@@ -1,7 +1,7 @@
 """Runs a script on MySQL. aiomysql's cursors stream only the first result, so this reads from the connection itself."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final
 
 import aiomysql
@@ -71,11 +71,8 @@ async def _kill(address: str, login: Login, password: str, thread: int) -> None:
     """Kill the session, because MySQL keeps running a statement after its client has disconnected."""
     with suppress(aiomysql.MySQLError, OSError):
         async with asyncio.timeout(_CANCEL_S_MAX):
-            other = await _connect(address, login, password)
-            try:
+            with closing(await _connect(address, login, password)) as other:
                 await other.query(f"KILL {thread:d}")
-            finally:
-                other.close()
 
 
 def _text(value: bytes | None) -> str | None:

@@ -17,10 +17,6 @@ def _text(data: bytes) -> str:
     return data.decode(errors="replace")
 
 
-def _bits(data: bytes) -> int:
-    return int.from_bytes(data)
-
-
 def _boolean(data: bytes) -> bool | int:
     """Read a BOOLEAN, which is TINYINT(1) and can hold other numbers too."""
     return bool(int(data)) if data in (b"0", b"1") else int(data)
@@ -48,7 +44,7 @@ _TYPES: Final = {
     11: _Type("TIME", 92),
     12: _Type("DATETIME", 93),
     13: _Type("YEAR", 91),
-    16: _Type("BIT", -7, _bits),
+    16: _Type("BIT", -7, int.from_bytes),
     245: _Type("JSON", -1),
     246: _Type("DECIMAL", 3, lambda data: Decimal(data.decode())),
     255: _Type("GEOMETRY", -2, bytes),

@@ -3,7 +3,7 @@
 import base64
 import re
 from collections.abc import Iterable, Mapping
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time
 from typing import Any, Final, NamedTuple
 
 from api.errors import bad_request
@@ -91,9 +91,7 @@ def _check_form(text: str, hint: str) -> None:
 
 
 def _in_utc(moment: datetime) -> str:
-    offset = moment.utcoffset()
-    assert offset is not None
     try:
-        return str(moment.replace(tzinfo=None) - offset)
+        return str(moment.astimezone(UTC).replace(tzinfo=None))
     except OverflowError:
         raise ValueError("the year is out of range") from None

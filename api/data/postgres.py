@@ -72,9 +72,8 @@ async def _log_in(account: Account) -> psycopg.AsyncConnection:
             user=account.user,
             password=account.password,
             passfile="/dev/null/none",  # an empty password must not be filled in from ~/.pgpass
-            sslmode="allow"
-            if account.host.startswith("127.")
-            else "prefer",  # a handshake for each call is slow
+            # A TLS handshake for each call is slow.
+            sslmode="allow" if account.host.startswith("127.") else "prefer",
             application_name="RDS Data API",
             client_encoding="UTF8",
             options="-c TimeZone=UTC -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on",

@@ -30,10 +30,8 @@ async def backtrack_db_cluster(control: ControlClient, given: Fields) -> Fields:
         times_s.append(min(cluster.readable_since_s, time.time()))
     done = await _backtrack(control, cluster, times_s)
     await wait_for_writer(control, cluster.name, done.term)
-    found, landed = (
-        await _backtracks(control, cluster),
-        {"BacktrackTo": done.landed.time_us / 1e6 or times_s[0]},
-    )
+    found = await _backtracks(control, cluster)
+    landed = {"BacktrackTo": done.landed.time_us / 1e6 or times_s[0]}
     listed = {_key(cluster, each["BacktrackedFrom"]) for each in found}
     old = [each for each in (await get_records(control, _key(cluster))).values() if each.key not in listed]
     new = ApiRecord(_key(cluster, done.left_s), landed, cluster.name)

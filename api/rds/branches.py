@@ -18,7 +18,7 @@ from api.rds.descriptions import cluster_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.serverless import capacity_change
-from api.rds.tags import with_tags
+from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
 from proto import control_pb2
@@ -49,7 +49,7 @@ async def create_branch(control: ControlClient, given: Fields) -> Fields:
         "SourceArn": arn("cluster" if source is root else "branch", source.name),
         "TtlSeconds": ttl_s,
         "ScalingConfiguration": given.get("ScalingConfiguration"),
-        "TagList": with_tags([], given.get("Tags", [])),
+        "TagList": tags_in(given),
     }
     request.record.append(ApiRecord(arn("branch", request.name), fields, request.name).saved())
     request.ttl_s, request.with_writer = ttl_s, True
@@ -182,16 +182,13 @@ def _fields(inventory: Inventory, cluster: pb.Cluster, own: Fields) -> Fields:
     described = cluster_fields(inventory, cluster)
     has_served = any(each.has_served for each in cluster.instance)
     has_failed = any(each.failure for each in cluster.instance)
-    return (
-        {key: described.get(key) for key in _OF_THE_CLUSTER}
-        | own
-        | {
-            "BranchArn": arn("branch", cluster.name),
-            "RootArn": arn("cluster", own["Root"]),
-            "BranchResourceId": f"branch-{cluster.number}",
-            "BranchCreateTime": cluster.created_s,
-            "BranchExpiryTime": cluster.expires_s or None,
-            "InternetAccessGatewayEnabled": False,
-            "Status": "available" if has_served else "failed" if has_failed else "creating",
-        }
-    )
+    real = {
+        "BranchArn": arn("branch", cluster.name),
+        "RootArn": arn("cluster", own["Root"]),
+        "BranchResourceId": f"branch-{cluster.number}",
+        "BranchCreateTime": cluster.created_s,
+        "BranchExpiryTime": cluster.expires_s or None,
+        "InternetAccessGatewayEnabled": False,
+        "Status": "available" if has_served else "failed" if has_failed else "creating",
+    }
+    return {key: described.get(key) for key in _OF_THE_CLUSTER} | own | real

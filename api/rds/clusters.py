@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from api.arns import name_in, new_name
+from api.arns import arn, kind_and_name, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
@@ -16,8 +16,8 @@ from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
 from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
-from api.rds.tags import with_tags
-from api.records import ApiRecord, Fields, put_records
+from api.rds.tags import tags_in
+from api.records import ApiRecord, Fields, pick, put_records
 from cluster.protection import check_unprotected
 from proto import clusters_pb2 as pb
 from proto import control_pb2
@@ -86,9 +86,7 @@ def new_cluster(
 
 def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
     fields = inventory.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
-    return {
-        name: fields[name] for name in ("EngineVersion", "KmsKeyId", "StorageEncrypted") if name in fields
-    }
+    return pick(fields, "EngineVersion", "KmsKeyId", "StorageEncrypted")
 
 
 def _admin(given: Fields) -> pb.Admin:
@@ -112,7 +110,7 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
             raise invalid_combination(f"Sixfold does not support {name}: {instead}")
     fields = fields_to_store(given, "DBCluster", record.fields)
     if "Tags" in given:
-        fields["TagList"] = with_tags([], given["Tags"])
+        fields["TagList"] = tags_in(given)
     if "DBSubnetGroupName" in given:
         fields["DBSubnetGroup"] = subnet_group(inventory, given["DBSubnetGroupName"])["DBSubnetGroupName"]
     if "DBClusterParameterGroupName" in given:
@@ -207,3 +205,22 @@ async def _roles_of(control: ControlClient, given: Fields) -> tuple[ApiRecord, l
     inventory = await read_inventory(control)
     record = inventory.record("cluster", inventory.cluster(given["DBClusterIdentifier"]).name)
     return record, record.fields.get("AssociatedRoles", [])
+
+
+async def enable_http_endpoint(control: ControlClient, given: Fields) -> Fields:
+    return await _set_http_endpoint(control, given["ResourceArn"], True)
+
+
+async def disable_http_endpoint(control: ControlClient, given: Fields) -> Fields:
+    return await _set_http_endpoint(control, given["ResourceArn"], False)
+
+
+async def _set_http_endpoint(control: ControlClient, resource: str, enabled: bool) -> Fields:
+    """Enable or disable the Data API for a cluster."""
+    kind, name = kind_and_name(resource)
+    inventory = await read_inventory(control)
+    if kind != "cluster" or name not in inventory.clusters:
+        raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
+    change = {"HttpEndpointEnabled": enabled}
+    await put_records(control, inventory.record("cluster", name).with_fields(change).saved())
+    return {"ResourceArn": arn("cluster", name)} | change

@@ -171,9 +171,8 @@ def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
         return "deleting"
     if phase in (*STOPPED_PHASES, *PAUSED_PHASES):
         return cluster_status(cluster)
-    if instance.failure and (
-        instance.serves or instance.writes
-    ):  # a reader may only be waiting for its writer
+    # A reader may only be waiting for its writer.
+    if instance.failure and (instance.serves or instance.writes):
         return "incompatible-parameters" if cluster.options.settings else "failed"
     if not instance.has_served:
         return "creating"

@@ -8,7 +8,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
-from api.rds.tags import with_tags
+from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
 from cluster.endpoint import CUSTOM_ENDPOINTS_MAX, READER_ENDPOINT, BalancingPolicy
 from proto import clusters_pb2 as pb
@@ -34,15 +34,10 @@ async def create_db_cluster_endpoint(control: ControlClient, given: Fields) -> F
             "DBClusterEndpointQuotaExceededFault",
             f"a cluster can have at most {CUSTOM_ENDPOINTS_MAX} custom endpoints",
         )
-    record = ApiRecord(arn(_KIND, name), {"TagList": with_tags([], given.get("Tags", []))}, cluster.name)
+    record = ApiRecord(arn(_KIND, name), {"TagList": tags_in(given)}, cluster.name)
     stale = inventory.record(_KIND, name).removed()  # the command line removes an endpoint without its record
-    return await _put(
-        control,
-        cluster,
-        _changed(inventory, cluster, pb.CustomEndpoint(name=name), given),
-        stale,
-        record.saved(),
-    )
+    endpoint = _changed(inventory, cluster, pb.CustomEndpoint(name=name), given)
+    return await _put(control, cluster, endpoint, stale, record.saved())
 
 
 async def modify_db_cluster_endpoint(control: ControlClient, given: Fields) -> Fields:

@@ -89,6 +89,6 @@ async def _stderr_on_failure(module: str, *words: str) -> str:
     finally:
         if process.returncode is None:
             process.kill()
-    return (
-        (" ".join(printed.decode(errors="replace").split()) or "it has failed") if process.returncode else ""
-    )
+    if not process.returncode:
+        return ""
+    return " ".join(printed.decode(errors="replace").split()) or "it has failed"

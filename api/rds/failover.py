@@ -18,7 +18,7 @@ _STATE: Final = "InvalidDBClusterStateFault"
 _SERVES_S_MAX: Final = 20.0
 """Together with the request itself, this stays below the 60 s after which AWS's clients retry."""
 
-_STOP_S_MAX: Final = 55.0
+
 _POLL_S: Final = 0.1
 
 
@@ -55,9 +55,7 @@ async def _set_stopped(control: ControlClient, given: Fields, *, stopped: bool) 
     if cluster.stopped == stopped:
         raise ApiError(_STATE, f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
     try:
-        await control.ask(
-            pb.ChangeClusterRequest(name=cluster.name, stopped=stopped), pb.ChangeReply, _STOP_S_MAX
-        )
+        await control.ask(pb.ChangeClusterRequest(name=cluster.name, stopped=stopped), pb.ChangeReply)
     except InvalidRequest as error:
         raise ApiError(_STATE, str(error)) from error
     if cluster.instance and not stopped:

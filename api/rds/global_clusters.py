@@ -10,8 +10,8 @@ from api.rds.descriptions import cluster_fields
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.regions import detach_secondary, fail_over, regions_of, switch_over
-from api.rds.tags import with_tags
-from api.records import ApiRecord, Fields, put_records
+from api.rds.tags import tags_in
+from api.records import ApiRecord, Fields, pick, put_records
 from proto import regions_pb2 as pb
 from runtime.aws_signature import REGION
 from volume.errors import InvalidRequest, VolumeBusy
@@ -87,10 +87,8 @@ async def create_global_cluster(control: ControlClient, given: Fields) -> Fields
         raise ApiError(
             "GlobalClusterQuotaExceededFault", f"there can be one global cluster, and {found.name} exists"
         )
-    fields = {key: given[key] for key in ("DeletionProtection", "EngineLifecycleSupport") if key in given}
-    record = ApiRecord(
-        arn(_KIND, name), fields | {"HasSource": True, "TagList": with_tags([], given.get("Tags", []))}
-    )
+    fields = pick(given, "DeletionProtection", "EngineLifecycleSupport")
+    record = ApiRecord(arn(_KIND, name), fields | {"HasSource": True, "TagList": tags_in(given)})
     return await _save(control, found, record)
 
 
@@ -106,7 +104,7 @@ async def modify_global_cluster(control: ControlClient, given: Fields) -> Fields
     found = await _named(control, given)
     if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
         raise invalid_combination(f"the version cannot be changed from {version}: Sixfold provides it")
-    record = found.record.with_fields({key: given[key] for key in ("DeletionProtection",) if key in given})
+    record = found.record.with_fields(pick(given, "DeletionProtection"))
     if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
         record = ApiRecord(arn(_KIND, name), record.fields)
     return await _save(control, found, record)
@@ -129,9 +127,8 @@ async def remove_from_global_cluster(control: ControlClient, given: Fields) -> F
         raise ApiError(_STATE, f"{member.name} is the primary: remove the secondaries first, or switch over")
     stays = member.name != found.regions.own
     if found.regions.members:
-        if (
-            not found.record.version
-        ):  # without a record, the global cluster would vanish with its last secondary
+        # Without a record, the global cluster would vanish with its last secondary.
+        if not found.record.version:
             await _save(control, found, found.record)
         await detach_secondary(control, found.regions, member)
         found = await _read_global_cluster(control)
@@ -189,28 +186,20 @@ async def _save(control: ControlClient, old: _Global, record: ApiRecord) -> Fiel
 
 def _fields(found: _Global) -> Fields:
     source = cluster_fields(found.inventory, found.inventory.cluster(MAIN_VOLUME))
-    members, primary_term = (
-        found.members,
-        found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True),
-    )
+    members = found.members
+    primary_term = found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True)
+    transition = "failing-over" if primary_term.cut_s else "switching-over"
     secondaries = [key for key, each in members.items() if each.role != "primary"]
     usual = {key: source.get(key) for key in _OF_THE_CLUSTER} | {"DeletionProtection": False, "TagList": []}
-    return (
-        usual
-        | found.record.fields
-        | {
-            "GlobalClusterIdentifier": found.name,
-            "GlobalClusterArn": found.record.key,
-            "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}",
-            "Status": "available"
-            if primary_term.begun
-            else "failing-over"
-            if primary_term.cut_s
-            else "switching-over",
-            "Endpoint": source["Endpoint"] if members else None,
-            "GlobalClusterMembers": [_member_fields(key, each, secondaries) for key, each in members.items()],
-        }
-    )
+    real = {
+        "GlobalClusterIdentifier": found.name,
+        "GlobalClusterArn": found.record.key,
+        "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}",
+        "Status": "available" if primary_term.begun else transition,
+        "Endpoint": source["Endpoint"] if members else None,
+        "GlobalClusterMembers": [_member_fields(key, each, secondaries) for key, each in members.items()],
+    }
+    return usual | found.record.fields | real
 
 
 def _member_fields(key: str, region: pb.RegionStatus, secondaries: list[str]) -> Fields:

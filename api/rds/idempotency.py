@@ -32,14 +32,13 @@ async def created_earlier(control: ControlClient, call: str, operations: Mapping
     for key, record in (await get_records(control, "arn:aws:rds:")).items():
         if record.fields.get(CREATED_BY) != call:
             continue
-        if (found := kind_and_name(key))[0] == "branch":
-            answer["Branch"] = (await operations["DescribeBranches"](control, {"BranchName": key}))[
-                "Branches"
-            ][0]
-        elif found[0] in _SHAPES:
-            shape, ending = _SHAPES[found[0]]
-            for each in (await operations[f"Describe{shape}s"](control, {shape + ending: found[1]}))[
-                f"{shape}s"
-            ]:
+        kind, name = kind_and_name(key)
+        if kind == "branch":
+            described = await operations["DescribeBranches"](control, {"BranchName": key})
+            answer["Branch"] = described["Branches"][0]
+        elif kind in _SHAPES:
+            shape, ending = _SHAPES[kind]
+            described = await operations[f"Describe{shape}s"](control, {shape + ending: name})
+            for each in described[f"{shape}s"]:
                 answer |= each if shape == "DBClusterEndpoint" else {shape: each}
     return answer

@@ -14,7 +14,7 @@ from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import INSTANCE_GROUPS
-from api.rds.tags import with_tags
+from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
 from volume.limits import TIER_MAX
@@ -56,7 +56,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         )
     record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
     record = _changed(inventory, record, given, cluster.engine).with_fields(
-        {"InstanceCreateTime": time.time(), "TagList": with_tags([], given.get("Tags", []))}
+        {"InstanceCreateTime": time.time(), "TagList": tags_in(given)}
     )
     request = pb.MakeInstanceRequest(
         cluster=cluster.name,

@@ -3,6 +3,7 @@
 from typing import Final
 
 from api.query import QueryCodec
+from api.rds.serverless import SCALING
 from api.records import Fields
 
 CODEC: Final = QueryCodec("rds")
@@ -34,10 +35,8 @@ def fields_to_store(given: Fields, shape: str, before: Fields) -> Fields:
     if change := given.get("CloudwatchLogsExportConfiguration"):
         logs = {*before.get("EnabledCloudwatchLogsExports", []), *change.get("EnableLogTypes", [])}
         fields["EnabledCloudwatchLogsExports"] = sorted(logs - {*change.get("DisableLogTypes", [])})
-    if scaling := given.get("ServerlessV2ScalingConfiguration"):
-        fields["ServerlessV2ScalingConfiguration"] = (
-            before.get("ServerlessV2ScalingConfiguration", {}) | scaling
-        )
+    if scaling := given.get(SCALING):
+        fields[SCALING] = before.get(SCALING, {}) | scaling
     if "Domain" in given:
         domain = {"Domain": given["Domain"], "IAMRoleName": given.get("DomainIAMRoleName")}
         fields["DomainMemberships"] = [] if given["Domain"] == "none" else [domain]

@@ -11,7 +11,7 @@ from api.rds.descriptions import default_group
 from api.rds.engines import ENGINES, check_parameters, engine_named
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
-from api.rds.tags import with_tags
+from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, put_records
 from proto import clusters_pb2 as pb
 
@@ -59,7 +59,7 @@ class _Groups:
         record = (await read_inventory(control)).record(self.kind, name)
         if record.version:
             raise ApiError("DBParameterGroupAlreadyExists", f"a parameter group named {name} already exists")
-        own = {"TagList": with_tags([], given.get("Tags", [])), "Parameters": parameters or {}}
+        own = {"TagList": tags_in(given), "Parameters": parameters or {}}
         record = record.with_fields(self._fields(name, family, given["Description"]) | own)
         await put_records(control, record.saved())
         return {self.shape: record.fields}
@@ -76,12 +76,8 @@ class _Groups:
     async def describe(self, control: ControlClient, given: Fields) -> Fields:
         inventory, name = await read_inventory(control), given.get(f"{self.shape}Name")
         names = [name] if name else [*map(default_group, ENGINES), *inventory.records_of(self.kind)]
-        return paged(
-            given,
-            f"{self.shape}s",
-            (self.find(inventory, each).fields for each in names),
-            f"{self.shape}Name",
-        )
+        found = (self.find(inventory, each).fields for each in names)
+        return paged(given, f"{self.shape}s", found, f"{self.shape}Name")
 
     async def parameters(self, control: ControlClient, given: Fields) -> Fields:
         """List only the parameters that a user has set. The engine shows the others in SQL."""

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from api.control_client import ControlClient
+from api.control_client import ASK_S_MAX, ControlClient
 from proto import control_pb2
 from proto import regions_pb2 as pb
 from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeBusy
@@ -18,9 +18,9 @@ _REACH_S: Final = 3.0
 _POLL_S: Final = 0.2
 
 
-async def regions_of(control: ControlClient) -> pb.GlobalStatus:
+async def regions_of(control: ControlClient, timeout_s: float = ASK_S_MAX) -> pb.GlobalStatus:
     """Return the global status, which is empty if there are no other regions."""
-    return (await control.ask(control_pb2.StatusRequest(), control_pb2.StatusReply)).status.regions
+    return (await control.ask(control_pb2.StatusRequest(), control_pb2.StatusReply, timeout_s)).status.regions
 
 
 async def switch_over(control: ControlClient, target: pb.RegionStatus) -> None:
@@ -34,9 +34,8 @@ async def fail_over(control: ControlClient, regions: pb.GlobalStatus, target: pb
     if there is None:
         raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
     await _note_if_other_region(control, there, f"Regions/Promote region={target.name}")
-    await _wait_until_begun(
-        control, await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX)
-    )
+    region_state = await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX)
+    await _wait_until_begun(control, region_state)
 
 
 async def detach_secondary(
@@ -70,9 +69,7 @@ async def _control_client_of(
         control, transport=control.region_transport or control.transport, address=region.control, caller=None
     )
     try:
-        found = (
-            await there.ask(control_pb2.StatusRequest(), control_pb2.StatusReply, _REACH_S)
-        ).status.regions
+        found = await regions_of(there, _REACH_S)
     except (PeerUnavailable, DeadlineExceeded):
         return None
     shared_primary_terms = {each.id for each in found.reigns} & {each.id for each in regions.reigns}

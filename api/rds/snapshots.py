@@ -9,8 +9,8 @@ from api.rds.descriptions import cluster_fields, encryption_of
 from api.rds.engines import ENGINES, engine_version
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
-from api.rds.tags import with_tags
-from api.records import ApiRecord, Fields, put_records
+from api.rds.tags import tags_in
+from api.records import ApiRecord, Fields, pick, put_records
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 
@@ -38,7 +38,7 @@ async def create_db_cluster_snapshot(control: ControlClient, given: Fields) -> F
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     name = new_name(given["DBClusterSnapshotIdentifier"])
     inventory.check_free(name, _EXISTS)
-    await _make(control, name, cluster, _remembered(inventory, cluster, with_tags([], given.get("Tags", []))))
+    await _make(control, name, cluster, _remembered(inventory, cluster, tags_in(given)))
     return await _answer(control, name)
 
 
@@ -62,13 +62,11 @@ async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fie
     name = new_name(given["TargetDBClusterSnapshotIdentifier"])
     inventory.check_free(name, _EXISTS)
     old = _fields(inventory, source)
-    fields = {key: old[key] for key in _OF_THE_CLUSTER if key in old} | {
+    fields = pick(old, *_OF_THE_CLUSTER) | {
         "SourceDBClusterSnapshotArn": arn(_KIND, source.name),
-        "TagList": with_tags([], given.get("Tags", [])) or (old["TagList"] if given.get("CopyTags") else []),
+        "TagList": tags_in(given) or (old["TagList"] if given.get("CopyTags") else []),
     }
-    if "KmsKeyId" in given:
-        fields["KmsKeyId"] = given["KmsKeyId"]
-    await _make(control, name, source, fields)
+    await _make(control, name, source, fields | pick(given, "KmsKeyId"))
     return await _answer(control, name)
 
 
@@ -76,10 +74,8 @@ async def describe_db_cluster_snapshots(control: ControlClient, given: Fields) -
     inventory, name = await read_inventory(control), given.get("DBClusterSnapshotIdentifier")
     if given.get("SnapshotType", "manual") not in _TYPES:
         raise invalid(f"SnapshotType must be one of: {', '.join(_TYPES)}")
-    found = [
-        _fields(inventory, each)
-        for each in ([inventory.snapshot(name)] if name else inventory.snapshots.values())
-    ]
+    snapshots = [inventory.snapshot(name)] if name else inventory.snapshots.values()
+    found = [_fields(inventory, each) for each in snapshots]
     for key in ("DBClusterIdentifier", "SnapshotType", "DbClusterResourceId"):
         if given.get(key):
             found = [each for each in found if each.get(key, "").lower() == name_in(given[key])]
@@ -113,9 +109,8 @@ async def modify_db_cluster_snapshot_attribute(control: ControlClient, given: Fi
 def _remembered(inventory: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
     found = cluster_fields(inventory, cluster)
     inherited = found.get("TagList", []) if found.get("CopyTagsToSnapshot") else []
-    return {key: found[key] for key in _OF_THE_CLUSTER if found.get(key) is not None} | {
-        "TagList": tags or inherited
-    }
+    stored = {key: found[key] for key in _OF_THE_CLUSTER if found.get(key) is not None}
+    return stored | {"TagList": tags or inherited}
 
 
 async def _make(control: ControlClient, name: str, source: pb.Cluster, fields: Fields) -> None:
@@ -147,20 +142,16 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
     record = inventory.record(_KIND, snapshot.name).fields
     if source and "DBClusterIdentifier" not in record:  # created on the command line
         usual |= _remembered(inventory, source, []) | {"TagList": []}
-    return (
-        usual
-        | record
-        | encryption_of(snapshot)
-        | {
-            "DBClusterSnapshotIdentifier": snapshot.name,
-            "DBClusterSnapshotArn": arn(_KIND, snapshot.name),
-            "SnapshotCreateTime": snapshot.created_s or None,
-            "SnapshotType": "manual",
-            "Engine": ENGINES[snapshot.engine],
-            "Status": "available" if snapshot.ready else "creating",
-            "PercentProgress": 100 if snapshot.ready else 0,
-        }
-    )
+    real = {
+        "DBClusterSnapshotIdentifier": snapshot.name,
+        "DBClusterSnapshotArn": arn(_KIND, snapshot.name),
+        "SnapshotCreateTime": snapshot.created_s or None,
+        "SnapshotType": "manual",
+        "Engine": ENGINES[snapshot.engine],
+        "Status": "available" if snapshot.ready else "creating",
+        "PercentProgress": 100 if snapshot.ready else 0,
+    }
+    return usual | record | encryption_of(snapshot) | real
 
 
 def _attributes(record: ApiRecord) -> Fields:

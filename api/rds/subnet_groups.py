@@ -9,8 +9,8 @@ from api.errors import ApiError, invalid
 from api.rds.descriptions import ZONES
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
-from api.rds.tags import with_tags
-from api.records import ApiRecord, Fields, put_records
+from api.rds.tags import tags_in
+from api.records import ApiRecord, Fields, pick, put_records
 
 _KIND: Final = "subgrp"
 _DEFAULT: Final = "default"
@@ -45,9 +45,7 @@ async def create_db_subnet_group(control: ControlClient, given: Fields) -> Field
     record = (await read_inventory(control)).record(_KIND, name)
     if record.version or name == _DEFAULT:
         raise ApiError("DBSubnetGroupAlreadyExists", f"a subnet group named {name} already exists")
-    return await _save(
-        control, name, record.with_fields({"TagList": with_tags([], given.get("Tags", []))}), given
-    )
+    return await _save(control, name, record.with_fields({"TagList": tags_in(given)}), given)
 
 
 async def modify_db_subnet_group(control: ControlClient, given: Fields) -> Fields:
@@ -65,8 +63,7 @@ async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fie
         }
         for at, id in enumerate(given["SubnetIds"])
     ]
-    described = {name: given[name] for name in given.keys() & {"DBSubnetGroupDescription"}}
-    record = record.with_fields({"Subnets": subnets} | described)
+    record = record.with_fields({"Subnets": subnets} | pick(given, "DBSubnetGroupDescription"))
     await put_records(control, record.saved())
     return {"DBSubnetGroup": _fields(name, record)}
 
@@ -74,9 +71,8 @@ async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fie
 async def describe_db_subnet_groups(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBSubnetGroupName")
     names = [name] if name else [_DEFAULT, *inventory.records_of(_KIND)]
-    return paged(
-        given, "DBSubnetGroups", (subnet_group(inventory, each) for each in names), "DBSubnetGroupName"
-    )
+    found = (subnet_group(inventory, each) for each in names)
+    return paged(given, "DBSubnetGroups", found, "DBSubnetGroupName")
 
 
 async def delete_db_subnet_group(control: ControlClient, given: Fields) -> Fields:

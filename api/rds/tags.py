@@ -32,6 +32,11 @@ def with_tags(before: list[Fields], added: list[Fields]) -> list[Fields]:
     return [{"Key": key, "Value": value} for key, value in tags.items()]
 
 
+def tags_in(given: Fields) -> list[Fields]:
+    """Return the validated tags of a request that creates a resource."""
+    return with_tags([], given.get("Tags", []))
+
+
 async def list_tags_for_resource(control: ControlClient, given: Fields) -> Fields:
     return {"TagList": (await _record(control, given)).fields.get("TagList", [])}
 
@@ -44,11 +49,8 @@ async def add_tags_to_resource(control: ControlClient, given: Fields) -> Fields:
 
 async def remove_tags_from_resource(control: ControlClient, given: Fields) -> Fields:
     record = await _record(control, given)
-    await _save(
-        control,
-        record,
-        [each for each in record.fields.get("TagList", []) if each["Key"] not in given["TagKeys"]],
-    )
+    left = [each for each in record.fields.get("TagList", []) if each["Key"] not in given["TagKeys"]]
+    await _save(control, record, left)
     return {}
 
 

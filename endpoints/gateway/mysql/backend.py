@@ -148,22 +148,17 @@ class Backend:
         restore.
         """
         bare, found = sql_patterns.without_comments(text), self._counts.found if self._counts else 0
+        has_lost_row_count = self.has_warnings or self.affected_rows > ROW_COUNT_MAX
         return bool(
             (self.has_warnings and sql_patterns.ASKS_FOR_WARNINGS.match(bare))
-            or (
-                (self.has_warnings or self.affected_rows > ROW_COUNT_MAX)
-                and sql_patterns.ASKS_FOR_ROW_COUNT.match(bare)
-            )
+            or (has_lost_row_count and sql_patterns.ASKS_FOR_ROW_COUNT.match(bare))
             or (found > FOUND_ROWS_MAX and sql_patterns.ASKS_FOR_FOUND_ROWS.match(bare))
         )
 
     @property
     def should_park(self) -> bool:
-        if (
-            self.server is None
-            or self._capture_attempted
-            or (self.server.in_transaction and not self.has_failed)
-        ):
+        server = self.server
+        if server is None or self._capture_attempted or (server.in_transaction and not self.has_failed):
             return False
         if self._proxy.holds or self.idle_ticks < _IDLE_TICKS:
             return self._proxy.holds
@@ -221,10 +216,8 @@ class Backend:
             self.pin()
             return False
         try:
-            self._state, self._replay_queries = (
-                await state.with_next_transaction(found, server, self._transport),
-                [],
-            )
+            self._state = await state.with_next_transaction(found, server, self._transport)
+            self._replay_queries = []
         except (CannotMove, Refused, VolumeError) as error:
             raise ConnectionAbortedError(f"its next transaction is unknown: {error}") from error
         return True
@@ -247,12 +240,8 @@ class Backend:
         assert server is not None
         if self._replay_queries is None or server.close_reason:
             raise ConnectionResetError("the session's state is lost")
-        self.server, self.status, self.disconnected_by, self.has_lost_diagnostics = (
-            None,
-            server.status,
-            server.target,
-            True,
-        )
+        self.status, self.disconnected_by = server.status, server.target
+        self.server, self.has_lost_diagnostics = None, True
         self._proxy.place(self, PinState.PARKED)
 
     async def attach(self) -> tuple[ServerConnection, bytes]:
@@ -295,9 +284,8 @@ class Backend:
                 tls = self._tls.for_engines(verifies=not (rules and rules.is_users_own))
                 if self._proxy.known_writer != writer:
                     return None
-                server = self.server = ServerConnection(
-                    await connect_to_engine(writer.sql, self._client.host), writer
-                )
+                connection = await connect_to_engine(writer.sql, self._client.host)
+                server = self.server = ServerConnection(connection, writer)
                 accepted = await server.log_in(self._login(), tls, self._wake)
             await self._resume(server)
         except PermissionError as error:

@@ -120,9 +120,8 @@ def read_hello(payload: bytes, *, has_tls: bool) -> tuple[HandshakeResponse, Aut
     method = fields.text() if flags & _METHODS else NATIVE
     attributes = fields.counted() if flags & _ATTRIBUTES and fields.left else b""
     flags = flags | TLS if has_tls else flags & ~TLS
-    return HandshakeResponse(flags, packet_bytes_max, collation, user, schema, attributes), AuthResponse(
-        method, proof
-    )
+    hello = HandshakeResponse(flags, packet_bytes_max, collation, user, schema, attributes)
+    return hello, AuthResponse(method, proof)
 
 
 def read_change_of_user(payload: bytes, before: HandshakeResponse) -> HandshakeResponse:

@@ -108,11 +108,8 @@ class ClientSession:
     def _on_client_eof(self) -> None:
         """Pass the client's EOF on once the server has the last command."""
         self._input_buffer.wake()
-        if (
-            self._backend.is_busy
-            and (server := self._backend.server) is not None
-            and self._input_buffer.is_empty
-        ):
+        server = self._backend.server
+        if self._backend.is_busy and server is not None and self._input_buffer.is_empty:
             (server.connection.close if self._client.is_lost else server.connection.write_eof)()
 
     async def _next_reads_diagnostics(self) -> bool:
@@ -126,9 +123,8 @@ class ClientSession:
         if self._input_buffer.start() is None and not self._backend.idle_ticks:
             await asyncio.wait([self._input_buffer.next_event()], timeout=_DIAGNOSTICS_WAIT_S)
         self._reads_diagnostics += 1
-        return (start := self._input_buffer.start()) is not None and sql_patterns.reads_diagnostics(
-            self._text_of(start)
-        )
+        start = self._input_buffer.start()
+        return start is not None and sql_patterns.reads_diagnostics(self._text_of(start))
 
     def _text_of(self, start: bytes) -> bytes:
         if start[0] == Command.EXECUTE and (statement := self._backend.statements.named_by(start)):
@@ -185,9 +181,8 @@ class ClientSession:
         return answer
 
     def _reads_warnings(self, start: bytes) -> bool:
-        return bool(
-            sql_patterns.SHOWS_WARNINGS.match(sql_patterns.without_comments(self._text_of(start)[:1024]))
-        )
+        bare = sql_patterns.without_comments(self._text_of(start)[:1024])
+        return bool(sql_patterns.SHOWS_WARNINGS.match(bare))
 
     async def _query(self, server: ServerConnection, start: bytes) -> None:
         backend, is_whole = self._backend, len(start) < START_BYTES
@@ -320,9 +315,8 @@ class ClientSession:
             server.tables_created = server.statements_named = 0
         elif command == Command.SET_OPTION:
             hello = backend.credentials.hello
-            flags = hello.flags & ~handshake.MULTI_STATEMENTS | (
-                0 if number(start[1:3]) else handshake.MULTI_STATEMENTS
-            )
+            multi_statements = 0 if number(start[1:3]) else handshake.MULTI_STATEMENTS
+            flags = hello.flags & ~handshake.MULTI_STATEMENTS | multi_statements
             backend.credentials = Credentials(hello._replace(flags=flags), backend.credentials.password)
 
     async def _pipe(self, server: ServerConnection) -> None:

@@ -54,9 +54,8 @@ class MysqlStartupHandler:
             while change := await self._run(login_exchange, credentials, greeting):
                 async with asyncio.timeout(LOGIN_S):
                     hello = handshake.read_change_of_user(change, credentials.hello)
-                    credentials = Credentials(
-                        hello, await password_of(login_exchange, hello, None, greeting.nonce)
-                    )
+                    password = await password_of(login_exchange, hello, None, greeting.nonce)
+                    credentials = Credentials(hello, password)
         except Refused as error:
             login_exchange.send(error.payload)
         except ValueError:

@@ -127,17 +127,14 @@ class Backend:
         raise SessionRefused(b"")
 
     async def _try(self, writer: Target, is_first: bool) -> LoginResult | None:
+        proxy = self._shared_state.proxy
         async with self._shared_state.logins:
             rules = await self._shared_state.refresh() if is_first else self._shared_state.rules
-            if (
-                rules is None
-                or self._shared_state.proxy.holds
-                or self._shared_state.proxy.known_writer != writer
-            ):
+            if rules is None or proxy.holds or proxy.known_writer != writer:
                 raise ConnectionRefusedError("the writer is not responding, or a failover is in progress")
             self._place(PinState.ATTACHED)
             self.writer, self.connection = writer, await connect_to_engine(writer.sql, self._client.host)
-            if self._shared_state.proxy.known_writer != writer:
+            if proxy.known_writer != writer:
                 raise ConnectionRefusedError("the writer has changed")
             await self._login.greet(self.connection, verifies=not rules.is_users_own)
             await self.connection.peek(1)
@@ -181,11 +178,11 @@ class Backend:
             )
         self.exchange.has_placeholders, self.retries_stale = bool(stale), False
 
-    async def _query_or_close(self, question: InternalQuery) -> bytes:
+    async def _query_or_close(self, question: InternalQuery, what: str = "state") -> bytes:
         """Run one of the gateway's own queries, and close the session if it fails."""
         answer = await self._query(question)
         if answer.error:
-            words = "the writer cannot take over this session's state"
+            words = f"the writer cannot take over this session's {what}"
             raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
         return answer.value
 
@@ -214,12 +211,8 @@ class Backend:
 
     async def _state(self) -> SessionState:
         hints = self.exchange.hints
-        names = {
-            *hints.names,
-            *hints.guesses,
-            *(each.encode() for each in self._last_state.settings if each.isascii()),
-        }
-        answer = await self._query(capture_query(names))
+        captured = (each.encode() for each in self._last_state.settings if each.isascii())
+        answer = await self._query(capture_query({*hints.names, *hints.guesses, *captured}))
         if answer.error:
             return SessionState(field(answer.error, b"M").decode(errors="replace"))
         return state_of(answer.value, self._startup.user)
@@ -227,9 +220,8 @@ class Backend:
     def _forget_discarded(self) -> None:
         if self.exchange.hints.discards_sequences:
             self._last_state = self._last_state.without_sequences()
-            self.exchange.hints.discards_sequences = self.exchange.lacks_sequences = (
-                self.sequences_pending
-            ) = False
+            self.exchange.hints.discards_sequences = False
+            self.exchange.lacks_sequences = self.sequences_pending = False
 
     def needs_sequences(self, unsent: bytes) -> bool:
         self._forget_discarded()
@@ -242,13 +234,8 @@ class Backend:
         SessionRefused.
         """
         self.sequences_pending = False
-        answer = await self._query(
-            sequences_query(self._last_state.sequences, self._last_state.last_sequence)
-        )
-        if answer.error:
-            words = "the writer cannot take over this session's values of currval"
-            raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
-        self.exchange.lacks_sequences = answer.value != b"t"
+        question = sequences_query(self._last_state.sequences, self._last_state.last_sequence)
+        self.exchange.lacks_sequences = await self._query_or_close(question, "values of currval") != b"t"
 
     async def _query(self, question: InternalQuery) -> QueryResult:
         """Run one of the gateway's own queries. Of the server's messages, only notifications reach the
