@@ -96,12 +96,12 @@ class _SignedRequests:
                     "MissingAuthenticationToken", "sign the request with the deployment's access key"
                 )
             who, keys = (
-                await self._control.people.key_of(key_id) if key_id else (ROOT_KEY_PRINCIPAL, self._keys)
+                await self._control.access.key_of(key_id) if key_id else (ROOT_KEY_PRINCIPAL, self._keys)
             )
             headers = request.headers.items()
             return who, check_request(keys, request.method, path, query, headers, body, time.time())
         except BadSignature as error:
-            await self._control.people.note(
+            await self._control.access.note(
                 Principal("", key_id=key_id), host_of(request), "api", "a request", str(error)
             )
             raise ApiError(error.code, str(error), 403) from None

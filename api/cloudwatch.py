@@ -46,18 +46,18 @@ async def answer(control: ControlClient, request: Request, body: bytes, signed: 
             "UnsupportedOperation", "Sixfold's CloudWatch supports the JSON and Query protocols, not CBOR"
         )
     if target := request.headers.get("x-amz-target"):
-        action = _offered(target.rpartition(".")[2])
+        action = _supported(target.rpartition(".")[2])
         control = await control.admit(Action.LOOK, f"cloudwatch:{action}")
         given = await asyncio.to_thread(read_json, "cloudwatch", action, body, "InvalidParameterValue")
         content = await asyncio.to_thread(json.dumps, await _ACTIONS[action](control, given))
         return Response(content, media_type="application/x-amz-json-1.0")
     action, given = _CODEC.read(body)
-    control = await control.admit(Action.LOOK, f"cloudwatch:{_offered(action)}")
+    control = await control.admit(Action.LOOK, f"cloudwatch:{_supported(action)}")
     result = await _ACTIONS[action](control, given)
     return Response(await asyncio.to_thread(_CODEC.write, action, result), media_type="text/xml")
 
 
-def _offered(action: str) -> str:
+def _supported(action: str) -> str:
     if action not in _ACTIONS:
         raise ApiError(
             "UnsupportedOperation", f"Sixfold does not support {action!r}, only {', '.join(_ACTIONS)}"

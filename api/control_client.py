@@ -41,7 +41,7 @@ class ControlClient:
     """The transport for other regions. They are other deployments, so it sends no deployment ID."""
 
     @property
-    def people(self) -> AccessClient:
+    def access(self) -> AccessClient:
         return AccessClient(self.transport, self.address)
 
     @property
@@ -58,7 +58,7 @@ class ControlClient:
     async def note(self, what: str, refusal: str = "") -> None:
         """Write an audit log entry for an action that the control plane does not see."""
         if self.caller:
-            await self.people.note(self.who, self.caller.address, self.caller.via, what, refusal)
+            await self.access.note(self.who, self.caller.address, self.caller.via, what, refusal)
 
     async def ask(self, request: Message, reply: type[Reply], timeout_s: float = ASK_S_MAX) -> Reply:
         """Send the request to its gRPC service. Raises VolumeError, which app.py turns into a response."""

@@ -55,9 +55,9 @@ def _checked(shape: Shape, value: Any, name: str) -> Any:
     kind = shape.type_name
     if kind == "double" and value in ("NaN", "Infinity", "-Infinity"):
         return value
-    words, types = _TYPES[kind]
+    expected, types = _TYPES[kind]
     if type(value) not in types:
-        raise _BadBody(f"{name} must be {words}")
+        raise _BadBody(f"{name} must be {expected}")
     if kind == "structure":
         return _checked_members(shape, value, name)
     if kind == "list":

@@ -172,7 +172,7 @@ class Endpoints:
             self._reopen_needed.set()
 
     async def _resume_cluster(
-        self, endpoint: Endpoint, host: str, spoken: Callable[[], Awaitable[object]]
+        self, endpoint: Endpoint, host: str, wait_for_data: Callable[[], Awaitable[object]]
     ) -> None:
         """Resume a paused cluster for a relay's client, and wait for the writer.
 
@@ -188,7 +188,7 @@ class Endpoints:
         if proxy.route.paused or proxy.route.pausing or not serves:
             async with asyncio.timeout(WRITER_TIMEOUT_S):
                 if endpoint.engine is EngineName.POSTGRES:
-                    await spoken()
+                    await wait_for_data()
                 await proxy.writer(f"a client of the endpoint {endpoint.name.lstrip('~')} (from {host})")
 
     def _choose(self, endpoint: Endpoint, connections: Counter[str]) -> list[Target]:

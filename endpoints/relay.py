@@ -138,12 +138,12 @@ class Relay:
         self,
         address: str,
         choose: Callable[[Counter[str]], list[Target]],
-        awake: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
+        resume_cluster: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
     ) -> None:
-        """`awake` returns once the cluster is not paused. It takes the client's address and a function that
+        """`resume_cluster` returns once the cluster is not paused. It takes the client's address and a function that
         waits for the client's first bytes.
         """
-        self._awake = awake
+        self._resume_cluster = resume_cluster
         self.connections: Counter[str] = Counter()
         self._address = address
         self._choose = choose
@@ -227,8 +227,8 @@ class Relay:
 
     async def _connect(self, client: _ClientConnection) -> None:
         try:
-            if self._awake is not None:
-                await self._awake(client.host, client.has_sent_data.wait)
+            if self._resume_cluster is not None:
+                await self._resume_cluster(client.host, client.has_sent_data.wait)
         except OSError:
             return client.transport.close()
         if not await poll_until(partial(self._try_all, client), _RETRY_S, _TIMEOUT_S):

@@ -86,7 +86,7 @@ class BrowserConsole:
     async def _sign_in(self, request: Request) -> Response:
         session = self._sessions.begin(str((await self._fields(request)).get("code")), time.time())
         if session is None:
-            await self._control.people.note(
+            await self._control.access.note(
                 Principal(""), host_of(request), "console", "sign-in", "a wrong or old link"
             )
             raise ApiError("BadCode", "That link was already used, or has expired. Get a new one:", 401)
@@ -121,11 +121,11 @@ class BrowserConsole:
         """Return whether the session's access token is still valid, and end the session if it is not."""
         try:
             if who.key_id:
-                await self._control.people.key_of(who.key_id)
+                await self._control.access.key_of(who.key_id)
         except BadSignature as error:
             self._sessions.end(_session_of(request))
             gone = Principal("", key_id=who.key_id)
-            await self._control.people.note(gone, host_of(request), "console", "a request", str(error))
+            await self._control.access.note(gone, host_of(request), "console", "a request", str(error))
             return False
         return True
 

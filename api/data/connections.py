@@ -154,13 +154,13 @@ class Connections:
                 asyncio.shield(task) if continue_after_timeout else task, self._limits.call_s
             )
         except TimeoutError:
-            fate = (
+            outcome = (
                 "The statement keeps running."
                 if continue_after_timeout
                 else "It is cancelled, and so is its transaction. See continueAfterTimeout."
             )
             raise ApiError(
-                "StatementTimeoutException", f"The call took longer than {self._limits.call_s:g} s. {fate}"
+                "StatementTimeoutException", f"The call took longer than {self._limits.call_s:g} s. {outcome}"
             ) from None
 
     def _start(self, work: Awaitable[T]) -> "asyncio.Future[T]":

@@ -84,9 +84,9 @@ def _hinted(value: Any, hint: str) -> Parameter:
 
 
 def _check_form(text: str, hint: str) -> None:
-    form, check_ranges, words = _FORMS[hint]
+    form, check_ranges, expected = _FORMS[hint]
     if not re.fullmatch(form, text, re.ASCII):
-        raise ValueError(f"write a {hint} as {words}")
+        raise ValueError(f"write a {hint} as {expected}")
     check_ranges(text)
 
 

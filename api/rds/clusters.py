@@ -33,7 +33,7 @@ _RANGES: Final = {"BackupRetentionPeriod": (1, 35), "BacktrackWindow": (0, 259_2
 _FIRST_ADMIN: Final = "admin"
 """The master user that a cluster created on the command line gets with its first password."""
 
-_NOT_OFFERED: Final = {
+_UNSUPPORTED: Final = {
     "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
     "GlobalClusterIdentifier": HOW_TO_ADD_REGIONS,
     "DBClusterInstanceClass": "add instances with CreateDBInstance",
@@ -105,7 +105,7 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
     for name, (least, most) in _RANGES.items():
         if not least <= given.get(name, least) <= most:
             raise invalid(f"{name} must be from {least} to {most}")
-    for name, instead in _NOT_OFFERED.items():
+    for name, instead in _UNSUPPORTED.items():
         if given.get(name):
             raise invalid_combination(f"Sixfold does not support {name}: {instead}")
     fields = fields_to_store(given, "DBCluster", record.fields)

@@ -15,7 +15,7 @@ from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 
 _KIND: Final = "cluster-endpoint"
-_SPREADS: Final = {"READER": BalancingPolicy.READERS, "ANY": BalancingPolicy.ALL}
+_POLICIES: Final = {"READER": BalancingPolicy.READERS, "ANY": BalancingPolicy.ALL}
 _FILTERS: Final = {
     "db-cluster-endpoint-type": "EndpointType",
     "db-cluster-endpoint-custom-type": "CustomEndpointType",
@@ -75,9 +75,9 @@ def _changed(
     """Apply the request to an endpoint. A member list replaces both old lists, because an endpoint has only
     one of them.
     """
-    if (kind := given.get("EndpointType", "").upper()) not in _SPREADS and "EndpointType" in given:
+    if (kind := given.get("EndpointType", "").upper()) not in _POLICIES and "EndpointType" in given:
         raise invalid("EndpointType must be READER or ANY")
-    new = pb.CustomEndpoint(name=old.name, spread=_SPREADS.get(kind, old.spread))
+    new = pb.CustomEndpoint(name=old.name, spread=_POLICIES.get(kind, old.spread))
     only, besides = (given.get(key) for key in ("StaticMembers", "ExcludedMembers"))
     if only and besides:
         raise invalid_combination("give either StaticMembers or ExcludedMembers")

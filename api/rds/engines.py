@@ -50,25 +50,25 @@ async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
     if not task.done():
         raise ApiError("ServiceUnavailable", f"{engine.label} is still being downloaded: try again", 503)
     _fetches.pop(engine, None)
-    if complaint := task.result():
-        raise invalid(f"{engine.label} is missing: {complaint}")
+    if stderr := task.result():
+        raise invalid(f"{engine.label} is missing: {stderr}")
 
 
 async def check_parameters(control: ControlClient, engine: EngineName, parameters: dict[str, str]) -> None:
     """Raise an error if Sixfold or the engine rejects one of the parameters."""
-    words = [f"{name}={value}" for name, value in validate_settings(engine, parameters)]
+    arguments = [f"{name}={value}" for name, value in validate_settings(engine, parameters)]
     await fetch_programs(control, engine)
     try:
         async with asyncio.timeout(_WAIT_S), _subprocess_slots:
-            complaint = await _stderr_on_failure(
-                f"db_instance.engines.{engine}.binaries", _bindir(control, engine), *words
+            stderr = await _stderr_on_failure(
+                f"db_instance.engines.{engine}.binaries", _bindir(control, engine), *arguments
             )
     except TimeoutError:
         raise ApiError(
             "ServiceUnavailable", "checking the parameters took too long: try again", 503
         ) from None
-    if complaint:
-        raise invalid(f"{engine.label} rejected a parameter: {complaint.removeprefix('--set: ')}")
+    if stderr:
+        raise invalid(f"{engine.label} rejected a parameter: {stderr.removeprefix('--set: ')}")
 
 
 def _bindir(control: ControlClient, engine: EngineName) -> str:
@@ -79,10 +79,10 @@ def _bindir(control: ControlClient, engine: EngineName) -> str:
     return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres
 
 
-async def _stderr_on_failure(module: str, *words: str) -> str:
+async def _stderr_on_failure(module: str, *arguments: str) -> str:
     """Run a Sixfold module as a subprocess. Return its stderr if it fails, and otherwise an empty string."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-m", module_name(module), *words, stderr=asyncio.subprocess.PIPE
+        sys.executable, "-P", "-m", module_name(module), *arguments, stderr=asyncio.subprocess.PIPE
     )
     try:
         _, printed = await process.communicate()

@@ -38,7 +38,7 @@ async def create_db_cluster_snapshot(control: ControlClient, given: Fields) -> F
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     name = new_name(given["DBClusterSnapshotIdentifier"])
     inventory.check_free(name, _EXISTS)
-    await _make(control, name, cluster, _remembered(inventory, cluster, tags_in(given)))
+    await _make(control, name, cluster, _fields_from_cluster(inventory, cluster, tags_in(given)))
     return await _answer(control, name)
 
 
@@ -53,7 +53,9 @@ async def make_final_snapshot(
         await _delete(control, name)
     else:
         inventory.check_free(name, _EXISTS)
-    await _make(control, name, cluster, _remembered(inventory, cluster, []) | {"FinalOf": cluster.number})
+    await _make(
+        control, name, cluster, _fields_from_cluster(inventory, cluster, []) | {"FinalOf": cluster.number}
+    )
 
 
 async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
@@ -106,7 +108,7 @@ async def modify_db_cluster_snapshot_attribute(control: ControlClient, given: Fi
     return _attributes(record)
 
 
-def _remembered(inventory: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
+def _fields_from_cluster(inventory: Inventory, cluster: pb.Cluster, tags: list[Fields]) -> Fields:
     found = cluster_fields(inventory, cluster)
     inherited = found.get("TagList", []) if found.get("CopyTagsToSnapshot") else []
     stored = {key: found[key] for key in _OF_THE_CLUSTER if found.get(key) is not None}
@@ -141,7 +143,7 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
     }
     record = inventory.record(_KIND, snapshot.name).fields
     if source and "DBClusterIdentifier" not in record:  # created on the command line
-        usual |= _remembered(inventory, source, []) | {"TagList": []}
+        usual |= _fields_from_cluster(inventory, source, []) | {"TagList": []}
     real = {
         "DBClusterSnapshotIdentifier": snapshot.name,
         "DBClusterSnapshotArn": arn(_KIND, snapshot.name),

@@ -86,9 +86,9 @@ class MysqlStartupHandler:
         self, login_exchange: LoginExchange, credentials: Credentials, greeting: Greeting
     ) -> bytes:
         """Run one user's session, and return the result of `ClientSession.run`."""
-        client, inbox = login_exchange.connection, InputBuffer(login_exchange.connection)
-        backend = Backend(self._rules, self._tls, self._transport, client, credentials, inbox.wake)
-        session = ClientSession(client, inbox, backend, self._transport, self._sessions)
+        client, input_buffer = login_exchange.connection, InputBuffer(login_exchange.connection)
+        backend = Backend(self._rules, self._tls, self._transport, client, credentials, input_buffer.wake)
+        session = ClientSession(client, input_buffer, backend, self._transport, self._sessions)
         try:
             server, accepted = await backend.attach()
             self._server = server.greeting.server
@@ -102,5 +102,5 @@ class MysqlStartupHandler:
             return await session.run()
         finally:
             self._sessions.pop(greeting.connection_id, None)
-            inbox.close()
+            input_buffer.close()
             backend.close()

@@ -102,8 +102,8 @@ class Backend:
         except PermissionError as error:
             raise SessionRefused(fatal("28000", str(error))) from None
         except TimeoutError:
-            words = f"no writer accepted this session within {WRITER_TIMEOUT_S:.0f} s: see `sixfold status`"
-            raise SessionRefused(fatal("57P03" if is_first else "08006", words)) from None
+            text = f"no writer accepted this session within {WRITER_TIMEOUT_S:.0f} s: see `sixfold status`"
+            raise SessionRefused(fatal("57P03" if is_first else "08006", text)) from None
 
     async def _attach_with_retries(self, who: str, is_first: bool) -> LoginResult | None:
         proxy, clock, full_s = self._shared_state.proxy, asyncio.get_running_loop().time, 0.0
@@ -115,7 +115,7 @@ class Backend:
                 return await self._try(writer, is_first)
             except SessionRefused as refusal:
                 full_s = full_s or clock()
-                if field(refusal.words, b"C") != TOO_MANY or (is_first and clock() > full_s + _FULL_S):
+                if field(refusal.response, b"C") != TOO_MANY or (is_first and clock() > full_s + _FULL_S):
                     raise
                 self._shared_state.note_full()
             except PermissionError:
@@ -157,8 +157,8 @@ class Backend:
     async def _restore(self) -> None:
         state = self.known
         assert state is not None
-        if question := restore_query(state):
-            await self._query_or_close(question)
+        if query := restore_query(state):
+            await self._query_or_close(query)
         await self._prepare(state.statements)
         if self.exchange.unnamed:  # if this fails, its next use fails, too
             await self._query(InternalQuery(self.exchange.unnamed + SYNC, 1))
@@ -178,12 +178,12 @@ class Backend:
             )
         self.exchange.has_placeholders, self.retries_stale = bool(stale), False
 
-    async def _query_or_close(self, question: InternalQuery, what: str = "state") -> bytes:
+    async def _query_or_close(self, query: InternalQuery, what: str = "state") -> bytes:
         """Run one of the gateway's own queries, and close the session if it fails."""
-        answer = await self._query(question)
+        answer = await self._query(query)
         if answer.error:
-            words = f"the writer cannot take over this session's {what}"
-            raise SessionRefused(fatal("08006", words, field(answer.error, b"M")))
+            text = f"the writer cannot take over this session's {what}"
+            raise SessionRefused(fatal("08006", text, field(answer.error, b"M")))
         return answer.value
 
     async def capture_state(self) -> str:
@@ -234,16 +234,16 @@ class Backend:
         SessionRefused.
         """
         self.sequences_pending = False
-        question = sequences_query(self._last_state.sequences, self._last_state.last_sequence)
-        self.exchange.lacks_sequences = await self._query_or_close(question, "values of currval") != b"t"
+        query = sequences_query(self._last_state.sequences, self._last_state.last_sequence)
+        self.exchange.lacks_sequences = await self._query_or_close(query, "values of currval") != b"t"
 
-    async def _query(self, question: InternalQuery) -> QueryResult:
+    async def _query(self, query: InternalQuery) -> QueryResult:
         """Run one of the gateway's own queries. Of the server's messages, only notifications reach the
         client.
         """
-        connection, value, error, left = self.connection, b"", b"", question.requests
+        connection, value, error, left = self.connection, b"", b"", query.requests
         assert connection is not None
-        connection.write(question.messages)
+        connection.write(query.messages)
         while left:
             whole = await read_message(connection)
             match whole[:1]:

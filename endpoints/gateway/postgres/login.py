@@ -35,8 +35,8 @@ TOO_MANY: Final = b"53300"
 class SessionRefused(Exception):
     """The session must be closed with this ErrorResponse."""
 
-    def __init__(self, words: bytes) -> None:
-        self.words = words
+    def __init__(self, response: bytes) -> None:
+        self.response = response
 
 
 class LoginResult(NamedTuple):
@@ -147,8 +147,8 @@ class ClientLogin:
         check = ScramServer(initial, salting, _nonce(), certificate)
         return check.proof(await self._ask_client(message(b"R", _SASL_CONTINUE + check.challenge)))
 
-    async def _ask_client(self, question: bytes) -> bytes:
-        self._client.write(question)
+    async def _ask_client(self, request: bytes) -> bytes:
+        self._client.write(request)
         try:
             async with asyncio.timeout(CLIENT_S):
                 whole = await read_message(self._client, OPENING_BYTES_MAX)

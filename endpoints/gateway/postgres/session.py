@@ -83,15 +83,15 @@ class PostgresSession:
         self._start(self._log_in)
 
     async def _log_in(self) -> None:
-        welcome = await self._backend.attach(self._who, is_first=True)
+        login_result = await self._backend.attach(self._who, is_first=True)
         server, writer = self._backend.connection, self._backend.writer
         assert server is not None and writer is not None
-        self._client.write(welcome.messages if welcome else b"")
-        if welcome is None or self._startup.replicates:
+        self._client.write(login_result.messages if login_result else b"")
+        if login_result is None or self._startup.replicates:
             self._unregister()
             PassthroughSession(self._proxy, self._client, server, writer)
             return
-        self._key = welcome.key
+        self._key = login_result.key
         self._shared_state.cancellers[self._key] = self._cancel
         self._on_attached()
         self._client.follow(self._on_client, self._on_client_eof, self._on_client_eof)
@@ -227,7 +227,7 @@ class PostgresSession:
             await step()
         except SessionRefused as refusal:
             self._proxy.counts["ended"] += bool(self._key)
-            self._close(refusal.words)
+            self._close(refusal.response)
         except BadMessage as problem:
             self._close(fatal("08P01", str(problem)))
         except OSError:
@@ -339,12 +339,12 @@ class PostgresSession:
             lost = f"which had {self._pin}" if self._pin else "whose state was not known"
             self._close(fatal("08006", f"the writer was lost, and with it this session, {lost}", detail))
 
-    def _close(self, last_words: bytes = b"") -> None:
+    def _close(self, last_message: bytes = b"") -> None:
         if self._is_closed:
             return
         self._unregister()
         if not self._exchange.server_left:
-            self._client.write(last_words)
+            self._client.write(last_message)
         self._client.unfollow()
         self._client.close()
         self._backend.detach()

@@ -114,23 +114,23 @@ def capture_query(names: Iterable[bytes]) -> InternalQuery:
 
 def state_of(answer: bytes, user: str) -> SessionState:
     """Parse the captured state. `user` is the role that logged in."""
-    told: dict[str, Any] = json.loads(bytes.fromhex(answer.decode()))
-    if told.get("pin"):
-        return SessionState(told["pin"])
-    statements = _all_prepared(told["statements"])
+    captured: dict[str, Any] = json.loads(bytes.fromhex(answer.decode()))
+    if captured.get("pin"):
+        return SessionState(captured["pin"])
+    statements = _all_prepared(captured["statements"])
     if any(each.is_sql and b";" in bare_text(each.text.encode()).rstrip(b"; \t\r\n") for each in statements):
         return SessionState("a PREPARE that was sent together with other statements")
-    identity = [("session_authorization", told["user"])] if told["user"] != user else []
+    identity = [("session_authorization", captured["user"])] if captured["user"] != user else []
     reads = any(READS_SEQUENCES.search(each.text.encode()) for each in statements)
     return SessionState(
         "",
-        (*identity, ("role", told["role"])),
-        told["settings"],
-        told["encoding"],
+        (*identity, ("role", captured["role"])),
+        captured["settings"],
+        captured["encoding"],
         statements,
-        told["sequences"],
-        told["last_sequence"],
-        reads or told["reads_sequences"],
+        captured["sequences"],
+        captured["last_sequence"],
+        reads or captured["reads_sequences"],
     )
 
 
