@@ -39,7 +39,7 @@ class GroupRestorePlan:
 
     layers: tuple[BackupLayer, ...]
     complete: Lsn
-    """As in Base: it may be annulled, or above `end`."""
+    """As in BaseBackup: it may be annulled, or above `end`."""
     end: Lsn
     sections: tuple[Section, ...]
 

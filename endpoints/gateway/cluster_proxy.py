@@ -188,7 +188,7 @@ class ClusterProxy:
         """Wait until a writer serves and no client hold is active. Resume a paused cluster on behalf of
         `who`.
 
-        The caller sets the timeout, usually PATIENCE_S. Its session must not be ATTACHED meanwhile. `who` is
+        The caller sets the timeout, usually WRITER_TIMEOUT_S. Its session must not be ATTACHED meanwhile. `who` is
         empty for a quiet client, and `volume` is the volume that the session has used.
 
         Raises NoWriter if the cluster is stopped, or if it is paused and the client is quiet. Raises

@@ -30,7 +30,7 @@ class ServerConnection:
         self.tables_created = 0
         """The number of the client's successful statements that begin with CREATE TABLE."""
         self.statements_named = 0
-        """The number of queries that `texts.PREPARE` matched."""
+        """The number of queries that `sql_patterns.PREPARE` matched."""
         self.close_reason = b""
         """Unsolicited data from the server: its reason for closing the connection."""
         self._answer: ResponseParser | None = None
