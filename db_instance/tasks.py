@@ -5,11 +5,13 @@ from collections.abc import Coroutine
 from contextlib import AsyncExitStack
 from typing import Any
 
+from runtime.loops import cancel_and_wait
+
 
 def start(stack: AsyncExitStack, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
     """Start a task, which the stack cancels on exit."""
     task = asyncio.create_task(work)
-    stack.push_async_callback(_cancel, task)
+    stack.push_async_callback(cancel_and_wait, task)
     return task
 
 
@@ -21,11 +23,4 @@ async def until_first_ends(*works: Coroutine[Any, Any, Any]) -> None:
         for task in done:
             task.result()
     finally:
-        await _cancel(*tasks)
-
-
-async def _cancel(*tasks: asyncio.Task[Any]) -> None:
-    """Cancel the tasks, and wait until all have finished."""
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)

@@ -16,11 +16,9 @@ class Clock(Protocol):
 
     def now(self) -> float:
         """Return the wall-clock time in seconds since 1970. It may jump."""
-        ...
 
     def monotonic(self) -> float:
         """Return seconds since an arbitrary start. This clock never decreases, and also advances during a suspend."""
-        ...
 
     async def sleep(self, seconds: float) -> None: ...
 

@@ -38,10 +38,15 @@ _CLOCK_BOOTTIME: Final = 7
 _TIMER_ABSTIME: Final = 1
 
 
-def _check(result: int, doing: str) -> None:
+def _check(result: int, doing: str) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, f"{doing}: {os.strerror(number)}")
+    return result
+
+
+def _syscall(name: str, number: int, *arguments: int) -> int:
+    return _check(_libc.syscall(*map(ctypes.c_long, (number, *arguments))), name)
 
 
 def show_command_line(words: list[str]) -> bool:
@@ -75,21 +80,16 @@ def pidfd_open(pid: int) -> int:
 
     A Python that was built against old kernel headers, such as conda-forge's, has no `os.pidfd_open`.
     """
-    descriptor: int = _libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
-    _check(descriptor, "pidfd_open")
-    return descriptor
+    return _syscall("pidfd_open", _SYS_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_getfd(process: int, descriptor: int) -> int:
     """Duplicate a file descriptor of another process. Needs Linux 5.6, and permission to trace that process."""
-    duplicate: int = _libc.syscall(*map(ctypes.c_long, (_SYS_PIDFD_GETFD, process, descriptor, 0)))
-    _check(duplicate, "pidfd_getfd")
-    return duplicate
+    return _syscall("pidfd_getfd", _SYS_PIDFD_GETFD, process, descriptor, 0)
 
 
 def pidfd_send_signal(process: int, number: int) -> None:
-    arguments = (_SYS_PIDFD_SEND_SIGNAL, process, number, 0, 0)
-    _check(_libc.syscall(*map(ctypes.c_long, arguments)), "pidfd_send_signal")
+    _syscall("pidfd_send_signal", _SYS_PIDFD_SEND_SIGNAL, process, number, 0, 0)
 
 
 def unshare(namespaces: int) -> None:

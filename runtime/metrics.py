@@ -5,6 +5,7 @@ import os
 import resource
 from bisect import bisect_left
 from collections.abc import Iterator
+from itertools import accumulate
 from pathlib import Path
 from typing import Final, cast
 
@@ -33,10 +34,7 @@ class DurationHistogram:
         self._sum += seconds
 
     def metric(self, name: str, documentation: str) -> Metric:
-        buckets, total = [], 0
-        for edge, count in zip((*map(str, _SECONDS), "+Inf"), self._counts, strict=True):
-            total += count
-            buckets.append((edge, total))
+        buckets = list(zip((*map(str, _SECONDS), "+Inf"), accumulate(self._counts), strict=True))
         return HistogramMetricFamily(name, documentation, buckets=buckets, sum_value=self._sum)
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from db_instance.engines.watchdog import Launch
 from runtime.installation import IMPORT_ROOT
+from runtime.loops import until_readable
 
 
 class EngineProcess:
@@ -54,11 +55,8 @@ class EngineProcess:
 
     async def _wait(self, running: int) -> int:
         """Wait for all processes. They inherit the write end of a pipe, which reports EOF when the last one has exited."""
-        loop, gone = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(running, gone.set)
         try:
-            await gone.wait()
+            await until_readable(running)
         finally:
-            loop.remove_reader(running)
             os.close(running)
         return await self._watchdog.wait()

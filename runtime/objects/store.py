@@ -20,16 +20,12 @@ class ObjectStore(Protocol):
         S3 gives the same error (409) for a conflict with a concurrent request, even if neither one stores the object.
         A caller that relies on the object must confirm that it exists, as `BackupStore.create` does.
         """
-        ...
 
     async def get(self, name: str, offset: int = 0, size: int | None = None) -> bytes:
         """Read the object, or a range that begins within it and is clipped at its end. Raises ObjectMissing."""
-        ...
 
     async def sizes(self, folder: str = "") -> dict[str, int]:
         """Return the full names and the sizes of all objects below the directory `folder`."""
-        ...
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete the objects, ignoring those that do not exist."""
-        ...

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Final
 
+from runtime.addresses import address_at
 from runtime.rpc.callers import Caller
 from runtime.rpc.pending_connections import PendingConnections
 from runtime.tls.directory import Tls
@@ -69,4 +70,4 @@ def caller_at(connection: asyncio.Transport, token: str = "") -> Caller:
 
 def _address(end: tuple[str, int] | None) -> str:
     host, port = end[:2] if end else ("0.0.0.0", 0)  # the peer has already disconnected
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return address_at(host, port)

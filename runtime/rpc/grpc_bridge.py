@@ -17,6 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from runtime.logs import get_logger
+from runtime.loops import cancel_and_wait
 from runtime.rpc.admission import Admission, caller_at
 from runtime.rpc.callers import Caller, set_caller
 from runtime.rpc.calls import error_to_send
@@ -191,7 +192,5 @@ class GrpcBridge:
                 await self._server.stop(_GRACE_S)
         if tasks := list(self._clients.values()):
             await asyncio.wait(tasks, timeout=_GRACE_S)  # the last responses are still being relayed
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
         self._open_files.close()

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from runtime.deployment import wrong_deployment
 from runtime.logs import get_logger
+from runtime.loops import cancel_and_wait
 from runtime.rpc.admission import Admission, caller_at
 from runtime.rpc.callers import Caller, set_caller
 from runtime.rpc.relayed import relayed
@@ -200,6 +201,4 @@ class StreamServer:
         tasks = [task for task in self._streams.values() if task is not None]
         for stream in list(self._streams):
             stream.cancel()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)

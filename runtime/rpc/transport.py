@@ -17,11 +17,9 @@ class Stream(Protocol):
     @property
     def has_room(self) -> bool:
         """True if `send` would not wait."""
-        ...
 
     def send_nowait(self, message: bytes) -> None:
         """Send without waiting. Call this only while `has_room` is true."""
-        ...
 
     async def receive(self, take: InlineHandler | None = None) -> bytes | None:
         """Return the next message, or None after the peer has closed the stream. Raises VolumeError if the stream has
@@ -30,7 +28,6 @@ class Stream(Protocol):
         With `take`, return the first message that `take` declines, and raise what `take` raises. The other messages
         wake no task, because `take` runs in the socket's callback.
         """
-        ...
 
     def cancel(self) -> None: ...
 
@@ -63,12 +60,10 @@ class Transport(Protocol):
 
     async def call(self, address: str, method: str, request: bytes, *, timeout_s: float) -> bytes:
         """Send one request, without retries. Raises the handler's VolumeError, PeerUnavailable or DeadlineExceeded."""
-        ...
 
     def open_stream(self, address: str, method: str) -> Stream: ...
 
     async def serve(self, address: str, handlers: Handlers) -> Server:
         """Listen at "host:port". Port 0 selects a free port, which the server's `address` reports."""
-        ...
 
     async def close(self) -> None: ...

@@ -74,9 +74,8 @@ def make_ca(name: str, now: float) -> CertificateAuthority:
     """Create a CA with a unique subject, so that TLS reports a foreign certificate as an unknown issuer, not as corrupt."""
     key = make_key()
     subject = _named(f"Sixfold {name[:32]} {x509.random_serial_number() % 16**12:012x}")
-    usage = x509.KeyUsage(
-        False, False, False, False, False, True, True, False, False
-    )  # only keyCertSign and cRLSign
+    # The key may only sign certificates and revocation lists: keyCertSign and cRLSign.
+    usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
     draft = (
         _draft(subject, subject, _key(key).public_key(), now, _CA_LIFETIME_S)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)

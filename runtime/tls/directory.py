@@ -48,12 +48,8 @@ class Policy:
 
     def refusal(self, name: str | None) -> str:
         """Return why the peer with this certificate name is rejected, or "" if it is accepted. None means plaintext."""
-        if name is None:
-            return (
-                ""
-                if self.accepts_plain
-                else "this deployment accepts only TLS: present a certificate or a token"
-            )
+        if name is None and not self.accepts_plain:
+            return "this deployment accepts only TLS: present a certificate or a token"
         return f"the machine {name} was removed from the deployment" if name in self.removed else ""
 
 
@@ -67,7 +63,6 @@ class ClientTls(Protocol):
 
     def watch(self, connection: asyncio.Transport, name: str | None) -> None:
         """Close this connection as soon as the policy rejects its peer."""
-        ...
 
 
 class Tls:
@@ -96,15 +91,15 @@ class Tls:
 
     async def client_context(self, address: str) -> ssl.SSLContext:
         self.refresh()
-        return self._context(False, ssl.CERT_REQUIRED)
+        return self._contexts[False, ssl.CERT_REQUIRED]
 
     def server_context(self, admits_unauthenticated: bool) -> ssl.SSLContext:
-        return self._context(True, ssl.CERT_OPTIONAL if admits_unauthenticated else ssl.CERT_REQUIRED)
+        return self._contexts[True, ssl.CERT_OPTIONAL if admits_unauthenticated else ssl.CERT_REQUIRED]
 
     def web_context(self) -> ssl.SSLContext:
         """Return the context for HTTPS, which requests no client certificate."""
         self.refresh()
-        return self._context(True, ssl.CERT_NONE)
+        return self._contexts[True, ssl.CERT_NONE]
 
     def refresh(self) -> None:
         """Reload the files if they have changed. While they are unreadable, the previous configuration stays in use."""
@@ -126,9 +121,6 @@ class Tls:
         uses = [(False, ssl.CERT_REQUIRED), *((True, mode) for mode in ssl.VerifyMode)]
         self._contexts = {each: self._new_context(*each) for each in uses}
         self._seen = seen  # set last, so that the next call retries after a transient error, such as too many open files
-
-    def _context(self, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
-        return self._contexts[is_server, mode]
 
     def _new_context(self, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
         context = new_context(self.authority, is_server=is_server)

@@ -1,6 +1,5 @@
 """Controls a reader's WAL receiver from outside, through its process and a duplicate of its TCP socket."""
 
-import asyncio
 import os
 import signal
 import socket
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from runtime import linux
+from runtime.loops import until_readable
 from volume.limits import KIB
 
 _HELD_BYTES_MAX: Final = 16 * KIB
@@ -55,23 +55,14 @@ class WalReceiver:
 
     async def readable(self) -> None:
         """Return when WAL waits in the socket. A lone message may be missed, because the receiver reads it first."""
-        await _readable(self._socket.fileno())
+        await until_readable(self._socket.fileno())
 
     async def exited(self) -> None:
-        await _readable(self._process)
+        await until_readable(self._process)
 
     def close(self) -> None:
         self._socket.close()
         os.close(self._process)
-
-
-async def _readable(descriptor: int) -> None:
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(descriptor, ready.set)
-    try:
-        await ready.wait()
-    finally:
-        loop.remove_reader(descriptor)
 
 
 def child_of(parent: int, inner_pid: int) -> int:
