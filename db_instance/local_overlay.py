@@ -5,6 +5,7 @@ Every commit counts as durable at once, because nothing here outlives the reader
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Self
 
 from db_instance.volume_files import Content, LocalPages
 from volume.ids import Lsn, PageNumber
@@ -13,15 +14,38 @@ from volume.page import ZERO_PAGE
 from volume_client.view import ReadSnapshot
 
 
-class LocalOverlay:
+class TransientStore:
+    """The base of the PageStores whose pages do not outlive this process. Every commit is durable at once."""
+
+    lacks_room = is_lost = False
+
+    def __init__(self, size_pages: int) -> None:
+        self.size_pages = size_pages
+        self.vdl = Lsn(0)
+        """Counts the commits."""
+
+    @property
+    def runs(self) -> Self:
+        return self
+
+    async def room(self) -> None:
+        """Return at once. A reader discards its overlay when that has become large."""
+
+    async def durable(self, lsn: Lsn) -> None:
+        """Return at once."""
+
+    def when_durable(self, lsn: Lsn, call: Callable[[], None]) -> None:
+        call()
+
+    async def grow(self, pages: int) -> None:
+        self.size_pages = max(self.size_pages, pages)
+
+
+class LocalOverlay(TransientStore):
     """A copy-on-write PageStore over a read snapshot. VolumeFiles uses it in place of a Volume."""
 
     def __init__(self, snapshot: ReadSnapshot, folder: Path, *, encrypted: bool = False) -> None:
-        self.size_pages = snapshot.size_pages
-        self.lacks_room = False
-        self.is_lost = False
-        self.vdl = Lsn(0)
-        """Counts the commits."""
+        super().__init__(snapshot.size_pages)
         self._snapshot = snapshot
         self._slots: dict[PageNumber, int] = {}
         """The number of the local page that holds each changed page."""
@@ -43,10 +67,6 @@ class LocalOverlay:
         seen = [page for page in pages if page not in self._slots and page <= self._snapshot.size_pages]
         from_snapshot = dict(zip(seen, await self._snapshot.read(seen), strict=True)) if seen else {}
         return [self._newest(page, from_snapshot) for page in pages]
-
-    @property
-    def runs(self) -> "LocalOverlay":
-        return self
 
     def get_run(self, run: range) -> Content | None:
         if self._is_unchanged(run):
@@ -77,18 +97,6 @@ class LocalOverlay:
             self._local.put(self._slots.setdefault(page, len(self._slots)), content)
         self.vdl = Lsn(self.vdl + 1)
         return self.vdl
-
-    async def room(self) -> None:
-        """Return at once. The reader discards the overlay when it has become large."""
-
-    async def durable(self, lsn: Lsn) -> None:
-        """Every commit is durable at once."""
-
-    def when_durable(self, lsn: Lsn, call: Callable[[], None]) -> None:
-        call()
-
-    async def grow(self, pages: int) -> None:
-        self.size_pages = max(self.size_pages, pages)
 
     def close(self) -> None:
         self._local.close()

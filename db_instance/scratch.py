@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from db_instance.files.file_names import FileNames
+from db_instance.local_overlay import TransientStore
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
@@ -16,14 +17,11 @@ from volume.page import ZERO_PAGE
 SCRATCH_NAMES: Final = FileNames(PAGE_SIZE_BYTES, lambda parent, name: parent, is_temporary=lambda name: True)
 
 
-class MemoryStore:
+class MemoryStore(TransientStore):
     """A PageStore for the few pages of names and attributes."""
 
-    lacks_room = is_lost = False
-
     def __init__(self) -> None:
-        self.size_pages = 0
-        self.vdl = Lsn(0)
+        super().__init__(size_pages=0)
         self._pages: dict[int, bytes] = {}
 
     def get(self, page: int) -> bytes:
@@ -31,10 +29,6 @@ class MemoryStore:
 
     async def read(self, pages: Sequence[PageNumber]) -> list[bytes]:
         return [self.get(page) for page in pages]
-
-    @property
-    def runs(self) -> "MemoryStore":
-        return self
 
     def get_run(self, run: range) -> bytes:
         return b"".join(map(self.get, run))
@@ -51,15 +45,3 @@ class MemoryStore:
         self._pages.update(pages.items())
         self.vdl = Lsn(self.vdl + 1)
         return self.vdl
-
-    async def room(self) -> None:
-        """There is always room."""
-
-    async def durable(self, lsn: Lsn) -> None:
-        """Nothing here outlives the mount."""
-
-    def when_durable(self, lsn: Lsn, call: Callable[[], None]) -> None:
-        call()
-
-    async def grow(self, pages: int) -> None:
-        self.size_pages = max(self.size_pages, pages)

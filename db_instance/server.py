@@ -89,17 +89,16 @@ class InstanceService:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         progress = role.region.halted or Progress(problem=role.state)
         if self._instance.serves and role.engine is not None:
-            try:
+            with _engine_errors_as_busy():
                 progress = await role.region.survey(role.engine.shipping, request.positions, request.awaits)
-            except EngineError as error:
-                raise VolumeBusy(str(error)) from error
         return regions_pb2.Progress(**progress._asdict())
 
     async def catch_up(self, request: pb.CatchUpRequest) -> None:
         role = self._instance.current_role
         if not isinstance(role, MemberWriter) or role.database.volume != request.volume:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
-        await role.catch_up()
+        with _engine_errors_as_busy():
+            await role.catch_up()
 
     async def checkpoint(self, request: pb.CheckpointRequest) -> pb.CheckpointReply:
         """Write a checkpoint before another instance takes over or restarts. It then has little WAL to replay."""
@@ -127,10 +126,8 @@ class InstanceService:
         role = self._instance.current_role
         if role is None or not role.serves or not isinstance(role.engine, AdmitsGateways):
             raise VolumeBusy(f"{self._instance.config.id} is not accepting connections now")
-        try:
+        with _engine_errors_as_busy():
             return pb.GetLoginReply(**(await role.engine.login_rules(request.user))._asdict())
-        except EngineError as error:
-            raise VolumeBusy(str(error)) from error
 
     async def check_tables(self, request: pb.CheckTablesRequest) -> pb.CheckTablesReply:
         role = self._instance.current_role
@@ -138,10 +135,8 @@ class InstanceService:
             raise VolumeBusy(
                 f"{self._instance.config.id} is not running an engine that supports multi-writer"
             )
-        try:
+        with _engine_errors_as_busy():
             return pb.CheckTablesReply(problem=await role.engine.incompatible_tables())
-        except EngineError as error:
-            raise VolumeBusy(str(error)) from error
 
     async def list_logs(self, request: pb.ListLogsRequest) -> pb.ListLogsReply:
         files = await asyncio.to_thread(list_logs, self._instance.config.dir)
@@ -172,10 +167,8 @@ class InstanceService:
             raise VolumeBusy(
                 f"{self._instance.config.id} is not running an engine that can answer this request"
             )
-        try:
+        with _engine_errors_as_busy():
             yield role.engine.gateway_support
-        except EngineError as error:
-            raise VolumeBusy(str(error)) from error
 
     def _report(self) -> pb.StatusReply:
         instance = self._instance
@@ -198,10 +191,8 @@ class InstanceService:
         )
         if (capacity_controller := instance.capacity_controller).acus:
             reply.capacity.acus = capacity_controller.acus
-            reply.capacity.limited, reply.capacity.why_not = (
-                capacity_controller.limited,
-                capacity_controller.why_not,
-            )
+            reply.capacity.limited = capacity_controller.limited
+            reply.capacity.why_not = capacity_controller.why_not
         if (role := instance.current_role) is not None:
             reply.serves = instance.serves
             reply.connections = role.activity.connections
@@ -235,6 +226,15 @@ class InstanceService:
             for node in volume.nodes_seen():
                 reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
         return reply
+
+
+@contextmanager
+def _engine_errors_as_busy() -> Iterator[None]:
+    """Turn an EngineError into VolumeBusy, which the caller may retry."""
+    try:
+        yield
+    except EngineError as error:
+        raise VolumeBusy(str(error)) from error
 
 
 def _member_status(role: MemberWriter) -> pb.MemberStatus:

@@ -83,13 +83,13 @@ class MemberWriter(Writer):
         return self.engine
 
     async def catch_up(self) -> None:
-        """Return once this volume has every transaction that any member has acknowledged so far. Raises VolumeBusy."""
+        """Return once this volume has every transaction that any member has acknowledged so far.
+
+        Raises VolumeBusy or EngineError.
+        """
         if self._member is None or self.view.state is not MemberState.ONLINE:
             raise VolumeBusy(f"{self.context.config.id} is not among the writers now")
-        try:
-            await self._member.catch_up()
-        except EngineError as error:
-            raise VolumeBusy(str(error)) from error
+        await self._member.catch_up()
 
     async def run_while_ready(self, engine: Engine) -> None:
         assert self._member is engine

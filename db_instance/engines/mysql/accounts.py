@@ -77,10 +77,8 @@ def password_statements(password: str) -> list[str]:
 
 def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
     """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names."""
-    account, identified = (
-        f"`{admin.user}`@'%'",
-        f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}",
-    )
+    account = f"`{admin.user}`@'%'"
+    identified = f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}"
     statements = [f"CREATE USER IF NOT EXISTS {account} {identified}", *_grants(account)] if is_new else []
     if is_new and admin.database:
         statements.append(f"CREATE DATABASE IF NOT EXISTS `{admin.database}`")

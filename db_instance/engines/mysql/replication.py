@@ -45,23 +45,11 @@ class ReplicaState(NamedTuple):
     """When the source committed the newest transaction that was applied here; 0 if there was none."""
 
 
-def replication_statements(address: str, password: str, authority: str = "", threads: str = "") -> list[str]:
-    """Return statements that make a server replicate from another one. The password is stored in no table.
+class Replication:
+    """Configures and monitors a replica's replication channel.
 
     `authority` is the file with the CA certificate that must have signed the source's certificate.
     """
-    host, port = host_and_port(address)
-    return [
-        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(host)}, SOURCE_PORT = {port}, SOURCE_SSL = 1,"
-        f" SOURCE_SSL_CA = {escape_str(authority)},"
-        " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5"
-        + ("" if threads else ", SOURCE_AUTO_POSITION = 1"),
-        f"START REPLICA {threads} USER = '{REPLICA}' PASSWORD = {escape_str(password)}",
-    ]
-
-
-class Replication:
-    """Configures and monitors a replica's replication channel."""
 
     def __init__(
         self, session: SqlSession, clock: Clock, address: str, password: str, authority: str = ""
@@ -76,16 +64,24 @@ class Replication:
 
     @property
     def first_statements(self) -> list[str]:
-        return [FORGET_SOURCE, *replication_statements(self.address, self.password, self._authority)]
+        return [FORGET_SOURCE, *self._start_statements(self.address)]
+
+    def _start_statements(self, address: str, threads: str = "") -> list[str]:
+        """Return statements that make the server replicate from this address. The password is stored in no table."""
+        host, port = host_and_port(address)
+        return [
+            f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(host)}, SOURCE_PORT = {port}, SOURCE_SSL = 1,"
+            f" SOURCE_SSL_CA = {escape_str(self._authority)},"
+            " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5"
+            + ("" if threads else ", SOURCE_AUTO_POSITION = 1"),
+            f"START REPLICA {threads} USER = '{REPLICA}' PASSWORD = {escape_str(self.password)}",
+        ]
 
     async def follow(self, address: str) -> None:
         """Switch to a new source. The GTIDs are on the volume, so they continue at the next writer. Raises SqlError."""
         if address != self.address:
             # One multi-statement query, so that `state` never sees the stopped thread.
-            statements = [
-                "STOP REPLICA IO_THREAD",
-                *replication_statements(address, self.password, self._authority, "IO_THREAD"),
-            ]
+            statements = ["STOP REPLICA IO_THREAD", *self._start_statements(address, "IO_THREAD")]
             await self._session.query("; ".join(statements))
             self.address = address
 
@@ -95,14 +91,8 @@ class Replication:
             await self._clock.sleep(_RETRY_S)
             with suppress(SqlError):
                 if (await self.state()).has_stopped:
-                    await self._session.query(
-                        "; ".join(
-                            [
-                                "STOP REPLICA",
-                                *replication_statements(self.address, self.password, self._authority),
-                            ]
-                        )
-                    )
+                    statements = ["STOP REPLICA", *self._start_statements(self.address)]
+                    await self._session.query("; ".join(statements))
 
     async def until_applied(self) -> None:
         """Return once everything that has been received so far is committed here. Raises SqlError."""

@@ -91,9 +91,8 @@ class BinlogShipping:
     async def send_remaining_log(self) -> None:
         """On a primary that shuts down, refuse further writes, and send the rest of the log. Raises SqlError."""
         if self._others and self._replication is None:
-            await self._server.session.query(
-                "SET GLOBAL super_read_only = ON"
-            )  # it waits for running commits
+            # This statement waits for running commits.
+            await self._server.session.query("SET GLOBAL super_read_only = ON")
             await self._data.write_marker(_FINAL, await executed_by(self._server))
             while await self._server.session.value(_SENDING):
                 await self._clock.sleep(_POLL_S)
@@ -161,9 +160,8 @@ async def executed_by(server: Mysqld) -> str:
 
 def _session_with(source: Replication) -> SqlSession:
     host, port = host_and_port(source.address)
-    tls = ssl.SSLContext(
-        ssl.PROTOCOL_TLS_CLIENT
-    )  # like replication: encrypted, but the certificate is self-signed
+    # Like replication, the session is encrypted, but the certificate is self-signed.
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
 
     async def connect() -> Any:

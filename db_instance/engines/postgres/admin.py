@@ -12,7 +12,7 @@ from psycopg.sql import SQL, Identifier, Literal
 from cluster.parameters import Admin, ClusterParameters
 from cluster.passwords import is_scram_of
 from db_instance.engines.postgres.access import TOKEN_ROLE
-from db_instance.engines.postgres.sessions import MAINTENANCE
+from db_instance.engines.postgres.sessions import MAINTENANCE, has_rows
 
 EXTENSIONS: Final = (
     *("amcheck", "bloom", "earthdistance", "pg_buffercache", "pg_freespacemap", "pg_prewarm"),
@@ -89,7 +89,7 @@ async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
             SQL(f"GRANT {TOKEN_ROLE} TO {{}} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE").format(user)
         ]
     for name in filter(None, {admin.database, MAINTENANCE}):
-        if await (await session.execute("SELECT 1 FROM pg_database WHERE datname = %s", [name])).fetchone():
+        if await has_rows(session, "SELECT 1 FROM pg_database WHERE datname = %s", name):
             statements += [SQL("ALTER DATABASE {} OWNER TO {}").format(Identifier(name), user)]
         elif name == admin.database:
             await session.execute(SQL("CREATE DATABASE {} OWNER {}").format(Identifier(name), user))
@@ -102,7 +102,7 @@ async def _make_role(session: AsyncConnection, name: str) -> None:
 
 
 async def _has_role(session: AsyncConnection, name: str) -> bool:
-    return bool(await (await session.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [name])).fetchone())
+    return await has_rows(session, "SELECT 1 FROM pg_roles WHERE rolname = %s", name)
 
 
 async def _mark(session: AsyncConnection) -> str:

@@ -20,7 +20,7 @@ from db_instance.engines.postgres import admin
 from db_instance.engines.postgres.access import TOKEN_ROLE, HbaRules
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
-from db_instance.engines.postgres.sessions import Sessions
+from db_instance.engines.postgres.sessions import Sessions, has_rows
 from db_instance.engines.postgres.settings import configuration, is_on, of_parameters
 from db_instance.engines.postgres.tokens import TokenServer
 from db_instance.engines.postgres.topology import as_next_writer, topology_settings
@@ -153,10 +153,7 @@ class PostgresParameters:
         """Reload the configuration, and return once new sessions use it."""
         while (stamp := self._write()) != self._read_stamp:
             async with await self._sessions.connect() as session:
-                found = await session.execute(
-                    "SELECT 1 WHERE current_setting(%s, true) = %s", [_STAMP, stamp]
-                )
-                if await found.fetchone():
+                if await has_rows(session, "SELECT 1 WHERE current_setting(%s, true) = %s", _STAMP, stamp):
                     self._read_stamp = stamp
                     continue
                 await session.execute("SELECT pg_reload_conf()")
@@ -171,7 +168,7 @@ class PostgresParameters:
         rows = await (await session.execute(_SOURCES, [[*wanted, *self.at_start]])).fetchall()
         overridden = {name: "ALTER SYSTEM" for name, _, altered in rows if altered}
         overridden |= dict.fromkeys(self._chosen, "--set")
-        if await (await session.execute("SELECT 1 WHERE current_setting('ssl')::bool")).fetchone():
+        if await has_rows(session, "SELECT 1 WHERE current_setting('ssl')::bool"):
             overridden.pop("ssl", None)
         problems = [f"{by} overrides {name}" for name, by in overridden.items() if name in wanted]
         waiting = tuple(name for name, pending, _ in rows if pending and name not in overridden)

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from typing import Final
 
 from cluster.engine import StaleIndex
-from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
+from db_instance.engines.postgres.sessions import Sessions
 
 _MARK: Final = r"""
 WITH used AS MATERIALIZED (
@@ -48,9 +48,7 @@ async def mark_stale_indexes(
     With `new_icu`, also record the versions of collations that no index uses. `only` names the databases to check;
     it is empty for all.
     """
-    async with await sessions.connect() as session:
-        cursor = await session.execute(f"SELECT datname FROM pg_database WHERE {IS_OPEN} ORDER BY 1")
-        databases = {name for (name,) in await cursor.fetchall()}
+    databases = set(await sessions.databases())
     found = []
     for database in sorted(only if only and databases.issuperset(only) else databases):
         async with await sessions.connect_to(database) as session:

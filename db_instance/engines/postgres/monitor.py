@@ -1,12 +1,13 @@
 """Queries a running PostgreSQL for its activity: connections, WAL and, on a reader, the state of replication."""
 
+import asyncio
 from typing import Any, Final
 
 import psycopg
 from psycopg.rows import namedtuple_row
 
 from cluster.engine import Login
-from db_instance.engines.engine import Activity
+from db_instance.engines.engine import Activity, EngineError
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, MAINTENANCE, Sessions
 from runtime.clock import Clock
 
@@ -72,6 +73,7 @@ class Monitor:
         self._sessions = sessions
         self._clock = clock
         self._session: psycopg.AsyncConnection | None = None
+        self._lock = asyncio.Lock()
         self._position = 0
         self._heard_s = clock.monotonic()
 
@@ -132,6 +134,14 @@ class Monitor:
         finally:
             if row is None or row.must_leave:
                 self.close()
+
+    async def locked_query(self, query: str, values: tuple[object, ...]) -> Any:
+        """Like `query`, but concurrent callers take turns. Raises EngineError."""
+        try:
+            async with self._lock:
+                return await self.query(query, values)
+        except psycopg.Error as error:
+            raise EngineError(str(error)) from error
 
     def close(self) -> None:
         if self._session is not None:

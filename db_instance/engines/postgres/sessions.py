@@ -74,6 +74,12 @@ class Sessions:
         """Connect to one database, with the role that `connect` has found."""
         return await self._connect_as(Login(self._login.user, database))
 
+    async def databases(self) -> list[str]:
+        """Return the databases that accept connections, the oldest first."""
+        async with await self.connect() as session:
+            found = await session.execute(f"SELECT datname FROM pg_database WHERE {IS_OPEN} ORDER BY oid")
+            return [name for (name,) in await found.fetchall()]
+
     async def _logins(self) -> AsyncIterator[Login]:
         yield self._login
         users = [self.hint.user, *await self._data.names(SUPERUSERS)]
@@ -92,6 +98,11 @@ class Sessions:
                 options=self._options,
                 autocommit=True,
             )
+
+
+async def has_rows(session: psycopg.AsyncConnection, query: str, *values: object) -> bool:
+    cursor = await session.execute(query, values or None)
+    return await cursor.fetchone() is not None
 
 
 def refuses_everybody(error: psycopg.OperationalError) -> bool:

@@ -5,11 +5,8 @@ slot for every other one. The primary's slots advance as secondary regions recei
 its slots itself; it needs them once it is promoted.
 """
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
-
-import psycopg
 
 from cluster.regions import Progress
 from db_instance.engines.data_directory import output_of
@@ -19,7 +16,7 @@ from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.settings import HOLD_FILE, configuration
 from db_instance.engines.postgres.start import serves_readers
-from db_instance.engines.postgres.wal_files import lsn_bytes
+from db_instance.engines.postgres.wal_files import lsn_bytes, lsn_text
 from volume.limits import GIB, MIB
 
 _SLOT: Final = "sixfold_region_"
@@ -77,7 +74,6 @@ class WalShipping:
         self._data = data
         self._sandbox = sandbox
         self._monitor = monitor
-        self._lock = asyncio.Lock()
         self._own_timeline = 0
         self._complete_s = 0.0
         self._has_others = False
@@ -119,7 +115,7 @@ class WalShipping:
         program = self._sandbox.binaries.folder / "pg_waldump"
         if await output_of(program, "--version") is None:
             raise EngineError(f"{program} does not run")
-        where = ("-p", str(self._data.path / "pg_wal"), "-t", str(timeline), "-s", _lsn(position))
+        where = ("-p", str(self._data.path / "pg_wal"), "-t", str(timeline), "-s", lsn_text(position))
         return await output_of(program, *where, "--limit=1", "--quiet") is not None
 
     async def final_position(self) -> str:
@@ -142,7 +138,7 @@ class WalShipping:
             needed = min(wanted[slot], row.position) - _MARGIN_BYTES if row.follows else 0
             needed = max(needed, row.position - _KEPT_BYTES_MAX)
             if needed > kept_from and not sender:
-                await self._query("pg_replication_slot_advance(%s, %s)", slot, _lsn(needed))
+                await self._query("pg_replication_slot_advance(%s, %s)", slot, lsn_text(needed))
         for slot in wanted.keys() - row.slots.keys():
             await self._query("pg_create_physical_replication_slot(%s, true)", slot)
 
@@ -187,18 +183,10 @@ class WalShipping:
     async def _query(self, columns: str, *values: object) -> Any:
         """Run a query. Without other regions no further one follows, so the session is then closed."""
         leaves = MUST_LEAVE if self._has_others else "true AS must_leave"
-        try:
-            async with self._lock:
-                return await self._monitor.query(f"SELECT {leaves}, {columns}", values)
-        except psycopg.Error as error:
-            raise EngineError(str(error)) from error
+        return await self._monitor.locked_query(f"SELECT {leaves}, {columns}", values)
 
 
 def _number(text: str) -> int:
     if not text.isdecimal():
         raise EngineError(f"{text!r} is not a position in PostgreSQL's WAL")
     return int(text)
-
-
-def _lsn(position: int) -> str:
-    return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"

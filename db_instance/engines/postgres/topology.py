@@ -14,7 +14,7 @@ from psycopg.sql import SQL, Identifier
 from cluster.parameters import Sibling
 from db_instance.engines.engine import DesiredParameters
 from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
-from db_instance.engines.postgres.sessions import IS_OPEN, Sessions
+from db_instance.engines.postgres.sessions import Sessions, has_rows
 
 INSTALLED: Final = "aurora-functions"
 """A file in the data directory with the edition of the objects that all databases have."""
@@ -86,31 +86,23 @@ async def install_everywhere(sessions: Sessions) -> None:
     psycopg.Error."""
     admit = SQL("ALTER DATABASE {} ALLOW_CONNECTIONS {}")
     async with await sessions.connect() as session:
-        found = await session.execute("SELECT 1 FROM pg_database WHERE datname = 'template0'")
-        if await found.fetchone():
+        if await has_rows(session, "SELECT 1 FROM pg_database WHERE datname = 'template0'"):
             await session.execute(admit.format(Identifier("template0"), True))
             try:
                 await _install(sessions, "template0")
             finally:
                 await session.execute(admit.format(Identifier("template0"), False))
     done: set[str] = set()
-    while missing := [name for name in await _databases(sessions) if name not in done]:
+    while missing := [name for name in await sessions.databases() if name not in done]:
         for name in missing:
             await _install(sessions, name)
         done.update(missing)
 
 
-async def _databases(sessions: Sessions) -> list[str]:
-    async with await sessions.connect() as session:
-        found = await session.execute(f"SELECT datname FROM pg_database WHERE {IS_OPEN} ORDER BY oid")
-        return [name for (name,) in await found.fetchall()]
-
-
 async def _install(sessions: Sessions, database: str) -> None:
     async with await sessions.connect_to(database) as session:
-        found = await session.execute("SELECT 1 WHERE to_regproc('pg_catalog.aurora_replica_status') IS NULL")
-        if await found.fetchone():
+        if await has_rows(session, "SELECT 1 WHERE to_regproc('pg_catalog.aurora_replica_status') IS NULL"):
             await session.execute(f"{_LOW_IMPACT}; {_FOR_DRIVERS}")
-        found = await session.execute("SELECT 1 FROM pg_language WHERE lanname = 'plpgsql'")
-        if await found.fetchone():  # else the sessions of this database cannot move
+        # Without PL/pgSQL, the sessions of this database cannot move.
+        if await has_rows(session, "SELECT 1 FROM pg_language WHERE lanname = 'plpgsql'"):
             await session.execute(f"{_LOW_IMPACT}; SET allow_system_table_mods = on; {SESSION_FUNCTIONS}")

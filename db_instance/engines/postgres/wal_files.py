@@ -29,13 +29,17 @@ class WalPosition(NamedTuple):
     offset: int
 
     def __str__(self) -> str:
-        return f"{self.offset >> 32:X}/{self.offset & 0xFFFFFFFF:X} on timeline {self.timeline}"
+        return f"{lsn_text(self.offset)} on timeline {self.timeline}"
 
 
 def lsn_bytes(lsn: str) -> int:
     """Convert a WAL position from PostgreSQL's notation, as in 0/1A2B3C, to a number."""
     high, low = lsn.split("/")
     return int(high, 16) << 32 | int(low, 16)
+
+
+def lsn_text(position: int) -> str:
+    return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
 
 
 def segments_in(names: Iterable[str], segment_bytes: int) -> dict[WalPosition, str]:
