@@ -19,13 +19,13 @@ def desired_parameters(assignment: Assignment, instance: str) -> DesiredParamete
     # In a multi-writer cluster only one member creates accounts, because the same statement on two would
     # conflict.
     group = assignment.group
-    maker = group.peers[0].id if group and group.peers else assignment.writer
+    account_creator = group.peers[0].id if group and group.peers else assignment.writer
     return DesiredParameters(
         assignment.parameters,
         instance,
         assignment.writer,
         assignment.siblings,
         assignment.reached_at,
-        makes_accounts=maker == instance,
+        makes_accounts=account_creator == instance,
         awaits_accounts=not assignment.database.standing.follows,
     )

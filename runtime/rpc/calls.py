@@ -128,7 +128,7 @@ class Calls:
                 self._stream.send_nowait(_HEAD.pack(number, 0))
 
     async def _receive(self) -> None:
-        over: VolumeError = PeerUnavailable("call: the other end has closed the stream")
+        failure: VolumeError = PeerUnavailable("call: the other end has closed the stream")
         try:
             while (data := await self._stream.receive()) is not None:
                 number, kind = _HEAD.unpack_from(data)
@@ -140,14 +140,14 @@ class Calls:
                 else:
                     answer.set_exception(error_from_text(data[_HEAD.size :].decode("utf-8", "replace")))
         except VolumeError as error:
-            over = error
+            failure = error
         except struct.error:
-            over = InvalidRequest("call: the answer is cut off")
+            failure = InvalidRequest("call: the answer is cut off")
         finally:
             self._stream.cancel()
             for answer in self._waiting.values():
                 if not answer.done():
-                    answer.set_exception(type(over)(str(over)))
+                    answer.set_exception(type(failure)(str(failure)))
 
     async def close(self) -> None:
         self._receiving.cancel()

@@ -172,10 +172,10 @@ class GrpcBridge:
             try:
                 metadata = dict(context.invocation_metadata())
                 set_caller(self._caller_of(context.peer(), metadata.get("authorization", "")))
-                spoken = metadata.get(_PROTOCOL_KEY, self._protocol)
-                if spoken != self._protocol:
+                requested = metadata.get(_PROTOCOL_KEY, self._protocol)
+                if requested != self._protocol:
                     raise UnknownFormat(
-                        f"{method}: the caller speaks protocol {spoken}, this release {self._protocol}"
+                        f"{method}: the caller speaks protocol {requested}, this release {self._protocol}"
                     )
                 return await self._handlers[method](request)
             except Exception as error:

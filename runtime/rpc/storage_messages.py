@@ -15,9 +15,9 @@ from volume.recovery import SegmentTail
 from volume.timeline import Timeline
 
 
-def membership_of(epoch: int, told: Iterable[pb.Member], doing: str) -> QuorumSet:
+def membership_of(epoch: int, messages: Iterable[pb.Member], doing: str) -> QuorumSet:
     """Decode a membership. Raises InvalidRequest unless the members form a valid group."""
-    members = tuple(Member(each.slot, each.node, each.address, each.az, each.filling) for each in told)
+    members = tuple(Member(each.slot, each.node, each.address, each.az, each.filling) for each in messages)
     problem = membership_problem(members)
     if problem or epoch < 1:
         raise InvalidRequest(f"{doing}: {problem or 'no membership epoch'}")
@@ -52,17 +52,17 @@ def pages_message(id: int, found: PackedPages, asked: Sequence[PageNumber]) -> p
     )
 
 
-def pages_of(told: pb.ReadPagesReply, asked: Sequence[PageNumber]) -> PackedPages:
+def pages_of(reply: pb.ReadPagesReply, asked: Sequence[PageNumber]) -> PackedPages:
     """Decode the reply to a read. Raises InvalidRequest if it is inconsistent, or does not match the request."""
-    blocks = told.block[:]
-    described = cast("list[PageNumber]", told.page[:]) if blocks else asked
-    return PackedPages(blocks, told.block_crc[:], _singles_of(told, described) if described else {})
+    blocks = reply.block[:]
+    described = cast("list[PageNumber]", reply.page[:]) if blocks else asked
+    return PackedPages(blocks, reply.block_crc[:], _singles_of(reply, described) if described else {})
 
 
-def _singles_of(told: pb.ReadPagesReply, pages: Sequence[PageNumber]) -> dict[PageNumber, PageParts]:
+def _singles_of(reply: pb.ReadPagesReply, pages: Sequence[PageNumber]) -> dict[PageNumber, PageParts]:
     singles = {}
-    data, at = told.parts, 0
-    columns = told.page_lsn[:], told.image_size[:], told.image_crc[:], told.records_size[:]
+    data, at = reply.parts, 0
+    columns = reply.page_lsn[:], reply.image_size[:], reply.image_crc[:], reply.records_size[:]
     try:
         for page, lsn, image_size, image_crc, records_size in zip(pages, *columns, strict=True):
             records_at = at + image_size
@@ -76,18 +76,18 @@ def _singles_of(told: pb.ReadPagesReply, pages: Sequence[PageNumber]) -> dict[Pa
     return singles
 
 
-def tail_of(group: GroupId, slot: int, told: pb.PromiseReply) -> SegmentTail:
+def tail_of(group: GroupId, slot: int, reply: pb.PromiseReply) -> SegmentTail:
     """Decode the reply to a promise. Raises InvalidRequest if it is inconsistent."""
-    if len(told.run_first) != len(told.run_last):
+    if len(reply.run_first) != len(reply.run_last):
         raise InvalidRequest(f"read tail of pg{group}/{slot}: runs do not pair up")
     return SegmentTail(
         group,
         slot,
-        Lsn(told.scl),
-        Lsn(told.known_vdl),
-        Timeline.decode(told.timeline),
-        tuple((Lsn(first), Lsn(last)) for first, last in zip(told.run_first, told.run_last, strict=True)),
-        tuple(Lsn(cpl) for cpl in told.cpl),
-        Lsn(told.chain_base),
-        told.newest_commit_us,
+        Lsn(reply.scl),
+        Lsn(reply.known_vdl),
+        Timeline.decode(reply.timeline),
+        tuple((Lsn(first), Lsn(last)) for first, last in zip(reply.run_first, reply.run_last, strict=True)),
+        tuple(Lsn(cpl) for cpl in reply.cpl),
+        Lsn(reply.chain_base),
+        reply.newest_commit_us,
     )

@@ -131,7 +131,7 @@ def connect(
         stream.greeting = hello_for(f"{process}@{method}")
         await asyncio.get_running_loop().create_connection(lambda: stream, host, port)
 
-    async def go() -> None:
+    async def establish() -> None:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await reach(*host_and_port(address))
@@ -143,5 +143,5 @@ def connect(
             stream.cancel()
             raise
 
-    stream.connecting = asyncio.ensure_future(go())
+    stream.connecting = asyncio.ensure_future(establish())
     return stream

@@ -55,9 +55,9 @@ async def ca_at(address: str) -> str:
     """Fetch the CA certificate that this control plane presents. The result is unverified."""
     stream = connect(address, AUTHORITY_METHOD, tls=_UnverifiedTls())
     try:
-        told = (await stream.receive() or b"").decode("ascii")
+        certificate = (await stream.receive() or b"").decode("ascii")
         # Re-encoding ensures that the text contains only the bytes that are hashed.
-        return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(told))
+        return ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(certificate))
     except ValueError:
         raise NotTrusted(f"{address} sent no valid CA certificate") from None
     finally:

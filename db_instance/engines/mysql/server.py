@@ -161,14 +161,14 @@ class Mysql:
         await alone()
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.
-        renews = (
+        resets_password = (
             self._env.keeps_password
             and self.shipping.primary_settings["rpl_semi_sync_source_enabled"] == "OFF"
         )
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
         await self._server.open(
-            [FORGET_SOURCE, *refusal, *(password_statements(self._env.password) if renews else ())]
+            [FORGET_SOURCE, *refusal, *(password_statements(self._env.password) if resets_password else ())]
         )
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
