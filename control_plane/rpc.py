@@ -97,7 +97,7 @@ class ControlServer:
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)
         opened = await self._message_of(volume)
-        opened.lease_left_ms = math.ceil(1000 * self._volumes.lease_left_s(volume.id))
+        opened.lease_left_ms = math.ceil(1000 * self._volumes.leases.left_s(volume.id))
         return opened
 
     async def get_volume(self, request: pb.GetVolumeRequest) -> pb.Volume:

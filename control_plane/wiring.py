@@ -22,7 +22,6 @@ from control_plane.capacity.pause_controller import AutoPauseController
 from control_plane.capacity.rpc import CapacityHandlers
 from control_plane.capacity.scaling_controller import Autoscaler
 from control_plane.clusters.controller import ClusterController
-from control_plane.clusters.endpoint_rpc import EndpointHandlers
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.rebalance_controller import RebalanceController
 from control_plane.clusters.rpc import ClusterHandlers
@@ -159,7 +158,7 @@ class Components:
         handlers = ClusterHandlers(
             self._metadata, self._poller, clusters, controller, self._machines, self._clock
         )
-        self.handlers |= CLUSTERS.handlers_of(handlers, EndpointHandlers(controller))
+        self.handlers |= CLUSTERS.handlers_of(handlers)
         self.loops.extend((clusters.run, controller.run))
 
     def _add_capacity(self) -> CapacityHandlers:

@@ -6,7 +6,7 @@ from dataclasses import asdict, replace
 
 from clients.capacity import capacity_from
 from cluster.capacity import check_capacity
-from cluster.endpoint import WRITER_ENDPOINT
+from cluster.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from cluster.engine import EngineName, parse_engine_name
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
 from cluster.passwords import SALT_BYTES
@@ -19,6 +19,7 @@ from control_plane.machines.operations import ClusterStartOptions, start_instanc
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
+from control_plane.routing.custom_endpoints import check_custom, put_custom
 from control_plane.state import cluster_specs, rules
 from control_plane.state.api_records import put_api_records
 from control_plane.state.model import ApiRecord, Instance
@@ -33,7 +34,7 @@ from volume.limits import TIER_DEFAULT
 
 
 class ClusterHandlers:
-    """The RPC handlers for clusters, snapshots, instances, API records and events."""
+    """The RPC handlers for clusters, snapshots, instances, custom endpoints, API records and events."""
 
     def __init__(
         self,
@@ -174,6 +175,32 @@ class ClusterHandlers:
 
     async def drop_instance(self, request: pb.DropInstanceRequest) -> None:
         await uninterrupted(self._controller.drop(request.name))
+
+    async def put_endpoint(self, request: pb.PutEndpointRequest) -> None:
+        given, cluster = request.endpoint, request.cluster
+        check_custom(given.name)
+        rules.check_name(given.name, "cannot add an endpoint")
+        spec = Endpoint(
+            given.name,
+            "",
+            tuple(given.only),
+            tuple(given.besides),
+            cluster,
+            parse_balancing_policy(given.spread),
+        )
+        await uninterrupted(
+            self._controller.change(
+                cluster, lambda state: with_records(put_custom(state, spec), request.record)
+            )
+        )
+
+    async def drop_endpoint(self, request: pb.DropEndpointRequest) -> None:
+        check_custom(request.name)
+
+        def rule(state: State) -> State:
+            return with_records(rules.remove_endpoint(state, request.name, request.cluster), request.record)
+
+        await uninterrupted(self._controller.change(request.cluster, rule))
 
     async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
         api_records = (await self._metadata.state()).memos

@@ -286,7 +286,7 @@ class FailoverController:
         serves = self._instance_health.commits(newest.writer, newest.term)
         assignment = assignment_of(state, self._cluster, writer, newest.term)
         assignment = replace(assignment, alone=alone, renews=renews, database=database, writer_serves=serves)
-        self.instance_watch.attend(instances, assignment)
+        self.instance_watch.assign_each(dict.fromkeys(instances, assignment))
         if not self._instance_health.writes(newest.writer, newest.term):
             return
         await self._note_history(newest.writer, database.volume)

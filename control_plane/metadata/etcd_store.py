@@ -128,14 +128,8 @@ class EtcdStore:
                     raise
             await self._clock.sleep(_AGAIN_S)
 
-    async def until_changed(self, known: int) -> None:
-        while True:
-            found = await self.client.ask("KV/Range", pb.KeyRange(key=_PREFIX), pb.RangeResponse)
-            if any(each.mod_revision > known for each in found.kvs):
-                return
-            await self.client.watch(_PREFIX, found.header.revision, _WATCH_S)
-
     async def lead(self, name: str, ttl_s: int) -> asyncio.Future[None]:
+        """Wait until this control plane leads. The returned future completes when it no longer does."""
         while True:
             try:
                 found = await self.client.ask("KV/Range", pb.KeyRange(key=_LEADER), pb.RangeResponse, 1.0)

@@ -5,7 +5,6 @@ are rare, and nothing on the data path waits for the control plane. An exclusive
 second control plane out.
 """
 
-import asyncio
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -16,7 +15,6 @@ from control_plane.metadata.encoding import encode_changes
 from control_plane.metadata.old_tables import migrate_old_tables
 from control_plane.metadata.store import Conflict
 from control_plane.state.state import State
-from runtime.loops import Signal
 from volume.errors import UnknownFormat, VolumeBusy
 
 FORMAT: Final = 8
@@ -51,8 +49,6 @@ class SqliteStore:
         self._db = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None)
         if path.exists():  # a database in memory has no file
             path.chmod(0o600)  # the file holds secrets; SQLite gives its journal the same mode
-        self._written = Signal()
-        self._leading: asyncio.Future[None] | None = None
         try:
             self._prepare()
         except BaseException:
@@ -105,21 +101,11 @@ class SqliteStore:
                 raise Conflict
             self._put(changed)
             self._db.execute("UPDATE revision SET number = number + 1")
-        self._written.set()
         return after + 1
 
-    async def until_changed(self, known: int) -> None:
-        await self._written.until(lambda: self._revision() > known)
-
-    async def lead(self, name: str, ttl_s: int) -> asyncio.Future[None]:
-        """Lead at once: the process that has the file open is the leader."""
-        self._leading = asyncio.Future()
-        return self._leading
-
     def leads(self) -> bool:
+        """The process that has the file open is the leader."""
         return True
 
     async def close(self) -> None:
         self._db.close()
-        if self._leading and not self._leading.done():
-            self._leading.set_result(None)

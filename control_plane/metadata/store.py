@@ -1,6 +1,5 @@
 """The interface of a metadata store. A store knows keys, bytes and one revision, but none of the rules."""
 
-from asyncio import Future
 from collections.abc import Mapping
 from typing import Protocol
 
@@ -10,7 +9,7 @@ class Conflict(Exception):
 
 
 class Store(Protocol):
-    """A key-value store with atomic conditional writes and leader election."""
+    """A key-value store with atomic conditional writes, which only the leader may use."""
 
     async def read(self) -> tuple[dict[str, bytes], int]:
         """All keys with their values, and the revision."""
@@ -21,12 +20,6 @@ class Store(Protocol):
         Raises Conflict if something was written since revision `after`. After any other error the outcome is
         unknown, and the caller must read again.
         """
-
-    async def until_changed(self, known: int) -> None:
-        """Wait until something has been written since that revision."""
-
-    async def lead(self, name: str, ttl_s: int) -> Future[None]:
-        """Wait until this control plane leads. The returned future completes when it no longer does."""
 
     def leads(self) -> bool:
         """May this control plane act and respond as the leader right now?"""

@@ -6,7 +6,7 @@ milliseconds. If the process is frozen or partitioned, the request times out.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -56,11 +56,8 @@ class InstanceWatch:
         self._on_change = on_change
         self._tasks: dict[str, tuple[Instance, Assignment, asyncio.Task[None]]] = {}
 
-    def attend(self, instances: Sequence[Instance], assignment: Assignment) -> None:
-        """Send this assignment to these instances from now on, and stop polling all others."""
-        self.assign_each(dict.fromkeys(instances, assignment))
-
     def assign_each(self, assignment: Mapping[Instance, Assignment]) -> None:
+        """Send each instance its assignment from now on, and stop polling all others."""
         wanted = {instance.id: instance for instance in assignment}
         for id, (instance, told, task) in list(self._tasks.items()):
             if told != assignment.get(instance):

@@ -104,10 +104,6 @@ class Volumes:
             await self.leases.extend(volume.id)
         return volume
 
-    def lease_left_s(self, volume: VolumeId) -> float:
-        """How long the lease of the last confirmed writer still lasts."""
-        return self.leases.left_s(volume)
-
     async def add_group(self, name: str, group: GroupId, epoch: Epoch) -> PlacedVolume:
         """Add the group if the volume lacks it, and return once a write quorum of its segments exists."""
         volume = (await self._metadata.state()).volume(name)

@@ -29,6 +29,7 @@ class ExtendedLeases:
             self._others_until_s = 0.0
 
     def left_s(self, volume: int) -> float:
+        """How long the lease of the last confirmed writer still lasts."""
         return max(0.0, self._until_s.get(volume, self._others_until_s) - self._clock.monotonic())
 
     async def extend(self, volume: VolumeId) -> None:

@@ -51,7 +51,6 @@ PROTO_EDGES: Final = {
     "volume_client/control_client.py",
     "control_plane/rpc.py",
     "control_plane/clusters/volume_rpc.py",
-    "control_plane/clusters/endpoint_rpc.py",
     "control_plane/clusters/legacy_rpc.py",
     "control_plane/capacity/rpc.py",
     "control_plane/clusters/rpc.py",

@@ -6,7 +6,6 @@ import pytest
 
 from cluster.endpoint import WRITER_ENDPOINT, Endpoint
 from cluster.parameters import ClusterParameters
-from control_plane.clusters.endpoint_rpc import EndpointHandlers
 from control_plane.state import cluster_specs, rules
 from control_plane.state.model import Instance, WriterTerm
 from proto import clusters_pb2
@@ -127,7 +126,7 @@ def test_both_methods_apply_the_same_rules_to_the_members_of_an_endpoint():
 
         async def put_endpoint(**fields):
             request = clusters_pb2.PutEndpointRequest(cluster="main", endpoint={"name": "e", **fields})
-            await EndpointHandlers(world.controller).put_endpoint(request)
+            await world.handlers().put_endpoint(request)
 
         instances = [Instance("db1", "az1", "h:1"), Instance("other", "az1", "h:3", cluster="dev")]
         await world.metadata.change(rules.put_nodes, [], instances)

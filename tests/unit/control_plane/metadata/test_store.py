@@ -1,6 +1,5 @@
 """The contract that every store must fulfil."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -15,15 +14,16 @@ from tests.harness.etcd import LONG_LEASE_S, connect, one_etcd
 @pytest.fixture(params=["sqlite", "etcd"])
 async def store(request, tmp_path: Path) -> AsyncIterator[Store]:
     async with AsyncExitStack() as stack:
+        leading = None
         if request.param == "etcd":
             store = await connect(await stack.enter_async_context(one_etcd(tmp_path)))
+            leading = await store.lead("control", LONG_LEASE_S)
         else:
             store = SqliteStore(tmp_path / "metadata.db")
-        leading = await store.lead("control", LONG_LEASE_S)
         yield store
-        assert store.leads() and not leading.done()
+        assert store.leads() and not (leading and leading.done())
         await store.close()
-        assert leading.done()
+        assert leading is None or leading.done()
 
 
 async def test_a_large_state_is_one_write(store: Store) -> None:
@@ -45,13 +45,3 @@ async def test_a_write_that_has_missed_another_is_refused(store: Store) -> None:
     with pytest.raises(Conflict):
         await store.write({"b": b"2"}, old)
     assert await store.read() == ({"a": b"1"}, new)
-
-
-async def test_a_wait_ends_with_the_next_write(store: Store) -> None:
-    _, old = await store.read()
-    new = await store.write({"a": b"1"}, old)
-    waiting = asyncio.create_task(store.until_changed(new))
-    await asyncio.create_task(store.until_changed(old))
-    assert not waiting.done()
-    await store.write({"a": b"2"}, new)
-    await waiting

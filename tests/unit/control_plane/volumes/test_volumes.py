@@ -324,13 +324,13 @@ async def test_the_newest_writer_is_confirmed_for_a_while(cluster: Cluster) -> N
     await cluster.begin()
     await cluster.volumes.open("main", "w1")
     cluster.clock.at_s += 10
-    assert cluster.volumes.lease_left_s(MAIN) == 0
+    assert cluster.volumes.leases.left_s(MAIN) == 0
     assert (await cluster.volumes.confirm("main", Epoch(1))).epoch == 1
-    assert cluster.volumes.lease_left_s(MAIN) == LEASE_S
+    assert cluster.volumes.leases.left_s(MAIN) == LEASE_S
     cluster.clock.at_s += 0.75 * LEASE_S
-    assert cluster.volumes.lease_left_s(MAIN) == 0.25 * LEASE_S
+    assert cluster.volumes.leases.left_s(MAIN) == 0.25 * LEASE_S
     cluster.clock.at_s += LEASE_S
-    assert cluster.volumes.lease_left_s(MAIN) == 0
+    assert cluster.volumes.leases.left_s(MAIN) == 0
 
 
 async def test_a_writer_that_is_not_the_newest_is_not_confirmed(cluster: Cluster) -> None:
@@ -340,7 +340,7 @@ async def test_a_writer_that_is_not_the_newest_is_not_confirmed(cluster: Cluster
     cluster.clock.at_s += 10
     with pytest.raises(StaleEpoch, match="confirm epoch 1 of main: 2 is granted to w2"):
         await cluster.volumes.confirm("main", Epoch(1))
-    assert cluster.volumes.lease_left_s(MAIN) == 0
+    assert cluster.volumes.leases.left_s(MAIN) == 0
 
 
 async def test_reading_the_layout_grants_no_lease(cluster: Cluster) -> None:
@@ -348,7 +348,7 @@ async def test_reading_the_layout_grants_no_lease(cluster: Cluster) -> None:
     await cluster.volumes.open("main", "w1")
     cluster.clock.at_s += 10
     assert (await cluster.volumes.confirm("main", Epoch(0))).epoch == 1
-    assert cluster.volumes.lease_left_s(MAIN) == 0
+    assert cluster.volumes.leases.left_s(MAIN) == 0
 
 
 async def test_a_lease_outlives_the_grant_of_a_newer_epoch(cluster: Cluster) -> None:
@@ -357,15 +357,15 @@ async def test_a_lease_outlives_the_grant_of_a_newer_epoch(cluster: Cluster) -> 
     cluster.clock.at_s += 10
     await cluster.volumes.confirm("main", Epoch(1))
     await cluster.volumes.open("main", "w2")
-    assert cluster.volumes.lease_left_s(MAIN) == LEASE_S
+    assert cluster.volumes.leases.left_s(MAIN) == LEASE_S
 
 
 async def test_a_restarted_control_plane_does_not_know_the_earlier_leases(
     cluster: Cluster,
 ) -> None:
-    assert cluster.volumes.lease_left_s(MAIN) == LEASE_S
+    assert cluster.volumes.leases.left_s(MAIN) == LEASE_S
     cluster.clock.at_s += 0.75 * LEASE_S
-    assert cluster.volumes.lease_left_s(MAIN) == 0.25 * LEASE_S
+    assert cluster.volumes.leases.left_s(MAIN) == 0.25 * LEASE_S
 
 
 # Replacements
