@@ -95,11 +95,9 @@ def _refusal(engine: EngineName, name: str, value: str) -> str | None:
         return "only `sixfold up --set` can name a file"
     if engine is EngineName.MYSQL:
         return mysql_settings.refused(name, value)
-    return (
-        "readers, regions and clones rely on Sixfold's own value"
-        if _OWN_SETTINGS.fullmatch(name)
-        else postgres_settings.refused(name)
-    )
+    if _OWN_SETTINGS.fullmatch(name):
+        return "readers, regions and clones rely on Sixfold's own value"
+    return postgres_settings.refused(name)
 
 
 def new_admin(engine: EngineName, user: str, database: str, password: str, salt: bytes) -> Admin:

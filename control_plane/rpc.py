@@ -10,8 +10,6 @@ from typing import Final
 
 from clients.as_json import json_object
 from clients.control import CONTROL
-from clients.regions import REGIONS
-from clients.services import BACKUP
 from cluster.processes import DesiredState, ProcessStatus
 from control_plane.backup.restore_rpc import restore_status
 from control_plane.backup.rpc import BackupHandlers
@@ -89,10 +87,7 @@ class ControlServer:
     def handlers(self, controller: ClusterController) -> Handlers:
         shared = self._metadata, self._poller, self._clusters
         legacy = LegacyHandlers(*shared, controller, self._machines, self._volumes.clock)
-        own = CONTROL.handlers_of(self, VolumeHandlers(*shared), legacy)
-        backup = BACKUP.handlers_of(self._backup) if self._backup else Handlers()
-        regions = REGIONS.handlers_of(self._regions) if self._regions else Handlers()
-        return own | backup | regions
+        return CONTROL.handlers_of(self, VolumeHandlers(*shared), legacy)
 
     async def open_volume(self, request: pb.OpenVolumeRequest) -> pb.Volume:
         volume = await self._volumes.open(request.volume or MAIN_VOLUME, request.instance)
@@ -171,11 +166,8 @@ class ControlServer:
 
     async def get_writers(self, request: pb.GetWritersRequest) -> pb.GetWritersReply:
         state, cluster = await self._metadata.state(), request.cluster or MAIN_VOLUME
-        history = (
-            multi_writer.writer_terms(state)
-            if state.is_multi_writer(cluster)
-            else state.writer_terms(cluster)
-        )
+        is_group = state.is_multi_writer(cluster)
+        history = multi_writer.writer_terms(state) if is_group else state.writer_terms(cluster)
         return pb.GetWritersReply(
             writer=[
                 pb.Writer(
@@ -200,16 +192,9 @@ class ControlServer:
         for endpoint in await routing_table.endpoints():
             reply.endpoint.add(**as_object(endpoint))
         for target in routing_table.targets():
-            reply.target.add(
-                instance=target.id,
-                sql=target.sql,
-                writes=target.writes,
-                serves=target.serves,
-                cluster=target.cluster,
-                term=target.term,
-                address=target.address,
-                leaving=target.leaving,
-            )
+            fields = as_object(target)
+            fields["instance"] = fields.pop("id")
+            reply.target.add(**fields)
         for route in await routing_table.routes():
             reply.cluster.add(**as_object(route))
         return reply

@@ -29,6 +29,7 @@ from runtime import lifecycle, logs
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, RealClock
 from runtime.encryption.master_key import load_data_key
+from runtime.loops import cancel_and_wait
 from runtime.metrics import serve_metrics
 from volume.errors import VolumeError
 
@@ -68,8 +69,7 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
         return await _until_stopped(loops, stop)
     finally:
         # The other processes keep running, because clients do not need the control plane.
-        loops.cancel()
-        await asyncio.gather(loops, return_exceptions=True)
+        await cancel_and_wait(loops)
         await components.cancel_requests()
         await server.stop()
         await audit.store()

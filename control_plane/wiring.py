@@ -12,7 +12,8 @@ from prometheus_client import CollectorRegistry
 from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
 from clients.pki import TRUST
-from clients.services import CLUSTERS, COUNCIL, MACHINES, METER, RESTORES
+from clients.regions import REGIONS
+from clients.services import BACKUP, CLUSTERS, COUNCIL, MACHINES, METER, RESTORES
 from cluster.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
@@ -132,6 +133,7 @@ class Components:
     async def _add_regions(self) -> RegionHandlers:
         handlers = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)
         await handlers.start(self._config.dir)
+        self.handlers |= REGIONS.handlers_of(handlers)
         self.registry.register(RegionMetrics(self.regions, self._clock))
         self.loops.append(self.regions.run)
         return handlers
@@ -198,6 +200,7 @@ class Components:
         )
         self._volumes.windows.backed_up_to = backups.floor
         handlers = BackupHandlers(backups, self._clusters.pending_term_of)
+        self.handlers |= BACKUP.handlers_of(handlers)
         self.registry.register(handlers)
         self.loops.append(backups.run)
         return handlers

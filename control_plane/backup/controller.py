@@ -24,7 +24,7 @@ from control_plane.state.model import Backup
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from runtime.loops import run_loop
+from runtime.loops import cancel_and_wait, run_loop
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from runtime.objects.store import ObjectStore
@@ -176,5 +176,4 @@ class BackupController:
     async def _stop_uploader(self, cluster: str) -> None:
         if task := self._tasks.pop(cluster, None):
             del self.uploaders[cluster]
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)

@@ -112,10 +112,8 @@ class BackupNodes:
 
     async def layers_at(self, source_segment: SourceSegment, mark: LogPosition) -> dict[str, BackupLayer]:
         """By file: the layers that a read at the mark searches, newest first. Raises LsnCollected, NotYetComplete."""
-        end, doing = (
-            mark.end_of(source_segment.group),
-            f"copy pg{source_segment.group} from {source_segment.node}",
-        )
+        end = mark.end_of(source_segment.group)
+        doing = f"copy pg{source_segment.group} from {source_segment.node}"
         request = pb.ListLayersRequest(
             volume=source_segment.volume,
             group=source_segment.group,
@@ -142,11 +140,8 @@ class BackupNodes:
 async def chunks_of(
     stream: Stream, source_segment: SourceSegment, file: str, size: int
 ) -> AsyncIterator[bytes]:
-    await stream.send(
-        pb.CopyLayerRequest(
-            volume=source_segment.volume, group=source_segment.group, name=file
-        ).SerializeToString()
-    )
+    request = pb.CopyLayerRequest(volume=source_segment.volume, group=source_segment.group, name=file)
+    await stream.send(request.SerializeToString())
     while size > 0:
         try:
             async with asyncio.timeout(_TIMEOUT_S):

@@ -32,7 +32,7 @@ from control_plane.state.model import (
 from control_plane.volumes import restore_rules
 from runtime.clock import Clock
 from runtime.logs import get_logger
-from runtime.loops import ErrorLog, Signal
+from runtime.loops import ErrorLog, Signal, cancel_and_wait
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from volume.errors import ArchiveDamaged, InvalidRequest, NotRestorable, UnknownFormat, VolumeError
@@ -85,10 +85,8 @@ class RestoreController:
 
     async def begin(self, access: ObjectStoreAccess, spec: RestoreSpec) -> None:
         """Record the restore, unless it is already in progress. `run` does the rest."""
-        archive, holder = (
-            BackupStore(self._keyring.connect(access)),
-            f"restore {self._rng.getrandbits(64):016x}",
-        )
+        archive = BackupStore(self._keyring.connect(access))
+        holder = f"restore {self._rng.getrandbits(64):016x}"
         try:
             restore_plan = await self._plan(archive, spec, holder)
             async with self._lock:
@@ -129,9 +127,7 @@ class RestoreController:
                     busy = await self._reconcile()
                 await self._wakeup.wait(_ROUND_S if busy else None)
         finally:
-            for task in self._preparing.values():
-                task.cancel()
-            await asyncio.gather(*self._preparing.values(), return_exceptions=True)
+            await cancel_and_wait(*self._preparing.values())
 
     async def _reconcile(self) -> bool:
         """Run one round. Returns False if no restore is in progress."""

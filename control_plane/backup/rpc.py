@@ -98,11 +98,8 @@ def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:
     status.earliest_s = earliest_us(usable[0]) / 1e6
     status.gaps = sum(not (span.whole and span.bases) for span in spans[spans.index(usable[0]) : -1])
     if end is not None and end.span == usable[-1].number:
-        status.lsn, status.last_commit_s, status.log_bytes = (
-            end.mark.lsn,
-            wall_us(end.mark.time_us) / 1e6,
-            end.log_bytes,
-        )
+        status.lsn, status.log_bytes = end.mark.lsn, end.log_bytes
+        status.last_commit_s = wall_us(end.mark.time_us) / 1e6
         # A time in the future comes from a clock that was ahead.
         known = (each for each in (uploader.current_at_s, status.last_commit_s) if each <= now_s + JUMP_S)
         status.behind_s = max(0, now_s - max(known, default=now_s))

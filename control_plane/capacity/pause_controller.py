@@ -182,9 +182,9 @@ class AutoPauseController:
             events.info("cluster.resumed", cluster=name)
 
     async def _start_writer(self, state: State, name: str) -> None:
-        promoted = [it.writer for it in state.writer_terms(name)[:1]]
-        writers = [each for each in state.instances_of(name) if each.id in promoted]
-        self._machines.start([each.id for each in writers])
+        writer = state.writer_of(name)
+        writers = [each.id for each in state.instances_of(name) if each.id == writer]
+        self._machines.start(writers)
         await self._clusters.reconcile_controllers()
         if writers:
             await self._until_serving(name, any, _HEAD_START_S)

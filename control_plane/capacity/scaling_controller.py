@@ -115,7 +115,7 @@ class Autoscaler:
             for each in state.instances_of(name)
             if not each.leaving
         }
-        writer = next((members.pop(each.writer, None) for each in state.writer_terms(name)[:1]), None)
+        writer = members.pop(state.writer_of(name), None)
         if writer is None or writer.id not in reports:
             return None
         return tracker.decide(writer, list(members.values()), profile.scaled_s, self._clock.now())

@@ -93,66 +93,54 @@ class ScalingPolicy:
             return Undrain(writer.id, "it has become the writer")
         if (scaling := self.scaling) is None:
             return Undrain(leaving[0].id, "scaling is off") if leaving else None
-        self._observe(scaling, writer, staying, now_s)
+        loads = _loads(writer, staying)
+        self._observe(scaling, writer, loads, now_s)
         rested_s = abs(now_s - scaled_s)  # the clock may have been set back
-        if more := self._scale_out(scaling, writer, staying, rested_s, now_s):
+        if more := _scale_out(scaling, staying, loads, rested_s, now_s - self._high_since_s):
             return Undrain(leaving[0].id, more.why) if leaving else more
         if leaving:
             return next(filter(None, (_removal_of(each, now_s) for each in leaving)), None)
-        return self._scale_in(scaling, writer, staying, rested_s, now_s)
+        return _scale_in(scaling, staying, loads, rested_s, now_s - self._low_since_s)
 
-    def _observe(
-        self, scaling: Scaling, writer: InstanceLoad, readers: Sequence[InstanceLoad], now_s: float
-    ) -> None:
-        loads = _loads(writer, readers)
+    def _observe(self, scaling: Scaling, writer: InstanceLoad, loads: Sequence[float], now_s: float) -> None:
         is_high = bool(loads) and sum(loads) / len(loads) > scaling.target
         # The remaining readers must be able to take the load. After the last reader, the writer must.
         total, others = sum(loads) + (writer.load or 0.0) * (len(loads) == 1), max(len(loads) - 1, 1)
-        is_low = (
-            bool(loads)
-            and sum(loads) / len(loads) < _LOW * scaling.target
-            and total / others <= scaling.target
-        )
+        is_below = bool(loads) and sum(loads) / len(loads) < _LOW * scaling.target
+        is_low = is_below and total / others <= scaling.target
         self._high_since_s = min(self._high_since_s, now_s) if is_high else math.inf
         self._low_since_s = min(self._low_since_s, now_s) if is_low else math.inf
 
-    def _scale_out(
-        self,
-        scaling: Scaling,
-        writer: InstanceLoad,
-        readers: Sequence[InstanceLoad],
-        rested_s: float,
-        now_s: float,
-    ) -> Add | None:
-        if len(readers) < scaling.min_readers:
-            return Add(scaling.min_readers - len(readers), f"the minimum is {scaling.min_readers}")
-        if rested_s < scaling.out_cooldown_s or any(each.starts for each in readers):
-            return None
-        if now_s - self._high_since_s < min(_HIGH_S, scaling.out_cooldown_s):
-            return None
-        loads = _loads(writer, readers)
-        wanted = math.ceil(sum(loads) / scaling.target) - len(loads) if readers else 1
-        count = min(wanted, scaling.max_readers - len(readers))
-        return Add(count, _describe_load(scaling, loads)) if count > 0 else None
 
-    def _scale_in(
-        self,
-        scaling: Scaling,
-        writer: InstanceLoad,
-        readers: Sequence[InstanceLoad],
-        rested_s: float,
-        now_s: float,
-    ) -> Drain | None:
-        own = [each for each in readers if each.scaled]
-        if not own or len(readers) <= scaling.min_readers:
-            return None
-        idlest = min(reversed(own), key=lambda each: -1 if each.sessions is None else each.sessions)
-        if len(readers) > scaling.max_readers:
-            return Drain(idlest.id, f"the maximum is {scaling.max_readers}")
-        is_due = now_s - self._low_since_s >= min(_LOW_S, 3 * scaling.in_cooldown_s)
-        if is_due and rested_s >= scaling.in_cooldown_s:
-            return Drain(idlest.id, _describe_load(scaling, _loads(writer, readers)))
+def _scale_out(
+    scaling: Scaling, readers: Sequence[InstanceLoad], loads: Sequence[float], rested_s: float, high_s: float
+) -> Add | None:
+    """`high_s` is how long the load has been too high."""
+    if len(readers) < scaling.min_readers:
+        return Add(scaling.min_readers - len(readers), f"the minimum is {scaling.min_readers}")
+    if rested_s < scaling.out_cooldown_s or any(each.starts for each in readers):
         return None
+    if high_s < min(_HIGH_S, scaling.out_cooldown_s):
+        return None
+    wanted = math.ceil(sum(loads) / scaling.target) - len(loads) if readers else 1
+    count = min(wanted, scaling.max_readers - len(readers))
+    return Add(count, _describe_load(scaling, loads)) if count > 0 else None
+
+
+def _scale_in(
+    scaling: Scaling, readers: Sequence[InstanceLoad], loads: Sequence[float], rested_s: float, low_s: float
+) -> Drain | None:
+    """`low_s` is how long the load has been too low."""
+    own = [each for each in readers if each.scaled]
+    if not own or len(readers) <= scaling.min_readers:
+        return None
+    idlest = min(reversed(own), key=lambda each: -1 if each.sessions is None else each.sessions)
+    if len(readers) > scaling.max_readers:
+        return Drain(idlest.id, f"the maximum is {scaling.max_readers}")
+    is_due = low_s >= min(_LOW_S, 3 * scaling.in_cooldown_s)
+    if is_due and rested_s >= scaling.in_cooldown_s:
+        return Drain(idlest.id, _describe_load(scaling, loads))
+    return None
 
 
 def _loads(writer: InstanceLoad, readers: Sequence[InstanceLoad]) -> list[float]:
@@ -180,7 +168,7 @@ def after(state: State, name: str, step: Step, now_s: float) -> State:
         told = f"Scaling adds {'a reader' if step.count == 1 else f'{step.count} readers'}"
     elif isinstance(step, Undrain):
         state, told = change_instance(state, step.id, dismissed_s=0.0), f"Scaling keeps {step.id}"
-    elif any(each.writer == step.id for each in state.writer_terms(name)[:1]):
+    elif state.writer_of(name) == step.id:
         raise InvalidRequest(f"{step.id} has become the writer")
     elif isinstance(step, Drain):
         state, told = change_instance(state, step.id, dismissed_s=now_s), f"Scaling lets {step.id} leave"

@@ -30,9 +30,9 @@ def set_capacity(
     )
     # On loopback, the cluster endpoint is one of the engine's own addresses unless the gateway has it.
     moves = capacity.has_gateway != before.has_gateway and not state.machines
-    writers = [each.writer for each in state.writer_terms(name)[:1]]
+    writer = state.writer_of(name)
     for each in state.instances_of(name):
-        if resized or (moves and each.id in writers):
+        if resized or (moves and each.id == writer):
             state = change_instance(state, each.id, restarts=each.restarts + 1)
     state = change_spec(state, name, capacity=capacity)
     return state if capacity.pauses else resume(state, name, "a new minimum", now_s)

@@ -91,8 +91,7 @@ class ClusterController:
             self._clusters.refuse_multi_writer(state, name)
             if not only_reader:
                 self._check_droppable(state, name, id)
-                is_writer = [each.writer for each in state.writer_terms(name)[:1]] == [id]
-                if is_writer and state.spec(name).runs:
+                if state.writer_of(name) == id and state.spec(name).runs:
                     await self._try_switchover(state, name)
             await self._metadata.change(
                 lambda now: cluster_specs.begin_removal(now, id, only_reader=only_reader)
@@ -136,8 +135,8 @@ class ClusterController:
         if phase is not Phase.RUNNING:
             await self._clusters.stop_controller(name)
             if phase in PAUSED_PHASES:  # the writer's clean shutdown waits for its readers
-                writers = [each.writer for each in state.writer_terms(name)[:1]]
-                await self._machines.stop([each.id for each in instances if each.id not in writers])
+                writer = state.writer_of(name)
+                await self._machines.stop([each.id for each in instances if each.id != writer])
             await self._machines.stop([each.id for each in instances])
             await self._metadata.change(rules.transition, name, Transition.HALTED)
         self._machines.start([each.id for each in (await self._metadata.state()).instances_of(name)])

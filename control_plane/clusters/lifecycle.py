@@ -36,7 +36,7 @@ from control_plane.volumes.forks import Forks, format_restore_point
 from control_plane.volumes.restore_rules import assign_name
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.logs import get_logger
-from runtime.loops import Signal
+from runtime.loops import Signal, cancel_and_wait
 from volume.errors import InvalidRequest, VolumeError, no_such_cluster
 from volume.ids import MAIN_VOLUME
 
@@ -159,8 +159,7 @@ class Clusters:
         """Stop the cluster's controller."""
         if name in self._running:
             _, task = self._running.pop(name)
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)
             self.routing_table.update(name, ())
 
     async def create(
@@ -224,13 +223,8 @@ class Clusters:
         if name == MAIN_VOLUME:
             await self._metadata.change(lambda state: finish(assign_name(state, name)))
         else:
-            await start_cluster(
-                self._metadata,
-                self._machines,
-                name,
-                volume_names.restoring(name),
-                ClusterStartOptions(finish=finish),
-            )
+            start = ClusterStartOptions(finish=finish)
+            await start_cluster(self._metadata, self._machines, name, volume_names.restoring(name), start)
         self.wake()
 
     async def delete(self, name: str) -> None:
@@ -258,24 +252,20 @@ class Clusters:
 
         This is checked before any instance is removed.
         """
-        past = [
-            each.volume for each in (await self._metadata.state()).retired_volumes() if each.cluster == name
-        ]
-        volumes = (await self._metadata.state()).volumes()
+        state = await self._metadata.state()
+        past, volumes = state.earlier_volumes(name), state.volumes()
         sources = [volume for volume in volumes if volume.name in (*past, name)]
         for copy in volumes:
             if any(is_pending(copy, source) for source in sources):
                 raise InvalidRequest(f"cannot delete {name}: {copy.name} is still being created from it")
 
     async def _delete(self, name: str) -> None:
-        instances = [each.id for each in (await self._metadata.state()).instances if each.cluster == name]
-        past = [
-            each.volume for each in (await self._metadata.state()).retired_volumes() if each.cluster == name
-        ]
+        state = await self._metadata.state()
+        instances = [each.id for each in state.instances_of(name)]
         for id in instances:
             await self._machines.remove(id)
             await self._metadata.change(rules.remove_instance, id)
-        for volume in (*past, name):
+        for volume in (*state.earlier_volumes(name), name):
             await self._metadata.change(rules.delete_volume, volume)
         self.routing_table.note_change()
         events.info("cluster.deleted", cluster=name, instances=" ".join(instances))

@@ -78,9 +78,8 @@ class RebalanceController:
         state = await self._metadata.state()
         if self._machine_registry.is_stopping or instance not in instances_to_move(state):
             return
-        machine_for(
-            state, instance, self._machine_registry.heard()
-        )  # raises if no machine could start the instance
+        # This raises if no machine could start the instance.
+        machine_for(state, instance, self._machine_registry.heard())
         if not state.machine(instance.machine).removed:
             if not await self._may_stop(state, instance):
                 return

@@ -90,8 +90,7 @@ def _instance(state: State, instance: Instance, report: InstanceReport, *, serve
         tier=instance.tier,
         sql=instance.sql,
         address=instance.address,
-        writes=state.is_multi_writer(instance.cluster)
-        or any(it.writer == instance.id for it in record.appointments[:1]),
+        writes=state.is_multi_writer(instance.cluster) or state.writer_of(instance.cluster) == instance.id,
         serves=serves and runs,
         has_served=serves or not instance.is_new,
         restarting=runs and report.restarts < instance.restarts,

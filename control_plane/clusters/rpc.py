@@ -144,10 +144,8 @@ class ClusterHandlers:
         await uninterrupted(self._make_instance(request))
 
     async def _make_instance(self, request: pb.MakeInstanceRequest) -> Instance:
-        name, tier = (
-            request.cluster or MAIN_VOLUME,
-            request.tier if request.HasField("tier") else TIER_DEFAULT,
-        )
+        name = request.cluster or MAIN_VOLUME
+        tier = request.tier if request.HasField("tier") else TIER_DEFAULT
         async with self._clusters.awake(name, "a new instance"), self._clusters.lock(name):
             self._clusters.refuse_multi_writer(await self._metadata.state(), name)
             added = await start_instance(
@@ -180,19 +178,13 @@ class ClusterHandlers:
         given, cluster = request.endpoint, request.cluster
         check_custom(given.name)
         rules.check_name(given.name, "cannot add an endpoint")
-        spec = Endpoint(
-            given.name,
-            "",
-            tuple(given.only),
-            tuple(given.besides),
-            cluster,
-            parse_balancing_policy(given.spread),
-        )
-        await uninterrupted(
-            self._controller.change(
-                cluster, lambda state: with_records(put_custom(state, spec), request.record)
-            )
-        )
+        policy = parse_balancing_policy(given.spread)
+        spec = Endpoint(given.name, "", tuple(given.only), tuple(given.besides), cluster, policy)
+
+        def rule(state: State) -> State:
+            return with_records(put_custom(state, spec), request.record)
+
+        await uninterrupted(self._controller.change(cluster, rule))
 
     async def drop_endpoint(self, request: pb.DropEndpointRequest) -> None:
         check_custom(request.name)

@@ -35,15 +35,14 @@ class VolumeHandlers:
 
     async def get_clusters(self, request: pb.GetClustersRequest) -> pb.GetClustersReply:
         state = await self._metadata.state()
-        volumes, instances = state.volumes(), state.instances
+        volumes = state.volumes()
         past = {each.volume: each for each in state.retired_volumes()}
         reports = [each for seen in self._poller.node_reports().values() for each in seen.report.segments]
-        state = await self._metadata.state()
         members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
         for volume in volumes:
             moments = state.vdl_samples(volume.name)
-            names = [each.id for each in instances if each.cluster == volume.name]
+            names = [each.id for each in state.instances_of(volume.name)]
             facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
             facts.endpoint = await self._clusters.routing_table.writer_address(volume.name)
             profile = state.records[volume.id].profile

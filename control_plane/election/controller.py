@@ -116,9 +116,8 @@ class EtcdMembershipController:
             members = {each.url: each for each in await etcd.client.members()}
             own, has_data = members.pop(etcd_member.url, None), request.HasField("number")
             if own is not None and own.has_started and not has_data:
-                await etcd.client.remove(
-                    own.id
-                )  # the member has forgotten its votes, so it must join as a new member
+                # The member has forgotten its votes, so it must join as a new member.
+                await etcd.client.remove(own.id)
                 raise VolumeBusy(
                     f"cannot join etcd: {name} has lost its etcd data, and is being added as a new member"
                 )
@@ -126,11 +125,8 @@ class EtcdMembershipController:
                 raise VolumeBusy(f"cannot join etcd: the member {name} is being replaced")
             others = list(members)
         reply = _certificate_reply(state, name, request.certificate_request, self._clock.now())
-        reply.MergeFrom(
-            pb.TakeSeatReply(
-                number=etcd_member.number, url=etcd_member.url, other_urls=others, founds=not etcd
-            )
-        )
+        reply.number, reply.url, reply.founds = etcd_member.number, etcd_member.url, not etcd
+        reply.other_urls.extend(others)
         return reply
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from runtime.addresses import host_and_port
+from runtime.loops import cancel_and_wait
 from runtime.rpc.admission import caller_at
 from runtime.rpc.pending_connections import PendingConnections
 from runtime.rpc.pipe import PipeEnd
@@ -108,9 +109,7 @@ class Standby:
 
     async def stop(self) -> None:
         self.stop_listening()
-        for task in self._relays:
-            task.cancel()
-        await asyncio.gather(*self._relays, return_exceptions=True)
+        await cancel_and_wait(*self._relays)
 
 
 class _Relayed(PipeEnd):

@@ -183,12 +183,10 @@ class FailoverController:
         self._instance_health.refresh()
         found = self._instance_health.candidates(instances)
         is_silent = any(each.id == writer and each.liveness is Liveness.SILENT for each in found)
-        if not (
-            is_silent
-            or any(
-                each.id == writer and self._instance_health.is_machine_unreachable(each) for each in instances
-            )
-        ):
+        is_unreachable = any(
+            each.id == writer and self._instance_health.is_machine_unreachable(each) for each in instances
+        )
+        if not (is_silent or is_unreachable):
             return found
         lease_status = await check_writer_lease(writer, self._cluster, self._metadata, self._rpc_clients)
         self._instance_health.refresh()  # a process that was exiting has exited by now, and the reason is known
@@ -247,11 +245,8 @@ class FailoverController:
                 "cannot fail over: there is no other instance; add one with `sixfold add-reader`"
             )
         if not able:
-            raise VolumeBusy(
-                f"cannot fail over: {to} is not responding"
-                if to
-                else "cannot fail over: no other instance is responding"
-            )
+            why = f"{to} is not responding" if to else "no other instance is responding"
+            raise VolumeBusy(f"cannot fail over: {why}")
         return next(each for each in instances if each.id == able[0].id)
 
     def wake(self) -> None:
@@ -304,8 +299,5 @@ class FailoverController:
             self._noted_history = volume, history
 
     async def _instances(self) -> tuple[Instance, ...]:
-        return tuple(
-            each
-            for each in (await self._metadata.state()).instances
-            if each.cluster == self._cluster and not each.leaving
-        )
+        state = await self._metadata.state()
+        return tuple(each for each in state.instances_of(self._cluster) if not each.leaving)

@@ -222,33 +222,20 @@ class MultiWriterController:
         return state
 
     def _member_reports(self, state: State) -> list[MemberReport]:
-        group, found = multi_writer.group_in(state), []
-        for member in group.members:
-            report, has_volume = self._instance_health.report_of(member.id), state.has_volume(member.volume)
-            if report is None:
-                is_lost = self._candidate(state, member).liveness is Liveness.LOST
-                found.append(
-                    MemberReport(
-                        member,
-                        has_volume,
-                        is_dead=is_lost and not self._machines.may_engine_be_alive(member.id),
-                    )
-                )
-            elif (own := report.member).generation != group.generation or own.volume != state.volume(
-                member.volume
-            ).id:
-                found.append(MemberReport(member))
-            else:
-                said = (
-                    MemberState(own.state),
-                    own.run,
-                    own.position,
-                    own.transactions,
-                    tuple(own.sees),
-                    own.outdated,
-                )
-                found.append(MemberReport(member, True, *said))
-        return found
+        return [self._member_report(state, each) for each in multi_writer.group_in(state).members]
+
+    def _member_report(self, state: State, member: GroupMember) -> MemberReport:
+        if (report := self._instance_health.report_of(member.id)) is None:
+            is_lost = self._candidate(state, member).liveness is Liveness.LOST
+            is_dead = is_lost and not self._machines.may_engine_be_alive(member.id)
+            return MemberReport(member, state.has_volume(member.volume), is_dead=is_dead)
+        own, generation = report.member, multi_writer.group_in(state).generation
+        if own.generation != generation or own.volume != state.volume(member.volume).id:
+            return MemberReport(member)
+        member_state, sees = MemberState(own.state), tuple(own.sees)
+        return MemberReport(
+            member, True, member_state, own.run, own.position, own.transactions, sees, own.outdated
+        )
 
     def _candidate(self, state: State, member: GroupMember) -> Candidate:
         return self._instance_health.candidates([each for each in state.instances if each.id == member.id])[0]

@@ -45,8 +45,6 @@ class MemberReport:
 class NextGeneration:
     """The step that starts a new generation, which makes every member leave."""
 
-    pass
-
 
 @dataclass(frozen=True, slots=True)
 class Copy:

@@ -55,9 +55,8 @@ class ContainerMachines(MachineRegistry):
             return {it.id: it for it in self._processes_of(name) if it.wanted is DesiredState.RUNNING}
 
         self._machines[name] = Machine(name, request.az, request.host, _FIRST_PORT)
-        running = [
-            Running.FromString(each.SerializeToString()) for each in request.process
-        ]  # the same fields
+        # Both messages have the same fields.
+        running = [Running.FromString(each.SerializeToString()) for each in request.process]
         self.note(ReportRequest(machine=name, process=running))
         await self.changed.until(lambda: assigned().keys() != {each.id for each in running}, _WAIT_S)
         reply, fields = pb.ReportMachineReply(), ("az", "address", "sql", "tier", "cluster", "engine")

@@ -79,10 +79,8 @@ class MachineHandlers:
             state = join_rules.join(
                 state, self._token(state, request), request.name, request.az, request.host
             )
-            machine, signing_request = (
-                state.machines[-1],
-                request.certificate_request.decode(errors="replace"),
-            )
+            machine = state.machines[-1]
+            signing_request = request.certificate_request.decode(errors="replace")
             reply.name = machine.name
             reply.wrapped_key = _wrapped_key(
                 self._metadata.key, request.master_key, *request.other_master_keys
@@ -138,12 +136,8 @@ class MachineHandlers:
             raise InvalidRequest(
                 f"{name} is still responding, so it is not lost. Omit --lost to drain and remove it"
             )
-        if (
-            machine.is_schedulable
-            and not lost
-            and name not in machine_registry.heard()
-            and await machine_registry.confirm_lost(name)
-        ):
+        is_silent = name not in machine_registry.heard()
+        if machine.is_schedulable and not lost and is_silent and await machine_registry.confirm_lost(name):
             raise InvalidRequest(
                 f"{name} is unreachable. Start it first, or add --lost if it is permanently lost"
             )

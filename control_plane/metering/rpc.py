@@ -43,10 +43,8 @@ class MeterHandlers:
                 if stock.paused:
                     continue
             for time in usage.instances:
-                if (now := running.get(time.instance)) and (now.cluster, now.size) == (
-                    usage.cluster,
-                    time.size,
-                ):
+                now = running.get(time.instance)
+                if now and (now.cluster, now.size) == (usage.cluster, time.size):
                     time.runs, time.prepaid_s = True, now.prepaid_s
 
     async def get_series(self, request: pb.GetSeriesRequest) -> pb.GetSeriesReply:

@@ -107,16 +107,11 @@ class PkiHandlers:
             return ["the control plane"]
         asked = [(str(each.id), each.address) for each in state.nodes]
         asked += [(it.id, it.address) for it in state.instances if state.spec(it.cluster).runs]
-        lacking = await asyncio.gather(*(self._probe(*each) for each in asked))
+        lacking = [id for id in await asyncio.gather(*(self._probe(*each) for each in asked)) if id]
         if not caller().is_encrypted:
-            return [
-                *filter(None, lacking),
-                "this command (set SIXFOLD_TLS to a directory with a certificate)",
-            ]
-        return [
-            *filter(None, lacking),
-            *(f"a process at {host}" for host in tls.plain_callers(host_and_port(caller().called)[1])),
-        ]
+            return [*lacking, "this command (set SIXFOLD_TLS to a directory with a certificate)"]
+        hosts = tls.plain_callers(host_and_port(caller().called)[1])
+        return [*lacking, *(f"a process at {host}" for host in hosts)]
 
     async def _probe(self, id: str, address: str) -> str:
         """Return "" if the process has a certificate of this deployment, and otherwise its name."""

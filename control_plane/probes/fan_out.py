@@ -20,10 +20,8 @@ async def gather_responses(questions: Iterable[Coroutine[Any, Any, T]]) -> list[
     try:
         while waiting:
             # An error does not count as a response: with a zone lost, all four other responses are needed.
-            enough = (
-                sum(task.done() and task.exception() is None for task in asked) * COPIES
-                >= len(asked) * WRITE_QUORUM
-            )
+            responses = sum(task.done() and task.exception() is None for task in asked)
+            enough = responses * COPIES >= len(asked) * WRITE_QUORUM
             done, waiting = await asyncio.wait(
                 waiting, timeout=_TIMEOUT_S if enough else None, return_when=asyncio.FIRST_COMPLETED
             )
@@ -37,9 +35,7 @@ async def gather_responses(questions: Iterable[Coroutine[Any, Any, T]]) -> list[
 
 
 def _answer(task: asyncio.Task[T]) -> T | None:
-    error = task.exception()
-    if error is None:
+    try:
         return task.result()
-    if isinstance(error, VolumeError):
+    except VolumeError:
         return None
-    raise error

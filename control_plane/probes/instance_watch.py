@@ -16,6 +16,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.model import Instance, InstanceReport
 from runtime.clock import Clock, until_tick
+from runtime.loops import cancel_and_wait
 from volume.errors import DeadlineExceeded, VolumeError
 
 WAIT_S: Final = 0.5
@@ -67,11 +68,8 @@ class InstanceWatch:
                 self.seen.pop(id, None)
         for id, instance in wanted.items():
             if id not in self._tasks:
-                self._tasks[id] = (
-                    instance,
-                    assignment[instance],
-                    asyncio.create_task(self._poll_loop(instance, assignment[instance])),
-                )
+                task = asyncio.create_task(self._poll_loop(instance, assignment[instance]))
+                self._tasks[id] = instance, assignment[instance], task
 
     @property
     def wait_s(self) -> float:
@@ -83,10 +81,7 @@ class InstanceWatch:
         return all(assignment.writer_serves for _, assignment, _ in self._tasks.values())
 
     async def close(self) -> None:
-        tasks = [task for _, _, task in self._tasks.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*(task for _, _, task in self._tasks.values()))
 
     async def _poll_loop(self, instance: Instance, assignment: Assignment) -> None:
         request = assignment_message(instance.id, replace(assignment, restarts=instance.restarts))

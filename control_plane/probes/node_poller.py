@@ -15,6 +15,7 @@ from control_plane.probes.reports import RESTART_S, AgedReport
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.state.model import InstanceReport, Node, NodeId, NodeReport
 from runtime.clock import Clock
+from runtime.loops import cancel_and_wait
 from volume.errors import VolumeError
 from volume.segment_state import SegmentState
 
@@ -131,6 +132,4 @@ class NodePoller:
         return self._refusals.current(self._clock.monotonic())
 
     async def close(self) -> None:
-        for task in self._requests.values():
-            task.cancel()
-        await asyncio.gather(*self._requests.values(), return_exceptions=True)
+        await cancel_and_wait(*self._requests.values())

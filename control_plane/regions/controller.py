@@ -177,9 +177,9 @@ class RegionController:
 
     async def writer(self) -> Instance:
         state = await self._metadata.state()
-        newest = [each.writer for each in state.writer_terms(MAIN_VOLUME)[:1]]
+        writer = state.writer_of(MAIN_VOLUME)
         for each in state.instances:
-            if each.id in newest:
+            if each.id == writer:
                 return each
         raise VolumeBusy("the cluster has no writer yet")
 

@@ -152,7 +152,7 @@ class RegionHandlers:
                 raise VolumeBusy("the primary has just changed: see `sixfold regions`")
             return rules.promoted(now, own, *self._stamp())
 
-        return region_state_message(await regions.change(rule))
+        return await self._change(rule)
 
     async def catch_up(self, request: pb.CatchUpRequest) -> pb.Standing | None:
         regions, region_state = self._regions, self._regions.standing
@@ -171,9 +171,7 @@ class RegionHandlers:
     async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
         if self._region_state(request.database).follows:
             return await self._forward(request)
-        return region_state_message(
-            await self._regions.change(lambda now: rules.limited(now, request.max_lag_s))
-        )
+        return await self._change(lambda now: rules.limited(now, request.max_lag_s))
 
     async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
         """Remove a region.
@@ -182,7 +180,7 @@ class RegionHandlers:
         """
         regions, region_state = self._regions, self._region_state(request.database)
         if not region_state.follows:
-            return region_state_message(await regions.change(lambda now: rules.without(now, request.region)))
+            return await self._change(lambda now: rules.without(now, request.region))
         if request.region not in ("", region_state.own):
             return await self._forward(request)
         try:
@@ -190,9 +188,8 @@ class RegionHandlers:
         except VolumeError as error:
             events.warning("region.left_unheard", reason=str(error))
         last, topology = regions.standing, rules.topology_of(region_state)
-        own = replace(
-            topology.primary, name=region_state.own
-        )  # its first secondary will correct the addresses
+        # Its first secondary will correct the addresses.
+        own = replace(topology.primary, name=region_state.own)
         await regions.change(lambda _: rules.new_global_database(own, topology.user, *self._stamp()))
         await self._until(
             regions.survey,
@@ -229,9 +226,10 @@ class RegionHandlers:
             raise VolumeBusy(
                 f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold promote`"
             ) from error
-        return region_state_message(
-            await self._regions.change(lambda now: rules.merge_topology(now, topology_from(reply.charter)))
-        )
+        return await self._change(lambda now: rules.merge_topology(now, topology_from(reply.charter)))
+
+    async def _change(self, rule: Callable[[RegionState], RegionState]) -> pb.Standing | None:
+        return region_state_message(await self._regions.change(rule))
 
     async def _until(
         self, ask: Callable[[], Awaitable[Progress]], is_done: Callable[[Progress], bool], failure: str

@@ -66,7 +66,7 @@ def volumes_to_back_up(state: State, cluster: str) -> list[VolumeId]:
     backup = backup_of(state, cluster)
     if backup is None or not backup.on:
         return []
-    names = [*(each.volume for each in state.retired_volumes() if each.cluster == cluster), cluster]
+    names = [*state.earlier_volumes(cluster), cluster]
     return [id for name in names if (id := state.volume(name).id) >= backup.needs_from]
 
 

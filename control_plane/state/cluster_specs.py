@@ -152,7 +152,7 @@ def change_instance(state: State, id: str, **fields: Any) -> State:
 
 
 def begin_removal(state: State, id: str, *, only_reader: bool) -> State:
-    if only_reader and id in (each.writer for each in state.writer_terms(state.instance(id).cluster)[:1]):
+    if only_reader and state.writer_of(state.instance(id).cluster) == id:
         raise InvalidRequest(f"cannot remove {id}: it is the writer; run `sixfold failover` first")
     return change_instance(state, id, leaving=True)
 
@@ -164,8 +164,8 @@ def restart_instance(state: State, id: str) -> State:
 
 
 def restarts_writer(before: State, after: State, name: str) -> bool:
-    writers = [each.writer for each in before.writer_terms(name)[:1]] if before.has_volume(name) else []
-    was, now = ([it.restarts for it in state.instances if it.id in writers] for state in (before, after))
+    writer = before.writer_of(name) if before.has_volume(name) else ""
+    was, now = ([it.restarts for it in state.instances if it.id == writer] for state in (before, after))
     return was != now
 
 

@@ -47,9 +47,8 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
                 texts = _of_deletion(kind, before[name], now_s)
             else:
                 texts = _of_cluster(before[name], after[name])
-            if new.is_multi_writer(
-                name
-            ):  # the members of a multi-writer cluster join and leave without a failover
+            # The members of a multi-writer cluster join and leave without a failover.
+            if new.is_multi_writer(name):
                 texts = (each for each in texts if each[0] != "failover")
             yield from (Event(now_s, kind, name, *each) for each in texts)
     earlier, later = ({each.id: each for each in state.instances} for state in (old, new))

@@ -40,9 +40,8 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         replace(known.get(id) or GroupMember(id, volume_names.of_member(MAIN_VOLUME, id)), address=address)
         for id, address in addresses.items()
     )
-    region_state = RegionState(
-        serial=state.standing.serial
-    )  # the deployment may have had other regions before
+    # The deployment may have had other regions before.
+    region_state = RegionState(serial=state.standing.serial)
     return replace(state, standing=region_state, writer_group=replace(group, members=tuple(members)))
 
 

@@ -141,10 +141,8 @@ def promoted(region_state: RegionState, own: Progress, id: str, now_s: float) ->
         before, cut_s = topology.reigns, own.complete_s
     else:
         raise InvalidRequest(f"{region_state.own} cannot become the primary now: {own.problem}")
-    primary_terms = (
-        *before,
-        PrimaryTerm(topology.primary_term.term + 1, id, region_state.own, now_s, cut_s),
-    )[-PRIMARY_TERMS_KEPT:]
+    primary_term = PrimaryTerm(topology.primary_term.term + 1, id, region_state.own, now_s, cut_s)
+    primary_terms = (*before, primary_term)[-PRIMARY_TERMS_KEPT:]
     max_lag_s = topology.max_lag_s if len(region_state.others) > 1 else 0.0
     return replace(region_state, charter=replace(topology, reigns=primary_terms, max_lag_s=max_lag_s))
 
@@ -179,12 +177,8 @@ def merge_topology(region_state: RegionState, received: GlobalTopology) -> Regio
 
 
 def _rank(topology: GlobalTopology) -> tuple[int, float, str, int]:
-    return (
-        topology.primary_term.term,
-        topology.primary_term.since_s,
-        topology.primary_term.id,
-        topology.revision,
-    )
+    newest = topology.primary_term
+    return newest.term, newest.since_s, newest.id, topology.revision
 
 
 def failback_time_s(region_state: RegionState, tries: int) -> float:

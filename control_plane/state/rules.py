@@ -230,7 +230,7 @@ def delete_volume(state: State, name: str) -> State:
 
 def set_window(state: State, name: str, window_s: int) -> State:
     for each in state.volume_names(name):
-        state = _with_volume(state, replace(state.volume(each), window_s=window_s))
+        state = change_volume(state, state.volume(each).id, window_s=window_s)
     return state
 
 
@@ -253,15 +253,16 @@ def check_name_unused(state: State, name: str, action: str) -> None:
 
 def rename(state: State, old: str, new: str) -> State:
     check_name_unused(state, new, f"cannot rename {old}")
-    return _with_volume(state, replace(state.volume(old), name=new))
+    return change_volume(state, state.volume(old).id, name=new)
 
 
 def _with(state: State, *records: VolumeRecord) -> State:
     return replace(state, records={**state.records, **{each.volume.id: each for each in records}})
 
 
-def _with_volume(state: State, volume: PlacedVolume) -> State:
-    return _with(state, replace(state.records[volume.id], volume=volume))
+def change_volume(state: State, id: VolumeId, /, **fields: Any) -> State:
+    record = state.records[id]
+    return _with(state, replace(record, volume=replace(record.volume, **fields)))
 
 
 # Writers
@@ -269,8 +270,8 @@ def _with_volume(state: State, volume: PlacedVolume) -> State:
 
 def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
     volume = state.volume(name)
-    volume = replace(volume, first_opened_us=volume.first_opened_us or now_us)
-    return _with_volume(state, replace(volume, epoch=Epoch(volume.epoch + 1), writer=writer))
+    epoch, opened_us = Epoch(volume.epoch + 1), volume.first_opened_us or now_us
+    return change_volume(state, volume.id, epoch=epoch, writer=writer, first_opened_us=opened_us)
 
 
 def promote(state: State, name: str, writer_term: WriterTerm) -> State:
@@ -383,4 +384,4 @@ def _checked(state: State, group: Group) -> Group:
 def _with_group(state: State, name: str, group: Group) -> State:
     volume = state.volume(name)
     groups = (*volume.groups[: group.id], _checked(state, group), *volume.groups[group.id + 1 :])
-    return _with_volume(state, replace(volume, groups=groups))
+    return change_volume(state, volume.id, groups=groups)

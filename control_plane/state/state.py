@@ -188,11 +188,9 @@ class State:
 
     def volume_names(self, cluster: str) -> list[str]:
         """The volumes that the cluster uses now."""
-        return (
-            [each.volume for each in self.members_with_volume()]
-            if self.is_multi_writer(cluster)
-            else [cluster]
-        )
+        if self.is_multi_writer(cluster):
+            return [each.volume for each in self.members_with_volume()]
+        return [cluster]
 
     def volumes(self) -> tuple[PlacedVolume, ...]:
         return tuple(each.volume for each in self.records.values() if not each.deleted)
@@ -216,6 +214,15 @@ class State:
 
     def writer_terms(self, name: str) -> tuple[WriterTerm, ...]:
         return self.record(name).appointments
+
+    def writer_of(self, name: str) -> str:
+        """The instance that was promoted last; empty before the first promotion."""
+        terms = self.writer_terms(name)
+        return terms[0].writer if terms else ""
+
+    def earlier_volumes(self, cluster: str) -> list[str]:
+        """The names of the volumes that this cluster has left in backtracks, oldest first."""
+        return [each.volume for each in self.retired_volumes() if each.cluster == cluster]
 
     def retired_volumes(self) -> tuple[RetiredVolume, ...]:
         """The volumes that clusters used before they were backtracked, by time."""

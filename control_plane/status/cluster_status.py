@@ -135,11 +135,8 @@ def _reports_of(sources: StatusSources, volume: VolumeId) -> dict[tuple[NodeId, 
 def _processes(sources: StatusSources) -> list[pb.Process]:
     rows = []
     for observed in sources.processes:
-        ago = (
-            0.0
-            if observed.role in ("control", "etcd", "endpoints", "api")
-            else _answered_ago_s(sources, observed.id)
-        )
+        is_polled = observed.role not in ("control", "etcd", "endpoints", "api")
+        ago = _answered_ago_s(sources, observed.id) if is_polled else 0.0
         rows.append(_process(sources, observed, process_state(observed, ago)))
     local = {observed.id for observed in sources.processes}
     known = [("storage", each) for each in sources.nodes] + [("instance", each) for each in sources.instances]

@@ -111,9 +111,8 @@ def _copies_without(state: State, reports: Mapping[NodeId, AgedReport[NodeReport
 def _control_survives(state: State, lost: Machine, reporting: Collection[str]) -> bool:
     """Would a majority of the control planes' machines remain?"""
     members = [each for each in state.present_machines() if each.runs_control]
-    return lost not in members or 2 * sum(it != lost and it.name in reporting for it in members) > len(
-        members
-    )
+    remaining = sum(it != lost and it.name in reporting for it in members)
+    return lost not in members or 2 * remaining > len(members)
 
 
 def _cost(copies: int, control_survives: bool) -> str:

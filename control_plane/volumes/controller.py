@@ -24,6 +24,7 @@ from control_plane.volumes.retention_controller import RetentionController
 from control_plane.volumes.segment_rules import CreateSegment, plan_segments
 from runtime.clock import Clock
 from runtime.logs import get_logger
+from runtime.loops import cancel_and_wait
 from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM
@@ -225,10 +226,7 @@ class Volumes:
         return self._creating[key]
 
     async def close(self) -> None:
-        tasks = list(self._creating.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._creating.values())
 
     async def _create_one(self, wanted: CreateSegment, nodes: dict[NodeId, Node]) -> bool:
         """Create one segment. Returns True if the node has confirmed it."""

@@ -104,18 +104,12 @@ class Forks:
         if used.left and time_s < used.left[1] - JUMP_S:
             # The backtrack may have been dated by a clock that was ahead. Then a later volume has its own
             # commits by that time.
-            names = [
-                source,
-                *(each.volume for each in reversed(state.retired_volumes()) if each.cluster == source),
-            ]
+            names = [source, *reversed(state.earlier_volumes(source))]
             for later in (state.record(name) for name in names[: names.index(used.volume.name)]):
                 with suppress(LsnCollected, InvalidRequest):
                     volume, restore_point, end = await self._find_in(later, bound)
-                    if (
-                        period_of(restore_point.commit_us)
-                        and volume.origin
-                        and restore_point.point.lsn > volume.origin.lsn
-                    ):
+                    is_own_commit = volume.origin and restore_point.point.lsn > volume.origin.lsn
+                    if period_of(restore_point.commit_us) and is_own_commit:
                         return volume, restore_point, end
         return await self._find_in(used, bound)
 

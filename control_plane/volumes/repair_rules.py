@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from control_plane.probes.health import RepairTimeouts
+from control_plane.probes.health import SUSPECT_AFTER_S, RepairTimeouts
 from control_plane.probes.reports import MembershipAck
 from control_plane.state.model import (
     Group,
@@ -139,8 +139,6 @@ class EndLoss(_OfGroup):
 
 Step = Begin | Tell | Finish | Revert | Drop | EndLoss
 
-_ANSWERING_S: Final = 3.0
-
 
 def plan_membership(
     volumes: Iterable[PlacedVolume], inputs: RepairInputs, timeouts: RepairTimeouts
@@ -228,9 +226,8 @@ class _Planner:
                 return False
             if report is None or report.membership_epoch < group.membership_epoch:
                 return False
-        return len(self._holders.get((volume.id, group.id), ())) == len(
-            group.members
-        ) and not self._unsettled(group)
+        holders = self._holders.get((volume.id, group.id), ())
+        return len(holders) == len(group.members) and not self._unsettled(group)
 
     def _change(self, volume: PlacedVolume, group: Group) -> Begin | Finish | Revert | None:
         for replacement in group.replacements:
@@ -256,11 +253,8 @@ class _Planner:
         self, volume: PlacedVolume, group: Group, replacement: SlotHolder
     ) -> Begin | Finish | Revert | None:
         voter = group.voter_of(replacement.slot)
-        if (
-            voter is not None
-            and replacement.reason is Reason.REPAIR
-            and self._is_healthy(volume, group, voter)
-        ):
+        is_repair = replacement.reason is Reason.REPAIR
+        if voter is not None and is_repair and self._is_healthy(volume, group, voter):
             return Revert(volume, group, replacement, f"{voter.node} is back")
         fence = self._inputs.fences.get((volume.id, group.id))
         if fence is not None and self._is_filled(volume, group, replacement, fence):
@@ -460,7 +454,7 @@ class _Planner:
         return self._inputs.silent_s.get(node, 0.0)
 
     def _answers(self, node: NodeId) -> bool:
-        return self._silent_s(node) <= _ANSWERING_S
+        return self._silent_s(node) <= SUSPECT_AFTER_S
 
     def _find_usable(self) -> Collection[NodeId]:
         """Nodes that segments may be placed on."""

@@ -22,7 +22,7 @@ from control_plane.state.model import (
     RestoreState,
     segments_by_node,
 )
-from control_plane.state.rules import HISTORIES_UNREPORTED, delete_volume
+from control_plane.state.rules import HISTORIES_UNREPORTED, change_volume, delete_volume
 from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.placement_rules import place
 from volume.commit_stamps import wall_us
@@ -80,11 +80,8 @@ def begin_restore(
 def is_begun(state: State, spec: RestoreSpec) -> bool:
     """Is this restore already in progress? Raises InvalidRequest if another one is preparing that cluster."""
     for volume in state.volumes():
-        if (
-            volume.name in (spec.name, restoring(spec.name))
-            and volume.restored
-            and not volume.restored.complete
-        ):
+        has_name = volume.name in (spec.name, restoring(spec.name))
+        if has_name and volume.restored and not volume.restored.complete:
             if volume.restored.wish == spec:
                 return True
             if volume.is_restoring:
@@ -103,16 +100,16 @@ def record_created_segments(state: State, id: VolumeId, made: Collection[tuple[G
         )
         for group in state.records[id].volume.groups
     )
-    return _changed(state, id, groups=tuple(groups))
+    return change_volume(state, id, groups=tuple(groups))
 
 
 def update_restore(state: State, id: VolumeId, **fields: Any) -> State:
-    """Change fields of the volume's Restored. Nothing changes if the volume was deleted and its record is gone."""
+    """Change fields of the volume's RestoreState. Nothing changes if the volume was deleted and its record is gone."""
     if id not in state.records:
         return state
     restored = state.records[id].volume.restored
     assert restored is not None
-    return _changed(state, id, restored=replace(restored, **fields))
+    return change_volume(state, id, restored=replace(restored, **fields))
 
 
 def fail_restore(state: State, name: str, why: str) -> State:
@@ -126,14 +123,7 @@ def assign_name(state: State, name: str) -> State:
     """Finish the preparation of a cluster whose instances already exist, by giving the volume its name."""
     if state.has_volume(name):
         raise InvalidRequest(f"cannot restore: {name!r} is already the name of a cluster or snapshot")
-    return _changed(state, state.volume(restoring(name)).id, name=name)
-
-
-def _changed(state: State, id: VolumeId, **fields: Any) -> State:
-    record = state.records[id]
-    return replace(
-        state, records={**state.records, id: replace(record, volume=replace(record.volume, **fields))}
-    )
+    return change_volume(state, state.volume(restoring(name)).id, name=name)
 
 
 def unfinished(state: State) -> dict[VolumeId, RestoreState]:
