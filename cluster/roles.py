@@ -86,9 +86,9 @@ def denial_reason(who: Principal, action: Action, what: str) -> str:
 
 def parse_role(text: str) -> AccessRole:
     name = text.strip().lower()
-    for right in AccessRole:
-        if name in (right, {"look": "read", "operate": "operator", "administer": "admin"}[right]):
-            return right
+    for role in AccessRole:
+        if name in (role, {"look": "read", "operate": "operator", "administer": "admin"}[role]):
+            return role
     raise InvalidRequest(f"unknown role {text[:40]!r}: choose look, operate or administer")
 
 

@@ -73,9 +73,9 @@ class AuditLog:
         _log(ended)
 
     def refuse(self, attempt: AuditedRequest, reason: str) -> None:
-        room = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.STRANGERS
+        category = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.STRANGERS
         self._refusals["person" if attempt.who.right else "stranger"] += 1
-        self._count(_entry_for(attempt, room, "refused", reason))
+        self._count(_entry_for(attempt, category, "refused", reason))
 
     async def repeated_change(self, attempt: AuditedRequest, result: str, reason: str = "") -> None:
         """Log a request that its caller repeats until the change is complete."""
@@ -132,10 +132,10 @@ class AuditLog:
             await asyncio.sleep(_FLUSH_INTERVAL_S)
 
 
-def _entry_for(attempt: AuditedRequest, room: AuditCategory, result: str, reason: str = "") -> AuditEntry:
+def _entry_for(attempt: AuditedRequest, category: AuditCategory, result: str, reason: str = "") -> AuditEntry:
     who, address, via, what = attempt
     name, token, address, via, what = map(printable, (who.name, who.key_id, address, via, what))
-    return AuditEntry(0, room, name, token, address, via, what, printable(result), printable(reason))
+    return AuditEntry(0, category, name, token, address, via, what, printable(result), printable(reason))
 
 
 def _log(entry: AuditEntry) -> None:

@@ -23,8 +23,8 @@ class AccessHandlers:
         self._clock = clock
 
     async def make_token(self, request: pb.MakeTokenRequest) -> pb.MakeTokenReply:
-        secret, right = secrets.token_hex(20), parse_role(request.right)
-        new = access_tokens.new_token(secret, request.name, right, request.lifetime_s, self._clock.now())
+        secret, role = secrets.token_hex(20), parse_role(request.right)
+        new = access_tokens.new_token(secret, request.name, role, request.lifetime_s, self._clock.now())
         state = await self._change(lambda known: access_tokens.with_token(known, new))
         return pb.MakeTokenReply(made=self._token_message(new), token=_with_ca_hash(secret, state))
 

@@ -62,13 +62,13 @@ class BaseCopier:
         span = next((each for each in reversed(index.spans) if each.bases), None)
         last = await self._archive.base(span.bases[-1]) if span else BaseBackup(mark, ())
         continues = span is not None and span.volume == volume and span == index.spans[-1]
-        there = _ReusableLayers(index.generation)
-        there.add(last)
+        reusable = _ReusableLayers(index.generation)
+        reusable.add(last)
         if not continues:  # a fork has the layers of its source at that time
             for entry in sorted(index.bases, key=lambda each: abs(each.time_us - mark.time_us))[:2]:
-                there.add(await self._archive.base(entry))
+                reusable.add(await self._archive.base(entry))
         if not continues or self.progress.bytes_done:  # an interrupted copy may have left layers
-            there.parts.update(await self._archive.objects.sizes(f"layers/{index.generation}"))
+            reusable.parts.update(await self._archive.objects.sizes(f"layers/{index.generation}"))
         source_segments = await self._nodes.source_segments(volume)
         groups = [GroupId(group) for group in range(len(mark.ends))]
         chosen = {group: (node, last.layers[group]) for group, node in zip(groups, last.nodes, strict=False)}
@@ -81,7 +81,7 @@ class BaseCopier:
                 sizes[group] = await self._choose(source_segments[group], node, mark)
         self.progress = BaseProgress(sum(size for _, size in sizes.values()))
         for group, (source_segment, _) in sizes.items():
-            chosen[group] = source_segment.node, await self._copy_group(source_segment, mark, there)
+            chosen[group] = source_segment.node, await self._copy_group(source_segment, mark, reusable)
         nodes, layers = zip(*(chosen[group] for group in groups), strict=True)
         return await self._finish(volume, BaseBackup(mark, layers, nodes), index.generation)
 
@@ -122,15 +122,15 @@ class BaseCopier:
         self._failures[key] = self._failures.get(key, 0) + 1
 
     async def _copy_group(
-        self, source_segment: SourceSegment, mark: LogPosition, there: _ReusableLayers
+        self, source_segment: SourceSegment, mark: LogPosition, reusable: _ReusableLayers
     ) -> tuple[BackupLayer, ...]:
         stream = self._nodes.open_files(source_segment)
         try:
             # The layers are listed again, because a node keeps listed files only for minutes.
             listed = await self._nodes.layers_at(source_segment, mark)
-            files = {file: there.placed(layer) for file, layer in listed.items()}
+            files = {file: reusable.placed(layer) for file, layer in listed.items()}
             for file, layer in files.items():
-                if there.parts.issuperset(layer.parts):
+                if reusable.parts.issuperset(layer.parts):
                     self.progress.bytes_done += layer.size_bytes
                 else:
                     await self._copy_layer(layer, chunks_of(stream, source_segment, file, layer.size_bytes))

@@ -41,30 +41,30 @@ async def fetch_chunk(
         for group in await nodes.source_segments(volume)
     ]
     goals = [min(vdl, max((each.scl for each in group), default=LSN_ZERO)) for group in groups]
-    draft = ChunkBuilder(start, timeline)
-    while lacking := [group for group, goal in enumerate(goals) if draft.reached(group) < goal]:
-        last = min(lacking, key=draft.reached)
+    builder = ChunkBuilder(start, timeline)
+    while lacking := [group for group, goal in enumerate(goals) if builder.reached(group) < goal]:
+        last = min(lacking, key=builder.reached)
         ahead_bytes = (len(lacking) - 1) * min(piece_bytes, GOSSIP_REPLY_BYTES_MAX)
-        if draft.size_bytes - ahead_bytes >= piece_bytes and draft.reached(last) > start.lsn:
-            return draft.seal(draft.reached(last), len(groups))
-        await _fetch_more(nodes, draft, last, groups[last])
-    return draft.seal(vdl, len(groups))
+        if builder.size_bytes - ahead_bytes >= piece_bytes and builder.reached(last) > start.lsn:
+            return builder.seal(builder.reached(last), len(groups))
+        await _fetch_more(nodes, builder, last, groups[last])
+    return builder.seal(vdl, len(groups))
 
 
 async def _fetch_more(
-    nodes: BackupNodes, draft: ChunkBuilder, group: int, source_segments: list[SourceSegment]
+    nodes: BackupNodes, builder: ChunkBuilder, group: int, source_segments: list[SourceSegment]
 ) -> None:
     """Fetch more of a group's log. A node that fails is removed from `source_segments`.
 
     Nodes that still have the log in memory are preferred, because the others must decode a layer.
     """
-    lsn = draft.reached(group)
+    lsn = builder.reached(group)
     errors: list[VolumeError] = []
     for each in sorted(
         (each for each in source_segments if each.scl > lsn), key=lambda each: each.flushed_lsn > lsn
     ):
         try:
-            if draft.add(group, await nodes.frames_after(each, lsn)):
+            if builder.add(group, await nodes.frames_after(each, lsn)):
                 return
             errors.append(CorruptRecord(f"the log of pg{group} does not continue after lsn {lsn}"))
         except VolumeError as error:

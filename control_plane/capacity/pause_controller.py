@@ -115,8 +115,8 @@ class AutoPauseController:
     async def _try_to_pause(self, name: str) -> None:
         async with self._clusters.lock(name):
             state = await self._metadata.state()
-            profile = state.spec(name)
-            if self._machines.is_stopping or not (profile.capacity.pauses and profile.runs):
+            spec = state.spec(name)
+            if self._machines.is_stopping or not (spec.capacity.pauses and spec.runs):
                 return
             if self._gateways.hold_of(name).number or not self._is_due(state, name):
                 return

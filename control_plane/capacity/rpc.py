@@ -74,9 +74,9 @@ class CapacityHandlers:
             self._pauses.record_activity(name, "clients are using it")
 
     def add_to(self, status: ClusterStatus, state: State, name: str) -> None:
-        profile, sessions = state.spec(name), self._gateways.sum_of(name)
-        capacity = profile.capacity
-        status.paused = profile.paused
+        spec, sessions = state.spec(name), self._gateways.sum_of(name)
+        capacity = spec.capacity
+        status.paused = spec.paused
         if capacity.has_gateway or sessions.sessions or sessions.moved or sessions.ended:
             status.gateway.at_endpoint = capacity.has_gateway
             for field in ("sessions", "pinned", "moved", "ended"):
@@ -88,12 +88,12 @@ class CapacityHandlers:
         if capacity.pauses:
             status.capacity.pause_after_s = capacity.pause_after_s
             status.capacity.quiet_clients.extend(capacity.quiet_clients)
-            status.capacity.awake_because = self._pauses.awake_because.get(name, "") if profile.runs else ""
-            status.capacity.woken_by = profile.woken_by
+            status.capacity.awake_because = self._pauses.awake_because.get(name, "") if spec.runs else ""
+            status.capacity.woken_by = spec.woken_by
             for field in ("paused_s", "woken_s"):
-                if time_s := getattr(profile, field):
+                if time_s := getattr(spec, field):
                     setattr(status.capacity, field, time_s)
-        for each in status.instances if profile.paused else ():
+        for each in status.instances if spec.paused else ():
             each.state = "paused"
             each.ClearField("report")
 

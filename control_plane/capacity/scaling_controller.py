@@ -38,20 +38,20 @@ class _Gauge:
         self._samples: deque[tuple[float, float, int]] = deque()
         """Samples of the instance's uptime, CPU time and connections."""
 
-    def read(self, report: InstanceReport, profile: ClusterSpec) -> float | None:
-        assert profile.scaling is not None
+    def read(self, report: InstanceReport, spec: ClusterSpec) -> float | None:
+        assert spec.scaling is not None
         samples, age_s = self._samples, report.counts.age_s
         if samples and age_s < samples[-1][0]:  # the instance has restarted
             samples.clear()
         if not samples or age_s > samples[-1][0]:
             samples.append((age_s, report.counts.cpu_s, report.connections))
-        while len(samples) > 2 and samples[0][0] < age_s - min(_MEAN_S, profile.scaling.out_cooldown_s):
+        while len(samples) > 2 and samples[0][0] < age_s - min(_MEAN_S, spec.scaling.out_cooldown_s):
             samples.popleft()
-        if profile.scaling.load is Load.CONNECTIONS:
+        if spec.scaling.load is Load.CONNECTIONS:
             return sum(each[2] for each in samples) / len(samples)
         if len(samples) < 2:
             return None
-        cores = min(report.cpus, profile.capacity.max_acu * CORES_PER_ACU or report.cpus)
+        cores = min(report.cpus, spec.capacity.max_acu * CORES_PER_ACU or report.cpus)
         return 100 * (samples[-1][1] - samples[0][1]) / (age_s - samples[0][0]) / cores
 
 
@@ -99,9 +99,9 @@ class Autoscaler:
         """
         if self._machines.is_stopping or self._clusters.lock(name).locked() or name not in _to_watch(state):
             return None
-        profile = state.spec(name)
-        if name not in self._watched or self._watched[name][0].scaling != profile.scaling:
-            self._watched[name] = ScalingPolicy(profile.scaling), {}
+        spec = state.spec(name)
+        if name not in self._watched or self._watched[name][0].scaling != spec.scaling:
+            self._watched[name] = ScalingPolicy(spec.scaling), {}
         tracker, gauges = self._watched[name]
         reports = {
             id: seen.report
@@ -111,14 +111,14 @@ class Autoscaler:
         for id in gauges.keys() - reports.keys():
             del gauges[id]
         members = {
-            each.id: _instance_load(each, reports.get(each.id), gauges.setdefault(each.id, _Gauge()), profile)
+            each.id: _instance_load(each, reports.get(each.id), gauges.setdefault(each.id, _Gauge()), spec)
             for each in state.instances_of(name)
             if not each.leaving
         }
         writer = members.pop(state.writer_of(name), None)
         if writer is None or writer.id not in reports:
             return None
-        return tracker.decide(writer, list(members.values()), profile.scaled_s, self._clock.now())
+        return tracker.decide(writer, list(members.values()), spec.scaled_s, self._clock.now())
 
     async def _apply(self, name: str, step: Step) -> None:
         record = partial(after, name=name, step=step, now_s=self._clock.now())
@@ -142,8 +142,8 @@ def _to_watch(state: State) -> set[str]:
 
 
 def _instance_load(
-    instance: Instance, report: InstanceReport | None, gauge: _Gauge, profile: ClusterSpec
+    instance: Instance, report: InstanceReport | None, gauge: _Gauge, spec: ClusterSpec
 ) -> InstanceLoad:
-    load = gauge.read(report, profile) if report and profile.scaling else None
+    load = gauge.read(report, spec) if report and spec.scaling else None
     sessions = report.connections if report else None
     return InstanceLoad(instance.id, load, sessions, instance.scaled, instance.is_new, instance.dismissed_s)

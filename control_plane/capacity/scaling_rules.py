@@ -1,7 +1,7 @@
 """Autoscaling of readers: decides when to add one, and when to remove one that autoscaling has added. Pure.
 
-    Add ──> serving ──Dismiss──> draining: no new connections ──Retire──> removed
-               ^───────Recall───────┘
+    Add ──> serving ───Drain───> draining: no new connections ──Remove──> removed
+               ^───────Undrain──────┘
 
 Cooldowns and draining readers are stored in the metadata. A new control plane only has to observe the load
 again.
@@ -165,16 +165,16 @@ def _describe_load(scaling: Scaling, loads: Sequence[float]) -> str:
 def after(state: State, name: str, step: Step, now_s: float) -> State:
     """Record a step, except for the added instances. Raises InvalidRequest if a failover has intervened."""
     if isinstance(step, Add):
-        told = f"Scaling adds {'a reader' if step.count == 1 else f'{step.count} readers'}"
+        summary = f"Scaling adds {'a reader' if step.count == 1 else f'{step.count} readers'}"
     elif isinstance(step, Undrain):
-        state, told = change_instance(state, step.id, dismissed_s=0.0), f"Scaling keeps {step.id}"
+        state, summary = change_instance(state, step.id, dismissed_s=0.0), f"Scaling keeps {step.id}"
     elif state.writer_of(name) == step.id:
         raise InvalidRequest(f"{step.id} has become the writer")
     elif isinstance(step, Drain):
-        state, told = change_instance(state, step.id, dismissed_s=now_s), f"Scaling lets {step.id} leave"
+        state, summary = change_instance(state, step.id, dismissed_s=now_s), f"Scaling lets {step.id} leave"
     else:
-        state, told = change_instance(state, step.id, leaving=True), f"Scaling removes {step.id}"
-    return change_spec(state, name, scaled_s=now_s, scaled_how=f"{told}: {step.why}")
+        state, summary = change_instance(state, step.id, leaving=True), f"Scaling removes {step.id}"
+    return change_spec(state, name, scaled_s=now_s, scaled_how=f"{summary}: {step.why}")
 
 
 def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:

@@ -40,14 +40,14 @@ def set_capacity(
 
 def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
     """Enable the gateway if the cluster needs it for IAM tokens, which an unmodified MySQL cannot check."""
-    profile = state.spec(name)
-    if not profile.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
+    spec = state.spec(name)
+    if not spec.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
         return state
     if why := why_no_gateway(state, name):
         raise InvalidRequest(
             f"with MySQL, IAM authentication needs the gateway, which {name} does not support: {why}"
         )
-    return set_capacity(state, name, replace(profile.capacity, gateway=True), now_s)
+    return set_capacity(state, name, replace(spec.capacity, gateway=True), now_s)
 
 
 def why_no_gateway(state: State, name: str) -> str:

@@ -41,13 +41,13 @@ class VolumeHandlers:
         members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
         for volume in volumes:
-            moments = state.vdl_samples(volume.name)
+            samples = state.vdl_samples(volume.name)
             names = [each.id for each in state.instances_of(volume.name)]
-            facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, moments), instance=names)
+            facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, samples), instance=names)
             facts.endpoint = await self._clusters.routing_table.writer_address(volume.name)
-            profile = state.records[volume.id].profile
-            facts.is_cluster, facts.stopped = state.is_cluster(volume.name), profile.stopped
-            facts.expires_s, facts.paused = profile.expires_s, profile.paused
+            spec = state.records[volume.id].profile
+            facts.is_cluster, facts.stopped = state.is_cluster(volume.name), spec.stopped
+            facts.expires_s, facts.paused = spec.expires_s, spec.paused
             facts.member = members.get(volume.name, "")
             if volume.name in past:
                 facts.past_of = past[volume.name].cluster
@@ -84,7 +84,7 @@ def facts_of(
     volume: PlacedVolume,
     volumes: Iterable[PlacedVolume],
     reports: Iterable[SegmentReport],
-    moments: Iterable[VdlSample],
+    samples: Iterable[VdlSample],
 ) -> pb.VolumeFacts:
     own = [report for report in reports if report.volume == volume.id]
     source = volume.origin.source if volume.origin is not None else None
@@ -96,7 +96,7 @@ def facts_of(
         engine=volume.engine,
         source=next((each.name for each in volumes if each.id == source), ""),
         window_s=volume.window_s,
-        readable_since_s=math.ceil(time_of(forkable_from(volume, own), moments) or 0),
+        readable_since_s=math.ceil(time_of(forkable_from(volume, own), samples) or 0),
         own_bytes=layer_bytes - shared_bytes,
         shared_bytes=shared_bytes,
         live_bytes=layer_bytes - history_bytes,

@@ -57,8 +57,8 @@ def bootstrapped(state: State, authority: str, key: str) -> State:
 
 def moved(state: State) -> State:
     """Return the state to migrate to etcd. SQLite has not recorded which writer leases were extended."""
-    prolonged = tuple(each.id for each in state.volumes())
-    return replace(state, council=replace(state.council, in_etcd=True, prolonged=prolonged))
+    extended = tuple(each.id for each in state.volumes())
+    return replace(state, council=replace(state.council, in_etcd=True, prolonged=extended))
 
 
 def with_etcd_member(state: State, machine: Machine, number: int) -> State:
@@ -87,21 +87,21 @@ def chosen(state: State, answering: Collection[str]) -> list[Machine]:
 
     An unreachable member keeps its vote until an operator removes its machine.
     """
-    members_with_volume = {each.machine: each.votes for each in state.council.seats}
-    able = [
-        it
-        for it in state.machines
-        if it.is_schedulable and (members_with_volume.get(it.name) or it.name in answering)
+    votes = {each.machine: each.votes for each in state.council.seats}
+    eligible = [
+        it for it in state.machines if it.is_schedulable and (votes.get(it.name) or it.name in answering)
     ]
-    able.sort(
+    eligible.sort(
         key=lambda each: (
-            not members_with_volume.get(each.name),
-            each.name not in members_with_volume,
+            not votes.get(each.name),
+            each.name not in votes,
             each.name not in answering,
         )
     )
-    first_of_zone = [it for at, it in enumerate(able) if all(other.az != it.az for other in able[:at])]
-    return [*first_of_zone, *(each for each in able if each not in first_of_zone)][:ETCD_MEMBERS]
+    first_of_zone = [
+        it for at, it in enumerate(eligible) if all(other.az != it.az for other in eligible[:at])
+    ]
+    return [*first_of_zone, *(each for each in eligible if each not in first_of_zone)][:ETCD_MEMBERS]
 
 
 def is_complete(state: State, answering: Collection[str]) -> bool:
@@ -136,12 +136,12 @@ def raft_leader_candidates(
     state: State, members: Sequence[EtcdMember], answering: Collection[str], leader: str
 ) -> list[int]:
     """Return the members that could lead etcd, except the one beside the control plane at `leader`."""
-    able = [
+    eligible = [
         it
         for it in state.machines
         if it.is_schedulable and it.name in answering and it.at(CONTROL_PORT) != leader
     ]
-    return [each.id for each in members if each.votes and each.url in map(peer_url, able)]
+    return [each.id for each in members if each.votes and each.url in map(peer_url, eligible)]
 
 
 def with_extended(state: State, volumes: Collection[int]) -> State:

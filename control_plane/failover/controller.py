@@ -64,13 +64,13 @@ class FailoverController:
         node_poller: NodePoller,
         machines: MachineRegistry,
         clock: Clock,
-        directory: RoutingTable,
+        routing_table: RoutingTable,
         cluster: str = MAIN_VOLUME,
     ) -> None:
         self._cluster = cluster
         self.trouble = ""
         """Why there is no writer, while nothing can be done about it."""
-        self._routing_table = directory
+        self._routing_table = routing_table
         self._rpc_clients = rpc_clients
         self._metadata = metadata
         self._machines = machines
@@ -85,7 +85,7 @@ class FailoverController:
         """The newest term in which no other instance can still serve clients as a writer."""
         self.instance_watch: Final = InstanceWatch(rpc_clients, node_poller, clock, self._wakeup.set)
         self._instance_health = InstanceHealth(self.instance_watch, machines, clock)
-        self._switchover_hold = SwitchoverHold(directory.gateways, clock, cluster)
+        self._switchover_hold = SwitchoverHold(routing_table.gateways, clock, cluster)
 
     async def run(self) -> None:
         """Reconcile the cluster's writer until cancelled."""
@@ -235,7 +235,7 @@ class FailoverController:
         self._instance_health.refresh()
         instances = await self._instances()
         others = [each for each in self._instance_health.candidates(instances) if each.id != writer]
-        able = promotion_order(each for each in others if to in ("", each.id))
+        eligible = promotion_order(each for each in others if to in ("", each.id))
         if to == writer and to:
             raise InvalidRequest(f"cannot fail over to {to}: it is already the writer")
         if to and all(each.id != to for each in others):
@@ -244,10 +244,10 @@ class FailoverController:
             raise VolumeBusy(
                 "cannot fail over: there is no other instance; add one with `sixfold add-reader`"
             )
-        if not able:
+        if not eligible:
             why = f"{to} is not responding" if to else "no other instance is responding"
             raise VolumeBusy(f"cannot fail over: {why}")
-        return next(each for each in instances if each.id == able[0].id)
+        return next(each for each in instances if each.id == eligible[0].id)
 
     def wake(self) -> None:
         """Reconcile at once, because the cluster's metadata has changed."""

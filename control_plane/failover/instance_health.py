@@ -43,9 +43,9 @@ class InstanceHealth:
             for seen in self._instance_watch.seen.values()
         )
         known = (self._process_states.get(id) for id in self._instance_watch.seen)
-        all_ran = all(facts is not None and facts.pid is not None and not facts.paused for facts in known)
+        all_ran = all(status is not None and status.pid is not None and not status.paused for status in known)
         if not (all_answer and all_ran and self._process_states):
-            self._process_states = {facts.id: facts for facts in self._machines.facts()}
+            self._process_states = {status.id: status for status in self._machines.facts()}
 
     def are_all_idle(self) -> bool:
         """Has every instance just repeated its previous answer, as one without clients does?"""
@@ -119,10 +119,10 @@ class InstanceHealth:
 
         A process that started later has no engine yet.
         """
-        facts = self._process_states.get(id)
-        if facts is None or facts.pid is None:
+        status = self._process_states.get(id)
+        if status is None or status.pid is None:
             return False
-        return seen is None or seen.report is None or facts.age_s > self._clock.monotonic() - seen.answered_s
+        return seen is None or seen.report is None or status.age_s > self._clock.monotonic() - seen.answered_s
 
     def is_machine_unreachable(self, instance: Instance) -> bool:
         """Is the instance's response overdue, while its whole machine is unreachable?"""
@@ -141,9 +141,9 @@ class InstanceHealth:
         return report is not None and report.serves
 
     def _candidate(self, instance: Instance) -> Candidate:
-        seen, facts = self._instance_watch.seen.get(instance.id), self._process_states.get(instance.id)
+        seen, status = self._instance_watch.seen.get(instance.id), self._process_states.get(instance.id)
         silent_s = self._clock.monotonic() - seen.answered_s if seen is not None else 0.0
-        liveness, why = _liveness_of(seen, facts, silent_s)
+        liveness, why = _liveness_of(seen, status, silent_s)
         report = seen.report if seen is not None else None
         return Candidate(
             instance.id,
@@ -152,23 +152,27 @@ class InstanceHealth:
             report.cpus if report is not None else 1,
             report.lag_bytes if report is not None else 0,
             why,
-            returns=facts.wanted in (DesiredState.RUNNING, DesiredState.STOPPED)
-            if facts
+            returns=status.wanted in (DesiredState.RUNNING, DesiredState.STOPPED)
+            if status
             else not self._machines.is_gone(instance.id),
             lost_s=silent_s if liveness in (Liveness.LOST, Liveness.SILENT) else 0.0,
         )
 
 
 def _liveness_of(
-    seen: PollResult | None, facts: ProcessStatus | None, silent_s: float
+    seen: PollResult | None, status: ProcessStatus | None, silent_s: float
 ) -> tuple[Liveness, str]:
     """Return an instance's liveness, and the reason if it is lost or unresponsive."""
-    if facts is not None and facts.pid is None and (facts.last_exit or facts.wanted is DesiredState.KILLED):
-        return Liveness.LOST, facts.last_exit or "it was killed"
+    if (
+        status is not None
+        and status.pid is None
+        and (status.last_exit or status.wanted is DesiredState.KILLED)
+    ):
+        return Liveness.LOST, status.last_exit or "it was killed"
     if seen is None or (seen.report is None and not seen.failure):
         return Liveness.UNKNOWN, ""
-    if facts is not None and seen.report is None and facts.age_s < _STARTING_S:
+    if status is not None and seen.report is None and status.age_s < _STARTING_S:
         return Liveness.UNKNOWN, ""
-    if facts is not None and facts.paused and silent_s > _FROZEN_S:
+    if status is not None and status.paused and silent_s > _FROZEN_S:
         return Liveness.LOST, "it is paused"
     return (Liveness.SILENT, seen.failure) if seen.failure else (Liveness.HEALTHY, "")

@@ -55,7 +55,7 @@ class MultiWriterController:
         node_poller: NodePoller,
         machines: MachineRegistry,
         clock: Clock,
-        directory: RoutingTable,
+        routing_table: RoutingTable,
         cluster: str,
         forks: Forks,
     ) -> None:
@@ -67,7 +67,7 @@ class MultiWriterController:
         self._metadata = metadata
         self._machines = machines
         self._clock = clock
-        self._routing_table = directory
+        self._routing_table = routing_table
         self._forks = forks
         self._joins: dict[int, str] = {}
         """The engine run that may join, keyed by the only generation for which that holds."""

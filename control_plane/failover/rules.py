@@ -83,8 +83,8 @@ class NoChange:
 
 def promotion_order(candidates: Iterable[Candidate]) -> list[Candidate]:
     """Return the healthy candidates, best first: by lowest tier, most CPUs, least replica lag, then name."""
-    able = [each for each in candidates if each.liveness is Liveness.HEALTHY]
-    return sorted(able, key=lambda each: (each.tier, -each.cpus, each.lag_bytes, each.id))
+    eligible = [each for each in candidates if each.liveness is Liveness.HEALTHY]
+    return sorted(eligible, key=lambda each: (each.tier, -each.cpus, each.lag_bytes, each.id))
 
 
 def decide(
@@ -112,8 +112,8 @@ def decide(
             f"{failures} writers failed in a row, most recently {why}; retrying in {left_s:.0f} s"
         )
     others = [each for each in instances if each.id != writer.id]
-    if able := promotion_order(others):
-        return Promote(able[0].id, why, writer.lost_s)
+    if eligible := promotion_order(others):
+        return Promote(eligible[0].id, why, writer.lost_s)
     if any(each.liveness is Liveness.UNKNOWN for each in others):
         return NoChange(f"{why}; the others have not answered yet")
     if not any(each.returns for each in instances):

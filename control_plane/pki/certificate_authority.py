@@ -34,8 +34,8 @@ async def adopt_ca(metadata: Metadata, tls: Tls | None) -> None:
             raise InvalidRequest("this deployment requires TLS: start its control plane with --tls")
         return
     if (path := tls.folder / AUTHORITY_KEY_FILE).exists():
-        trust = Pki(tls.authority, path.read_text(), tls.policy.accepts_plain)
-        state = await metadata.change(lambda state: replace(state, trust=state.trust or trust))
+        pki = Pki(tls.authority, path.read_text(), tls.policy.accepts_plain)
+        state = await metadata.change(lambda state: replace(state, trust=state.trust or pki))
     if state.trust is None or state.trust.authority != tls.authority:
         raise InvalidRequest(f"the certificates in {tls.folder} belong to another deployment")
     path.unlink(missing_ok=True)
@@ -82,18 +82,16 @@ def certify(
     """Issue a certificate for the machine or engine of this name. Raises InvalidRequest."""
     from runtime.tls.certificates import CertificateAuthority, sign
 
-    trust = pki_of(state)
-    return sign(
-        CertificateAuthority(trust.authority, trust.key), request, name, hosts, now, is_engine=is_engine
-    )
+    pki = pki_of(state)
+    return sign(CertificateAuthority(pki.authority, pki.key), request, name, hosts, now, is_engine=is_engine)
 
 
 def renewed(state: State, certificate: str, name: str, now: float) -> str:
     """Return a renewal of the machine's certificate, or "" if none is due yet. Raises InvalidRequest."""
     from runtime.tls.certificates import CertificateAuthority, renew
 
-    trust = pki_of(state)
-    return renew(CertificateAuthority(trust.authority, trust.key), certificate, name, now)
+    pki = pki_of(state)
+    return renew(CertificateAuthority(pki.authority, pki.key), certificate, name, now)
 
 
 class RegionTransport(SocketTransport):

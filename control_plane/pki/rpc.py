@@ -65,12 +65,12 @@ class PkiHandlers:
     def _with_name(self, state: State, name: str) -> State:
         from runtime.tls.certificates import make_ca  # a large import
 
-        if (trust := state.trust) is None:
+        if (pki := state.trust) is None:
             authority = make_ca("cluster", self._clock.now())
-            trust = Pki(authority.certificate, authority.key, accepts_plain=True)
-        if len(names := {*trust.names, name}) > _NAMES_MAX:
+            pki = Pki(authority.certificate, authority.key, accepts_plain=True)
+        if len(names := {*pki.names, name}) > _NAMES_MAX:
             raise InvalidRequest(f"the deployment has reached the limit of {_NAMES_MAX} certificate names")
-        return replace(state, trust=replace(trust, names=tuple(sorted(names))))
+        return replace(state, trust=replace(pki, names=tuple(sorted(names))))
 
     async def revoke(self, request: pb.RevokeRequest) -> None:
         name, tls = request.name, self._transport.tls
@@ -82,7 +82,7 @@ class PkiHandlers:
             raise InvalidRequest(
                 f"the control plane or this command uses {name}: give it another certificate first"
             )
-        await self._change(lambda trust: replace(trust, revoked=tuple(sorted({*trust.revoked, name}))))
+        await self._change(lambda pki: replace(pki, revoked=tuple(sorted({*pki.revoked, name}))))
 
     async def secure(self, request: pb.SecureRequest) -> pb.SecureReply:
         self._refuse_local()
@@ -93,7 +93,7 @@ class PkiHandlers:
                     f"nothing was changed, because these have no certificate: {'; '.join(lacking)}."
                     " Issue one with `sixfold certificate`, then start the process with --tls"
                 )
-            state = await self._change(lambda trust: replace(trust, accepts_plain=False))
+            state = await self._change(lambda pki: replace(pki, accepts_plain=False))
         names = {*pki_of(state).names, *(each.name for each in state.machines)}
         return pb.SecureReply(names=sorted(names - set(policy_of(state).removed)))
 

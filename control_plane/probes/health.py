@@ -162,8 +162,8 @@ def node_facts(
 
 
 def _disk_failure(report: NodeReport) -> str:
-    told = (each.failure for each in report.segments if each.state is SegmentState.DISK_FAILED)
-    return next(told, report.failed)
+    failures = (each.failure for each in report.segments if each.state is SegmentState.DISK_FAILED)
+    return next(failures, report.failed)
 
 
 def node_health(facts: Mapping[NodeId, NodeObservations], gone_after_s: float) -> dict[NodeId, NodeHealth]:

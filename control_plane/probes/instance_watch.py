@@ -60,8 +60,8 @@ class InstanceWatch:
     def assign_each(self, assignment: Mapping[Instance, Assignment]) -> None:
         """Send each instance its assignment from now on, and stop polling all others."""
         wanted = {instance.id: instance for instance in assignment}
-        for id, (instance, told, task) in list(self._tasks.items()):
-            if told != assignment.get(instance):
+        for id, (instance, sent, task) in list(self._tasks.items()):
+            if sent != assignment.get(instance):
                 task.cancel()
                 del self._tasks[id]
             if id not in wanted:

@@ -65,10 +65,10 @@ class RegionHandlers:
         file.unlink(missing_ok=True)
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
-        regions, told = self._regions, topology_from(request.charter)
+        regions, received = self._regions, topology_from(request.charter)
         if request.region != regions.standing.own:
             raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
-        await regions.change(lambda own: rules.merge_topology(own, told))
+        await regions.change(lambda own: rules.merge_topology(own, received))
         progress = (
             await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
         )
@@ -91,11 +91,13 @@ class RegionHandlers:
                 " capacity --no-gateway --min 0.5` there first"
             )
         writer, volume = await regions.writer(), (await self._metadata.state()).volume(MAIN_VOLUME)
-        news = await ask_writer(self._transport, writer.address, volume.id)
-        if news.refuses_readers:
-            raise InvalidRequest(f"a primary with {news.refuses_readers} cannot have secondary regions")
+        writer_state = await ask_writer(self._transport, writer.address, volume.id)
+        if writer_state.refuses_readers:
+            raise InvalidRequest(
+                f"a primary with {writer_state.refuses_readers} cannot have secondary regions"
+            )
         first = rules.new_global_database(
-            replace(own, name=own.name or "region1"), news.login.user, *self._stamp()
+            replace(own, name=own.name or "region1"), writer_state.login.user, *self._stamp()
         )
         region_state = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
         await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
@@ -162,10 +164,10 @@ class RegionHandlers:
                 f"{region_state.own} is a secondary region, and may lack recent commits of {primary.name}"
             )
             # A request that names a position gets a fresh response.
-            told = await regions.meet(primary, (await regions.survey()).position)
-            if not told.serves:
-                raise VolumeBusy(f"{behind}: {told.problem}")
-            await self._until(partial(regions.survey, told.position), lambda it: it.reached, behind)
+            received = await regions.meet(primary, (await regions.survey()).position)
+            if not received.serves:
+                raise VolumeBusy(f"{behind}: {received.problem}")
+            await self._until(partial(regions.survey, received.position), lambda it: it.reached, behind)
         return region_state_message(regions.standing)
 
     async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:

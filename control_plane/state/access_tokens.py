@@ -35,7 +35,7 @@ class AccessToken:
 AccessTokens = tuple[AccessToken, ...]
 
 
-def new_token(secret: str, name: str, right: AccessRole, lifetime_s: int, now_s: float) -> AccessToken:
+def new_token(secret: str, name: str, role: AccessRole, lifetime_s: int, now_s: float) -> AccessToken:
     if not _NAME.fullmatch(name) or TOKEN.search(name):
         raise InvalidRequest(
             "a token's name must have 1 to 64 letters, digits and _.@+-, such as jane@example.com"
@@ -43,7 +43,7 @@ def new_token(secret: str, name: str, right: AccessRole, lifetime_s: int, now_s:
     if not 0 < lifetime_s <= LIFETIME_S_MAX:
         raise InvalidRequest("a token's lifetime must be between one second and one year")
     hashes = digest_of(secret), aws_secret_of(secret)
-    return AccessToken(key_id_of(secret), name, right, now_s, now_s + lifetime_s, *hashes)
+    return AccessToken(key_id_of(secret), name, role, now_s, now_s + lifetime_s, *hashes)
 
 
 def with_token(tokens: AccessTokens, new: AccessToken) -> AccessTokens:

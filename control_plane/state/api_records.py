@@ -20,28 +20,28 @@ def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
 
     Raises RecordChanged or InvalidRequest.
     """
-    memos = dict(state.memos)
+    records = dict(state.memos)
     for spec in desired:
-        found = memos.pop(spec.key).version if spec.key in memos else 0
+        found = records.pop(spec.key).version if spec.key in records else 0
         if found != spec.version:
             raise RecordChanged(f"change {spec.key} after version {spec.version}: it has version {found}")
         if spec.json:
             _check(state, spec)
-            memos[spec.key] = replace(spec, version=found + 1)
-    if len(memos) > API_RECORDS_MAX:
+            records[spec.key] = replace(spec, version=found + 1)
+    if len(records) > API_RECORDS_MAX:
         raise InvalidRequest(
             f"the limit of {API_RECORDS_MAX} API records is reached: delete a resource first"
         )
-    if (length := _length(memos.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
+    if (length := _length(records.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
         raise InvalidRequest(
             f"the limit of {TOTAL_LENGTH_MAX} characters for all API records is reached: delete a"
             " resource first"
         )
-    return replace(state, memos=memos)
+    return replace(state, memos=records)
 
 
-def _length(memos: Iterable[ApiRecord]) -> int:
-    return sum(len(each.key) + len(each.json) for each in memos)
+def _length(records: Iterable[ApiRecord]) -> int:
+    return sum(len(each.key) + len(each.json) for each in records)
 
 
 def _check(state: State, api_record: ApiRecord) -> None:

@@ -48,14 +48,14 @@ def printable(text: str) -> str:
     return clean + "..." * (len(text) > TEXT_LENGTH_MAX)
 
 
-def with_entries(log: Mapping[int, AuditEntry], lines: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
+def with_entries(log: Mapping[int, AuditEntry], entries: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
     """Add or replace entries by number, and evict those above the quota."""
-    kept = dict(sorted({**log, **lines}.items()))
-    for remaining in {each.room for each in lines.values()}:
+    kept = dict(sorted({**log, **entries}.items()))
+    for category in {each.room for each in entries.values()}:
         callers: dict[str, deque[int]] = defaultdict(deque)
         for number, entry in kept.items():
-            if entry.room is remaining:
+            if entry.room is category:
                 callers[entry.who or entry.address].append(number)
-        for _ in range(sum(map(len, callers.values())) - ENTRIES_MAX[remaining]):
+        for _ in range(sum(map(len, callers.values())) - ENTRIES_MAX[category]):
             del kept[max(callers.values(), key=len).popleft()]
     return kept

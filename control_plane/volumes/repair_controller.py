@@ -82,10 +82,10 @@ class RepairController:
         """Run one round. Whatever fails is planned again in the next round."""
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
-        facts = self._inputs(volumes, nodes)
-        if await self._note_created(volumes, facts):
+        inputs = self._inputs(volumes, nodes)
+        if await self._note_created(volumes, inputs):
             volumes = (await self._metadata.state()).volumes()
-        steps = plan_membership(volumes, facts, self._timeouts)
+        steps = plan_membership(volumes, inputs, self._timeouts)
         by_id = {node.id: node for node in nodes}
         at_once = max(_STEPS_AT_ONCE, _STEPS_PER_NODE * len(nodes))
         await asyncio.gather(*(self._execute(step, by_id) for step in steps[:at_once]))
@@ -161,7 +161,7 @@ class RepairController:
                         bad[key] = self._bad_since_s.get(key, now - ago_s[member.node])
         self._bad_since_s = bad
 
-    async def _note_created(self, volumes: Sequence[PlacedVolume], facts: RepairInputs) -> bool:
+    async def _note_created(self, volumes: Sequence[PlacedVolume], inputs: RepairInputs) -> bool:
         """Mark segments as created that nodes report without having confirmed them. True if there were any."""
         found = [
             (volume, group, voter)
@@ -169,7 +169,7 @@ class RepairController:
             for group in volume.groups
             for voter in group.voters
             if not voter.created
-            and (report := facts.reports.get((volume.id, group.id, voter.node))) is not None
+            and (report := inputs.reports.get((volume.id, group.id, voter.node))) is not None
             and report.id.slot == voter.slot
         ]
         for volume, group, voter in found:

@@ -157,7 +157,7 @@ def will_be_created(group: Group, member: SlotHolder, refusing: Collection[NodeI
 
 def fence_of(
     group: Group,
-    told: Mapping[NodeId, MembershipAck],
+    acks: Mapping[NodeId, MembershipAck],
     before: Fence | None,
     now_s: float,
     awaited: Collection[NodeId] = (),
@@ -169,8 +169,8 @@ def fence_of(
     """
     if before is not None and before.epoch != group.membership_epoch:
         before = None
-    joined = [told[voter.node] for voter in group.voters if voter.node in told]
-    left = sum(voter.node in told or voter.node in awaited for voter in group.voters)
+    joined = [acks[voter.node] for voter in group.voters if voter.node in acks]
+    left = sum(voter.node in acks or voter.node in awaited for voter in group.voters)
     needed = min(READ_QUORUM, left) if group.loss_accepted and joined else READ_QUORUM
     if len(joined) < needed:
         return before

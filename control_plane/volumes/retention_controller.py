@@ -55,27 +55,27 @@ class RetentionController:
         held, backed_up = self._segments(), needed_by_backups(state)
         live = {each.id for each in volumes}
         self.short_since_s = {id: since_s for id, since_s in self.short_since_s.items() if id in live}
-        unmade = [each for each in volumes if is_incomplete_fork(each)]
+        incomplete = [each for each in volumes if is_incomplete_fork(each)]
         for volume in volumes:
             own = held.get(volume.id, [])
             history = self._node_poller.deployment_clock.history()
             trusted_s = history.now_s - history.skipped_s(volume.window_s)
             present = VdlSample(history.now_s, max((each.known_vdl for _, each in own), default=LSN_ZERO))
-            moments = await self._sampled(volume, present, trusted_s - volume.window_s)
-            begins = window_from(volume, moments, trusted_s, unmade)
-            self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), moments)
+            samples = await self._sampled(volume, present, trusted_s - volume.window_s)
+            begins = window_from(volume, samples, trusted_s, incomplete)
+            self._compare(volume, begins, forkable_from(volume, (each for _, each in own)), samples)
             if volume.id in backed_up:
                 begins = min(begins, self.backed_up_to(volume.id))
             wrong = {node for node, each in own if each.window_from != begins and node in addresses}
             await self._send_window(volume, begins, [addresses[node] for node in sorted(wrong)])
 
     def _compare(
-        self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, moments: Sequence[VdlSample]
+        self, volume: PlacedVolume, begins: Lsn, readable_from: Lsn, samples: Sequence[VdlSample]
     ) -> None:
         if not is_truncated(volume, begins, readable_from):
             self.short_since_s.pop(volume.id, None)
             return
-        since_s = time_of(readable_from, moments) or self._clock.now()
+        since_s = time_of(readable_from, samples) or self._clock.now()
         if volume.id not in self.short_since_s:
             events.warning("window.short", volume=volume.name, since_s=since_s, window_s=volume.window_s)
         self.short_since_s[volume.id] = since_s
@@ -93,14 +93,14 @@ class RetentionController:
         self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
     ) -> tuple[VdlSample, ...]:
         """Return the volume's VDL samples, after storing the current one if it is due."""
-        moments = (await self._metadata.state()).vdl_samples(volume.name)
-        if not present.lsn or not is_due(moments, volume.window_s, present.time_s, present.lsn):
-            return moments
+        samples = (await self._metadata.state()).vdl_samples(volume.name)
+        if not present.lsn or not is_due(samples, volume.window_s, present.time_s, present.lsn):
+            return samples
         state = await self._metadata.change(rules.record_vdl_sample, volume.name, present, needed_since_s)
         return state.vdl_samples(volume.name)
 
     async def _send_window(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
-        told = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)
-        for outcome in await asyncio.gather(*told, return_exceptions=True):
+        requests = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)
+        for outcome in await asyncio.gather(*requests, return_exceptions=True):
             if isinstance(outcome, BaseException) and not isinstance(outcome, VolumeError):
                 raise outcome
