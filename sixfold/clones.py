@@ -18,7 +18,7 @@ from sixfold.display.output import console
 from sixfold.engines import writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
-from sixfold.options import control_address
+from sixfold.options import connect
 from sixfold.parsing.times import format_time, format_time_us, parse_time_us
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
@@ -56,7 +56,7 @@ def clone_and_report(
 ) -> None:
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
     started_s, source = time.monotonic(), source or MAIN_VOLUME
-    with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
+    with connect(dir, control) as client, text_output(as_json=as_json):
         catch_up(client, source, at)
         request = MakeClusterRequest(
             name=new, source=source, at=Moment(time_us=parse_time_us(at)), ttl_s=ttl_s, capacity=capacity

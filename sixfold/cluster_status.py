@@ -7,8 +7,7 @@ from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
 from proto import status_pb2 as pb
-from sixfold.control_client import ControlClient
-from sixfold.options import control_address
+from sixfold.options import connect
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -22,13 +21,13 @@ def status_of(
     --control.
     """
     if address is not None:
-        with ControlClient(control_address(data_dir.path, address)) as control:
+        with connect(data_dir.path, address) as control:
             return control.status(cluster)
     spec = data_dir.load()
     foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
     if spec.machine or _is_running(data_dir, spec.control):
         try:
-            with ControlClient(control_address(data_dir.path)) as control:
+            with connect(data_dir.path) as control:
                 return control.status(cluster)
         except (NotTrusted, NotAllowed):
             if not foreign_hosts:
@@ -52,7 +51,7 @@ def status_of(
 def ask_instances(data_dir: DataDirectory, cluster: str) -> list[pb.Instance]:
     """The names and reports of the instances that run, without the control plane."""
     spec = data_dir.load()
-    with ControlClient(control_address(data_dir.path)) as client:
+    with connect(data_dir.path) as client:
         return [
             pb.Instance(id=each.id, report=client.instance_status(each.address, INSTANCE_S_MAX))
             for each in spec.instances_of(cluster)

@@ -12,7 +12,7 @@ from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from runtime.addresses import address_at
-from sixfold.control_client import ControlTarget
+from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.errors import CommandFailed
 from sixfold.parsing.hosts import parse_address
 from volume.ids import MAIN_VOLUME
@@ -96,6 +96,11 @@ def control_address(dir: Path, control: str | None = None) -> ControlTarget:
     known = data_dir.control_planes_file.read_text().strip().replace(",", ", ")
     silence = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
     return ControlTarget(str(data_dir.control_planes_file), data_dir.tls_dir, silence=silence)
+
+
+def connect(dir: Path, control: str | None = None) -> ControlClient:
+    """Return a client of the control plane that `control_address` names."""
+    return ControlClient(control_address(dir, control))
 
 
 def check_has_not_left(spec: DeploymentSpec) -> None:

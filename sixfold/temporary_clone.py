@@ -21,7 +21,7 @@ from sixfold.clones import make_cluster
 from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.display.output import console
 from sixfold.local.readiness import wait_until_ready
-from sixfold.options import control_address
+from sixfold.options import connect, control_address
 from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.errors import VolumeError
 
@@ -65,7 +65,7 @@ def _renew(control: ControlTarget, name: str, done: threading.Event) -> None:
 def temporary_clone(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
     """Create a temporary clone of the cluster as of `at`, yield its name, and delete it afterwards."""
     name = f"{source}-at-{secrets.token_hex(6)}"
-    with ControlClient(control_address(dir, control)) as client, _deleted_at_exit(client, name, dir, control):
+    with connect(dir, control) as client, _deleted_at_exit(client, name, dir, control):
         catch_up(client, source, at)
         request = MakeClusterRequest(
             name=name, source=source, at=Moment(time_us=parse_time_us(at)), ttl_s=TTL_S

@@ -35,7 +35,7 @@ from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
 from sixfold.master_key import backup_access, key_source_of, use_master_key
-from sixfold.options import INTERRUPTED, control_address
+from sixfold.options import INTERRUPTED, connect
 from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
@@ -83,7 +83,7 @@ def restore_from(
             "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
         )
     status_command = command("status", dir=dir, control=control, cluster=cluster)
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         status_with_retry(client)  # raises if the control plane is too old for this
         location = ObjectAccess(url=access.url, keys=access.keys)
         client.change(RestoreRequest(access=location, name=cluster, time_us=time_us, snapshot=snapshot))
@@ -132,7 +132,7 @@ def _start_deployment(
     if data_dir.exists():
         start_processes(data_dir, settings)
         spec = data_dir.load()
-        with ControlClient(control_address(data_dir.path)) as client:
+        with connect(data_dir.path) as client:
             status = status_with_retry(client)
         if not spec.awaits_restore or status.HasField("volume") or status.restore.state == "preparing":
             fetch_for(data_dir, engine)

@@ -29,7 +29,7 @@ from sixfold.engines import CLIENTS, bindir_of
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry
 from sixfold.master_key import use_master_key
-from sixfold.options import control_address
+from sixfold.options import connect
 from sixfold.parsing.times import format_time_us
 from sixfold.testing.temporary import reserved_ports, temporary_folder
 from volume.commit_stamps import wall_us
@@ -130,7 +130,7 @@ def _test_restore(store: BackupStore, key: KeySource | None, restore_plan: Resto
             use_master_key(DataDirectory(commands.folder), key)
         commands.run("restore", "--from", store.url, "--base-port", str(port), f"--{engine}={bindir}", "main")
         commands.run("sql", stdin=f"{CLIENTS[engine].CATALOG_QUERY};")
-        with ControlClient(control_address(commands.folder, None)) as client:
+        with connect(commands.folder) as client:
             time_us = _wait_until_fetched(client).restore.time_us
         # A leftover retention lock would block pruning for a day.
         poll_until_blocking(lambda: _lock_holders(store) <= others, _POLL_S, _RELEASE_S)

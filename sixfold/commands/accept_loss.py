@@ -6,11 +6,10 @@ from typing import Annotated
 import typer
 
 from proto.control_pb2 import AcceptLossReply, AcceptLossRequest
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.status_warnings import restore_advice, without_read_quorum
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.ids import MAIN_VOLUME
 from volume.quorum import COPIES
 
@@ -34,7 +33,7 @@ def accept_loss(
     """
     number = parse_group(group)
     name = f"pg{number}"
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         status = client.status(cluster)
         lost = next((each for each in status.without_read_quorum if each.group == number), None)
         if lost is None:

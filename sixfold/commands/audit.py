@@ -8,9 +8,8 @@ import typer
 
 from clients.as_json import json_object
 from proto import rights_pb2 as pb
-from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.parsing.times import format_time, parse_duration, parse_time
 
 
@@ -28,7 +27,7 @@ def audit(
 ) -> None:
     """Show the audit log: the time, caller, source and result of each change and each denied request."""
     request = pb.GetAuditRequest(since_s=_since_s(since) if since else 0)
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         lines = client.ask(request, pb.GetAuditReply).line
     if as_json:
         print(json.dumps([json_object(each) for each in lines], indent=2))

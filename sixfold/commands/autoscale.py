@@ -16,7 +16,7 @@ from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_duration, parse_duration
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -100,7 +100,7 @@ def autoscale(
         raise typer.BadParameter(
             "`autoscale off` takes no options: use either `off` or options such as --max-readers 4"
         )
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         found, scaling = _apply(client, cluster, changes, off=bool(off))
     added = [each.name for each in found.instance if each.scaled]
     if as_json:

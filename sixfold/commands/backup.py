@@ -26,7 +26,7 @@ from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import parse_size
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, key_source_of
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_duration, parse_duration
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -151,7 +151,7 @@ def backup(
         raise typer.BadParameter(
             "omit the master key: a backup is encrypted if and only if its deployment is"
         )
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         request = pb.SetBackupRequest(cluster=cluster, bytes_per_s=rate or 0, keep_s=keep or 0)
         _configure(client, request, where, dir, wait=wait and where != "off", as_json=as_json)
 
@@ -223,7 +223,7 @@ def _run_action(
 
 
 def _backup_of(cluster: str, dir: Path, control: str | None) -> pb.BackupStatus:
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         status = client.status(cluster)
     if not status.backup.url:
         raise CommandFailed(f"{cluster} has no backup configured: specify the URL of a backup")

@@ -17,10 +17,10 @@ from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.billing.charges import Quantities, charges, totals
 from sixfold.billing.metered import SERVERLESS, quantities
 from sixfold.billing.prices import OWN_PRICES, BadPrices, Prices, read_prices
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 
 DEFAULT_CLASS: Final = "db.r6g.large"
 _ACUS_MAX: Final = 256
@@ -68,7 +68,7 @@ def bill(
     if not 0 <= acus <= _ACUS_MAX:
         raise CommandFailed(f"--acus must be between 0 and {_ACUS_MAX}")
     month = _parse_month(month)
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         reply = client.ask(GetUsageRequest(month=month), GetUsageReply, SLOW_S_MAX)
     found = _bill(reply, _selected_usage(reply, cluster, dir, control), rates, size, Decimal(str(acus)))
     if as_json:

@@ -16,11 +16,10 @@ from sixfold.capacity import (
     apply_capacity,
     capacity_request,
 )
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.pause_status import pause_lines
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
@@ -47,7 +46,7 @@ def capacity(
     so clients may have to reconnect.
     """
     spec = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         if all(each.name != cluster or each.is_snapshot for each in client.describe()):
             raise CommandFailed(no_such_cluster(cluster))
         if spec is not None:

@@ -21,7 +21,7 @@ from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.master_key import check_outside, key_source, make_if_missing, not_encrypted
-from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Dir, connect
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -100,7 +100,7 @@ def _report_backup_keys(dir: Path, master_id: str) -> None:
     """Wait for the leading control plane to rotate the active backups, and report which key each needs."""
     deadline_s = time.monotonic() + _BACKUPS_S
     try:
-        with ControlClient(control_address(dir, None)) as client:
+        with connect(dir) as client:
             leader_has_it = client.status().master_key == master_id
             while (backups := _backup_keys(client)) and leader_has_it and time.monotonic() < deadline_s:
                 if set(backups.values()) == {master_id}:

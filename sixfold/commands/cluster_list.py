@@ -9,9 +9,8 @@ from rich.table import Table
 
 from cluster.engine import parse_engine_name
 from proto.control_pb2 import ClusterFacts, VolumeFacts
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console, size_text
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.parsing.times import format_time
 
 
@@ -21,7 +20,7 @@ def clusters(
     control: Control = None,
 ) -> None:
     """List clusters and snapshots, with their source, expiry time and unshared size."""
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         found = client.clusters()
     if as_json:
         typer.echo(json.dumps([_json_object(each) for each in found]))

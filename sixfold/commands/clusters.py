@@ -26,14 +26,14 @@ from sixfold.capacity import (
 )
 from sixfold.catch_up import catch_up
 from sixfold.clones import clone_and_report, explaining_early_times, make_cluster, wait_for_new_cluster
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console
 from sixfold.engines import fetch_for, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, until_writer_serves
-from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_duration, format_time, format_time_us, parse_duration, parse_time_us
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -60,7 +60,7 @@ def create(
     """Create an empty cluster on the same storage nodes, with either engine."""
     started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         chosen = engine or parse_engine_name(client.status().engine)
         if control is None:
             fetch_for(DataDirectory(dir), chosen)
@@ -112,7 +112,7 @@ def snapshot(
     control: Control = None,
 ) -> None:
     """Create a snapshot of a cluster's current or past state. It is kept until you delete it."""
-    with ControlClient(control_address(dir, control)) as client, explaining_early_times(client, cluster):
+    with connect(dir, control) as client, explaining_early_times(client, cluster):
         catch_up(client, cluster, at)
         # MakeSnapshot has no point in time. An older control plane would ignore a new field for it.
         request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=parse_time_us(at)))
@@ -129,7 +129,7 @@ def delete(
 
     `main` and clusters with deletion protection cannot be deleted.
     """
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.change(pb.DeleteClusterRequest(name=name))
     console.out(f"Deleted {name}.")
 
@@ -159,7 +159,7 @@ def backtrack(
     time_us, started_s = parse_time_us(to), time.monotonic()
     if dry_run and as_json:
         raise typer.BadParameter("--json cannot be combined with --dry-run")
-    with ControlClient(control_address(dir, control)) as client, text_output(as_json=as_json):
+    with connect(dir, control) as client, text_output(as_json=as_json):
         console.out(f"Requested time: {_with_offset(time_us / 1000000.0)}.")
         with explaining_early_times(client, cluster):
             if dry_run:
@@ -198,7 +198,7 @@ def window(
 
     A longer window fills as time passes. Nearly full disks shorten it.
     """
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         if length is not None:
             window_s = int(parse_duration(length).total_seconds())
             client.ask(pb.SetWindowRequest(volume=cluster, window_s=window_s), pb.SetWindowReply)

@@ -6,10 +6,9 @@ import typer
 
 from launcher.data_directory import DataDirectory
 from proto.control_pb2 import ShutdownRequest
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.local.stop import running, stop
-from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Dir, connect
 
 
 def down(
@@ -35,7 +34,7 @@ def down(
 
 
 def _stop_all_machines(data_dir: DataDirectory) -> None:
-    with ControlClient(control_address(data_dir.path)) as client:
+    with connect(data_dir.path) as client:
         machines = client.status().machines
         client.change(ShutdownRequest())
     for each in machines:

@@ -25,7 +25,7 @@ from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 
@@ -54,7 +54,7 @@ def endpoints(
     """
     if remove == READER_ENDPOINT:
         raise CommandFailed("the reader endpoint cannot be removed")
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         if add is not None:
             spec = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
             console.out(f"Endpoint {add} is listening on {_put(client, spec)}.")

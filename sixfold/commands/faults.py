@@ -17,9 +17,8 @@ from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import AGENT, CONTROL_LOCK, DataDirectory, DeploymentSpec, ProcessSpec
 from runtime.loops import poll_until_blocking
-from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from volume.errors import NotTrusted, PeerUnavailable
 
 SETTLE_S_MAX: Final = 3.0
@@ -54,7 +53,7 @@ def _set_desired_state(dir: Path, control: str | None, target: str, wanted: Desi
     if control is None:
         changed = _set_locally(DataDirectory(dir), target, wanted)
     else:
-        with ControlClient(control_address(dir, control)) as client:
+        with connect(dir, control) as client:
             changed = client.set_wanted(target, wanted)
     for id in changed:
         typer.echo(f"{id} {done}")
@@ -71,7 +70,7 @@ def _set_locally(data_dir: DataDirectory, target: str, wanted: DesiredState) -> 
     if target == spec.control.id:
         return _apply_directly(data_dir, processes, wanted)
     try:
-        with ControlClient(control_address(data_dir.path)) as control:
+        with connect(data_dir.path) as control:
             return control.set_wanted(target, wanted)
     except PeerUnavailable:
         typer.echo("the control plane is not responding, so this was done directly", err=True)
@@ -94,7 +93,7 @@ def _set_on_machines(data_dir: DataDirectory, own: str, target: str, wanted: Des
         )
     is_on_each = bool(local) and local[0].role not in ("storage", "instance")
     try:
-        with ControlClient(control_address(data_dir.path)) as control:
+        with connect(data_dir.path) as control:
             return control.set_wanted(f"{target}@{own}" if is_on_each else target, wanted)
     except PeerUnavailable as error:
         if isinstance(error, NotTrusted) or not (processes := spec.for_faults(target)):

@@ -21,7 +21,6 @@ from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.opening import open_objects
 from runtime.password_file import password_in_environment, write_password
 from sixfold.backups.restore import restore_from
-from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
@@ -29,7 +28,7 @@ from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
-from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Dir, connect
 from sixfold.parsing.region_urls import parse_region
 from sixfold.regions import wait_for_regions
 from volume.commit_stamps import wall_us
@@ -137,7 +136,7 @@ def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionStat
     """
     joined_s = time.time()
     try:
-        with ControlClient(control_address(DEFAULT_DIR, primary.control)) as client:
+        with connect(DEFAULT_DIR, primary.control) as client:
             request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
             region_state = client.ask_region(request)
     except NotTrusted as error:
@@ -176,7 +175,7 @@ def _save(region_state: RegionState, path: Path) -> None:
 
 
 def _wait_for_replication(dir: Path, primary: Region) -> None:
-    with ControlClient(control_address(dir)) as client:
+    with connect(dir) as client:
         wait_for_regions(
             client,
             _is_replicating,

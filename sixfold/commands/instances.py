@@ -12,7 +12,7 @@ from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import primary_changes
 from sixfold.local.readiness import until_writer_serves, wait_until_ready
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX
 
@@ -39,7 +39,7 @@ def add_reader(
     without instances, the new instance becomes the writer.
     """
     started_s = time.monotonic()
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.status()  # raises if the control plane is too old for this
         # Unlike MakeInstance, AddInstance returns the name that the control plane chooses.
         request = AddInstanceRequest(cluster=cluster, az=az or "", tier=tier)
@@ -57,7 +57,7 @@ def remove_reader(
     control: Control = None,
 ) -> None:
     """Stop a reader, and remove it from its cluster."""
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.change(RemoveInstanceRequest(instance=reader))  # unlike DropInstance, it refuses the writer
     console.out(f"Removed {reader}.")
 
@@ -71,7 +71,7 @@ def failover(
     cluster: Cluster = MAIN_VOLUME,
 ) -> None:
     """Switch over: promote another instance to writer. The old writer becomes a reader."""
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         started_s = time.monotonic()
         _, term = client.fail_over(to or "", cluster)
         writer = until_writer_serves(client, term, cluster)
@@ -87,7 +87,7 @@ def events(
     ] = False,
 ) -> None:
     """List each change of writer or primary region, with its time, reason and downtime."""
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         if everything:
             found = client.ask(GetEventsRequest(), GetEventsReply).event
             lines = [(each.time_s, f"{each.subject}: {each.message}") for each in found]

@@ -26,7 +26,7 @@ from sixfold.local.launch import run
 from sixfold.local.machine_up import check_machine_ports
 from sixfold.local.options import Api, Detach, MySql, Postgres, engine_options
 from sixfold.master_key import MasterKeyCommand, check_outside, key_source, store_data_key, use_master_key
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, token_in_environment
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect, token_in_environment
 from sixfold.parsing.hosts import (
     TypedAddress,
     address_towards,
@@ -47,7 +47,7 @@ def invite(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
         raise CommandFailed(
             "this deployment listens only on loopback: run `sixfold up --listen ADDRESS` to let machines join"
         )
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         typer.echo(client.ask(pb.MakeJoinTokenRequest(), pb.MakeJoinTokenReply).token)
 
 

@@ -14,7 +14,7 @@ from sixfold.display.output import console, counted
 from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed
 from sixfold.local.stop import stop
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, connect
 from sixfold.regions import leave_region
 from volume.errors import MachineRemoved, PeerUnavailable
 
@@ -73,7 +73,7 @@ def leave(
     """
     folder = DataDirectory(dir)
     own = None if control else folder.load().machine
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         machine = _resolve_machine(name, own, found := client.status())
         if machine is None:
             if lost or stand_ins:

@@ -1,6 +1,7 @@
 """`sixfold add-node`, `drain` and `remove-node`: add and remove storage nodes online."""
 
 import time
+from pathlib import Path
 from typing import Annotated, Final
 
 import typer
@@ -10,14 +11,14 @@ from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest, RemoveNodeRequest
-from sixfold.control_client import ControlClient, ControlTarget
+from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted
 from sixfold.display.status_tables import copy_progress, segment_name
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import HOST, next_storage
 from sixfold.local.readiness import status_with_retry, wait_until_ready
 from sixfold.local.settings import is_taken
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, connect
 
 POLL_S: Final = 0.25
 STUCK_S: Final = 3.0
@@ -55,21 +56,21 @@ def add_node(
     if (id, address, control) == (None, None, None) and not data_dir.load().machine:
         added = _start_node(data_dir, az)
         console.out(f"Added storage node {added.id} in {added.az} at {added.address}.")
-    elif (id, address) == (None, None) and _has_machines(control_address(dir, control)):
-        with ControlClient(control_address(dir, control)) as client:
+    elif (id, address) == (None, None) and _has_machines(dir, control):
+        with connect(dir, control) as client:
             placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
             wait_until_ready(data_dir, placed.node, client)
         console.out(f"Added storage node {placed.node} in {placed.az} at {placed.address}.")
     elif id and az and address and control:
-        with ControlClient(control_address(dir, control)) as client:
+        with connect(dir, control) as client:
             client.ask(AddNodeRequest(node=id, az=az, address=address), AddNodeReply)
         console.out(f"Added storage node {id} in {az}.")
     else:
         raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
 
 
-def _has_machines(where: ControlTarget) -> bool:
-    with ControlClient(where) as client:
+def _has_machines(dir: Path, control: str | None) -> bool:
+    with connect(dir, control) as client:
         return bool(client.status().machines)
 
 
@@ -82,7 +83,7 @@ def _start_node(data_dir: DataDirectory, az: str | None) -> ProcessSpec:
 
     spec = data_dir.load()
     check_zone(spec, az)
-    with ControlClient(control_address(data_dir.path)) as control:
+    with connect(data_dir.path) as control:
         control.status()  # raises if no control plane would start the process
         added = data_dir.change(add).of_role("storage")[-1]
         control.ask(AddNodeRequest(node=added.id, az=added.az, address=added.address), AddNodeReply)
@@ -104,7 +105,7 @@ def drain(
     remove-node`. The drain continues after Ctrl-C. Exit status 1 means that no
     other node has room.
     """
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         left = client.ask(DrainRequest(node=node, undo=undo), DrainReply).segments
         if undo:
             console.out(f"{node} accepts segments again.")
@@ -132,7 +133,7 @@ def remove_node(
     replaced. If Sixfold started the node, this stops its process and deletes its
     directory; otherwise, stop it yourself.
     """
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.change(RemoveNodeRequest(node=node))
     console.out(f"Removed {node}.")
 

@@ -15,7 +15,7 @@ from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time, region_notes, regions_table
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.parsing.times import parse_duration
 from sixfold.regions import wait_for_regions
 
@@ -35,7 +35,7 @@ def regions(
     control: Control = None,
 ) -> None:
     """Show the primary and secondary regions and their lag, or limit the lag."""
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         if max_lag is not None:
             client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag)))
         found = client.status().regions
@@ -75,7 +75,7 @@ def switchover(
 ) -> None:
     """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
     started_s = time.monotonic()
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         primary_term = _wait_for_primary(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
         warning = backup_warning(status_with_retry(client).regions)
     console.out(
@@ -96,7 +96,7 @@ def promote(
     becomes a secondary region.
     """
     started_s = time.monotonic()
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         before = client.status().regions
         region_state = client.ask_region(pb.PromoteRequest(force=force))
         primary_term = _wait_for_primary(client, region_state)

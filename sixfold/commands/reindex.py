@@ -5,12 +5,11 @@ import time
 from cluster.engine import EngineName, StaleIndex
 from launcher.data_directory import DataDirectory
 from runtime.addresses import host_and_port
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import resume_and_wait
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.ids import MAIN_VOLUME
 
 
@@ -19,7 +18,7 @@ def reindex(dir: Dir = DEFAULT_DIR, control: Control = None, cluster: Cluster = 
 
     Statements on a table wait while one of its indexes is rebuilt.
     """
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         found = client.status(cluster)
         if found.paused and found.engine != EngineName.MYSQL:
             found = resume_and_wait(client, cluster, "`sixfold reindex`")

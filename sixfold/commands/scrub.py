@@ -11,7 +11,7 @@ from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted, size_text
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, connect
 from volume.errors import VolumeError
 
 SCRUB_S_MAX: Final = 8.0
@@ -44,7 +44,7 @@ def scrub(
     """
     bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
     try:
-        with ControlClient(control_address(dir, control)) as client, bars:
+        with connect(dir, control) as client, bars:
             started = _request_scrub(client, node or [], start=True)
             if not started:
                 raise CommandFailed("there are no storage nodes")

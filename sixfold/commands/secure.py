@@ -21,7 +21,7 @@ from runtime.user_files import chunks_of, decode_text
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect, control_address
 
 
 def certificate(
@@ -81,7 +81,7 @@ def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) ->
 
 def secure(dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Require TLS for all connections. Every process needs a certificate first."""
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         reply = client.ask(pb.SecureRequest(), pb.SecureReply)
     console.out(f"The deployment now requires TLS. Certificates were issued to: {', '.join(reply.names)}.")
 
@@ -107,7 +107,7 @@ def region_token(
         ).strip()
         if not token:
             raise CommandFailed(f"no token was given: create one with `sixfold token make` in {region}")
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.ask(pb.SetRegionTokenRequest(region=region, token=token), pb.SetRegionTokenReply)
     console.out(
         f"Now connecting to {region} {'with this token' if token else 'without TLS'}. `sixfold regions`"

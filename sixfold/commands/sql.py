@@ -10,13 +10,12 @@ from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from runtime.addresses import host_and_port
 from sixfold.cluster_status import ask_instances, status_of
-from sixfold.control_client import ControlClient
 from sixfold.display.region_status import is_secondary
 from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
 from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.local.readiness import resume_and_wait
 from sixfold.local.settings import is_taken
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.ids import MAIN_VOLUME
 
 
@@ -181,5 +180,5 @@ def _status_after_resume(
         raise CommandFailed(status.trouble)
     if not status.paused:
         return status
-    with ControlClient(control_address(data_dir.path, control)) as client:
+    with connect(data_dir.path, control) as client:
         return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)

@@ -7,11 +7,10 @@ import typer
 
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest
-from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.local.readiness import wait_until_ready
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address, resolve_cluster_name
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect, resolve_cluster_name
 
 Name = Annotated[
     str, typer.Argument(metavar="NAME", callback=resolve_cluster_name, help="`main`, or another cluster.")
@@ -23,7 +22,7 @@ def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) ->
 
     It stays stopped until `start-cluster`, even after `down` and `up`.
     """
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.change(ChangeClusterRequest(name=name, stopped=True))
     console.out(
         f"Stopped {name}. Start it with `{command('start-cluster', name, dir=dir, control=control)}`."
@@ -33,7 +32,7 @@ def stop_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) ->
 def start_cluster(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None) -> None:
     """Start the instances of a stopped cluster."""
     started_s = time.monotonic()
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         client.change(ChangeClusterRequest(name=name, stopped=False))
         status = client.status(name)
         if not status.instances:

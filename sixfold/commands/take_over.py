@@ -14,7 +14,7 @@ from proto.machines_pb2 import LeaveRequest
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Dir, connect
 from volume.errors import VolumeError
 
 ELECTION_S_MAX: Final = 10.0
@@ -47,7 +47,7 @@ def take_over(
         raise CommandFailed(f"{machine.name} is this machine: specify the lost machines")
     if pids.search(data_dir, AGENT) is None:
         raise CommandFailed("this machine is stopped: run `sixfold up --detach` first")
-    with ControlClient(control_address(dir)) as client:
+    with connect(dir) as client:
         if _succeeds(client.status, ELECTION_S_MAX):
             raise CommandFailed(
                 "the control plane still has a leader: use `sixfold leave MACHINE --lost` instead"

@@ -10,9 +10,8 @@ from rich.text import Text
 from clients.as_json import json_object
 from cluster.roles import TOKEN, aws_secret_of, key_id_of, parse_role
 from proto import rights_pb2 as pb
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console, counted
-from sixfold.options import DEFAULT_DIR, Control, Dir, control_address
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.parsing.times import format_time, parse_duration
 
 _LIFETIME: Final = "30 days"
@@ -48,7 +47,7 @@ def token(
         raise typer.BadParameter("expected `token make NAME`, `token list` or `token revoke NAME`")
     if action != "make" and (right or lifetime):
         raise typer.BadParameter("--right and --lifetime apply only to `token make NAME`")
-    with ControlClient(control_address(dir, control)) as client:
+    with connect(dir, control) as client:
         if action == "make":
             seconds = min(round(parse_duration(lifetime or _LIFETIME).total_seconds()), _SECONDS_MAX)
             spec = pb.MakeTokenRequest(name=name, right=parse_role(right or "look"), lifetime_s=seconds)

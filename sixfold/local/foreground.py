@@ -5,11 +5,10 @@ import time
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.stop import running, stop
-from sixfold.options import check_no_conflict, control_address
+from sixfold.options import check_no_conflict, connect
 
 
 def run_in_foreground(folder: DataDirectory, spec: DeploymentSpec) -> None:
@@ -29,7 +28,7 @@ def run_in_foreground(folder: DataDirectory, spec: DeploymentSpec) -> None:
 
 def _watch(folder: DataDirectory, spec: DeploymentSpec) -> None:
     shown: dict[str, str] = {}
-    with ControlClient(control_address(folder.path)) as client, console.status("running") as spinner:
+    with connect(folder.path) as client, console.status("running") as spinner:
         while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):
             found = status_or_none(client)
             states = {each.id: each.state for each in found.processes} if found else {"control": "down"}

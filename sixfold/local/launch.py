@@ -14,7 +14,6 @@ from sixfold.api_access import api_usage_lines
 from sixfold.capacity import apply_capacity
 from sixfold.client_programs import shortest_invocation
 from sixfold.cluster_status import status_of
-from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.pause_status import pause_lines
@@ -25,7 +24,7 @@ from sixfold.local.foreground import run_in_foreground
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
 from sixfold.local.stop import stop
-from sixfold.options import DEFAULT_DIR, control_address
+from sixfold.options import DEFAULT_DIR, connect
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
@@ -63,7 +62,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
 
 def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
     try:
-        with ControlClient(control_address(folder.path)) as client:
+        with connect(folder.path) as client:
             apply_capacity(client, MAIN_VOLUME, capacity, is_here=True, restart=started)
     except InvalidRequest:
         if started:

@@ -10,14 +10,13 @@ from proto import status_pb2 as pb
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
 from runtime.addresses import address_at
 from runtime.password_file import password_in_environment, read_password, write_password
-from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import machine_ports
 from sixfold.local.settings import Settings, is_taken
 from sixfold.local.stop import running, stop
-from sixfold.options import check_has_not_left, control_address
+from sixfold.options import check_has_not_left, connect
 from sixfold.parsing.hosts import own_address
 
 FIRST_NAME: Final = "m1"
@@ -122,6 +121,6 @@ def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDire
         f"Each needs a single-use join token, valid for an hour. Create one with `{command('invite', dir=folder.path)}`."
     )
     if console.is_terminal:
-        with ControlClient(control_address(folder.path)) as client:
+        with connect(folder.path) as client:
             lines.append(f"First join token: {client.ask(MakeJoinTokenRequest(), MakeJoinTokenReply).token}")
     return lines

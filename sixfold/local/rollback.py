@@ -8,12 +8,11 @@ from typing import Final
 
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto.control_pb2 import RemoveInstanceRequest
-from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import moved, with_api
 from sixfold.local.settings import Settings, changes
 from sixfold.multi_writer import writers_of
-from sixfold.options import control_address
+from sixfold.options import connect
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -64,7 +63,7 @@ class OptionRollback:
         spec = self._folder.load()
         if spec.machine:
             return
-        with suppress(VolumeError), ControlClient(control_address(self._folder.path)) as client:
+        with suppress(VolumeError), connect(self._folder.path) as client:
             if self._earlier is None:
                 has_served = any(each.served_at_s for each in client.writers(MAIN_VOLUME))
                 self._is_unused = not has_served and self._entries.isdisjoint(spec.ids)

@@ -10,12 +10,11 @@ from pathlib import Path
 
 from cluster.engine import EngineName
 from launcher.data_directory import DataDirectory, DataDirectoryError
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.engines import bindir_of
 from sixfold.errors import CommandFailed
 from sixfold.local.settings import Settings
-from sixfold.options import DEFAULT_DIR, control_address
+from sixfold.options import DEFAULT_DIR, connect
 from volume.errors import VolumeError
 
 
@@ -41,5 +40,5 @@ def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Se
 
 
 def _backup_urls(folder: DataDirectory) -> set[str]:
-    with ControlClient(control_address(folder.path)) as client:
+    with connect(folder.path) as client:
         return {client.status(each.volume.name).backup.url for each in client.clusters() if each.is_cluster}

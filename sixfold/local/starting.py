@@ -12,7 +12,6 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import CONTROL_LOCK, DataDirectory, Stage
 from launcher.etcd_files import EtcdFiles
 from runtime.aws_signature import KEY_FILE, ensure_access_key
-from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
@@ -31,7 +30,7 @@ from sixfold.local.settings import (
 from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
 from sixfold.local.stop import kill_moved, running, stop
 from sixfold.multi_writer import check_tables, writers_of
-from sixfold.options import check_no_conflict, control_address
+from sixfold.options import check_no_conflict, connect
 
 
 class StartResult(NamedTuple):
@@ -141,7 +140,7 @@ def _check_tables_with_one_writer(folder: DataDirectory, settings: Settings) -> 
 
     def wait_and_check(folder: DataDirectory, control: pids.Child | None) -> str:
         wait_for_startup(folder, control)
-        with ControlClient(control_address(folder.path)) as client:
+        with connect(folder.path) as client:
             check_tables(client)
         return ""
 

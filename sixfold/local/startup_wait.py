@@ -25,7 +25,7 @@ from sixfold.local.readiness import (
     until_others_serve,
 )
 from sixfold.local.settings import Settings, is_taken
-from sixfold.options import control_address
+from sixfold.options import connect
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT
 
@@ -45,7 +45,7 @@ def wait_for_startup(folder: DataDirectory, process: pids.Child | None, readers:
     machine = folder.load().machine
     member = machine.name if machine and machine.stage is not Stage.FOUNDING else ""
     deadline, deadline_alone = StartDeadline(READY_S_MAX), time.monotonic() + ALONE_S_MAX
-    with ControlClient(control_address(folder.path)) as client, console.status("starting") as spinner:
+    with connect(folder.path) as client, console.status("starting") as spinner:
         while True:
             _check_alive(folder, process)
             status = status_or_none(client)
@@ -78,7 +78,7 @@ def wait_for_startup(folder: DataDirectory, process: pids.Child | None, readers:
 def wait_for_control_plane(folder: DataDirectory, process: pids.Child | None) -> str:
     """Like `wait_for_startup`, but only until the control plane responds."""
     give_up_at = time.monotonic() + READY_S_MAX
-    with ControlClient(control_address(folder.path)) as client:
+    with connect(folder.path) as client:
         while status_or_none(client) is None:
             _check_alive(folder, process)
             if time.monotonic() >= give_up_at:
@@ -90,7 +90,7 @@ def wait_for_control_plane(folder: DataDirectory, process: pids.Child | None) ->
 def has_crash_loop(folder: DataDirectory) -> bool:
     """Return whether a process of this machine, one of several, is in a crash loop."""
     machine = folder.load().machine
-    with ControlClient(control_address(folder.path)) as client:
+    with connect(folder.path) as client:
         status = status_or_none(client)
     return machine is not None and status is not None and _crash_looping(status, machine.name) is not None
 

@@ -13,9 +13,8 @@ from launcher import pids
 from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from proto.control_pb2 import ShutdownRequest
 from runtime.loops import poll_until_blocking
-from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
-from sixfold.options import control_address
+from sixfold.options import connect
 from volume.errors import NotAllowed, VolumeError
 
 STOP_S_MAX: Final = 10.0
@@ -37,7 +36,7 @@ def stop(folder: DataDirectory, spec: DeploymentSpec) -> None:
     control = pids.search(folder, spec.ids[0])
     if control is not None and not control.paused and not spec.machine:
         try:
-            with ControlClient(control_address(folder.path)) as client:
+            with connect(folder.path) as client:
                 client.change(ShutdownRequest())
         except NotAllowed:
             raise

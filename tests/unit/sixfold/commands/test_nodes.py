@@ -34,8 +34,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def control(monkeypatch: pytest.MonkeyPatch) -> FakeControl:
     fake = FakeControl()
-    monkeypatch.setattr(nodes, "ControlClient", fake)
-    monkeypatch.setattr(accept_loss, "ControlClient", fake)
+    monkeypatch.setattr("sixfold.options.ControlClient", fake)
     return fake
 
 

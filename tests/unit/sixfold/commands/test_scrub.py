@@ -27,7 +27,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def run(*scrubs: Any, terminal: bool = False) -> tuple[bool, str, FakeControl]:
         control = FakeControl(statuses=[{}], scrubs=scrubs)
-        monkeypatch.setattr(module, "ControlClient", control)
+        monkeypatch.setattr("sixfold.options.ControlClient", control)
         monkeypatch.setattr(module, "console", Console(width=160, force_terminal=terminal))
         sound = True
         with module.console.capture() as told:

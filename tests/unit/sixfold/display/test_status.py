@@ -10,7 +10,7 @@ from proto.control_pb2 import StatusReply, StatusRequest
 from proto.status_pb2 import ClusterStatus, LostGroup
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
-from sixfold import cluster_status, control_client
+from sixfold import control_client
 from sixfold.commands import status
 from sixfold.commands.status import print_status
 from sixfold.display.output import console, size_text
@@ -141,7 +141,7 @@ def test_sizes_are_human_readable(size: int, expected: str) -> None:
 
 def test_elsewhere_the_status_is_that_of_the_chosen_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     control = FakeControl(statuses=[{}])
-    monkeypatch.setattr(cluster_status, "ControlClient", control)
+    monkeypatch.setattr("sixfold.options.ControlClient", control)
     status.status(cluster="copy", as_json=True, control="h:1")
     assert control.cluster == "copy"
 
