@@ -14,7 +14,7 @@ from sixfold.catch_up import catch_up
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_disabled, print_json, text_output
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines
 from sixfold.engines import writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
@@ -71,8 +71,7 @@ def clone_and_report(
         for expires_s in expiry_times:
             console.out(f"It will be deleted at {format_time(expires_s)}.")
         print_disabled(status)
-        for line in writer_connection_lines(status, DataDirectory(dir)):
-            console.out(line)
+        print_lines(writer_connection_lines(status, DataDirectory(dir)))
     if as_json:
         print_json(new, created.landed.time_us, status)
 

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Final
 
-from rich import box
 from rich.table import Table
 from rich.text import Text
 
@@ -13,6 +12,7 @@ from launcher.data_directory import DeploymentSpec
 from proto import status_pb2 as pb
 from proto.instance_pb2 import CheckTablesReply, CheckTablesRequest
 from sixfold.control_client import ControlClient
+from sixfold.display.output import new_table
 from sixfold.errors import CommandFailed
 from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
@@ -91,16 +91,7 @@ def writer_summary(status: pb.ClusterStatus) -> str:
 
 
 def members_table(instances: Sequence[pb.Instance]) -> Table:
-    table = Table(
-        "writer",
-        "state",
-        "SQL",
-        "connections",
-        "apply queue",
-        "conflicts",
-        "last left group",
-        box=box.SIMPLE_HEAD,
-    )
+    table = new_table("writer", "state", "SQL", "connections", "apply queue", "conflicts", "last left group")
     for each in instances:
         if not each.report.HasField("member"):
             table.add_row(each.id, Text(each.state, style="yellow"))

@@ -18,8 +18,6 @@ from sixfold.parsing.hosts import parse_address
 from volume.ids import MAIN_VOLUME
 
 DEFAULT_DIR: Final = Path(".sixfold")
-INTERRUPTED: Final = 130
-"""The conventional exit status after Ctrl-C."""
 
 Dir = Annotated[
     Path,

@@ -11,8 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-import typer
-
 from backup.contents import BackupIndex, ClusterProperties
 from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
@@ -26,7 +24,7 @@ from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
 from runtime.objects.opening import open_objects
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
-from sixfold.display.output import console, size_text
+from sixfold.display.output import console, on_interrupt, size_text
 from sixfold.engines import fetch_for
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import problem_of, status_with_retry
@@ -35,7 +33,7 @@ from sixfold.local.source_binaries import with_source_binaries
 from sixfold.local.starting import start_processes
 from sixfold.local.stop import stop
 from sixfold.master_key import backup_access, key_source_of, use_master_key
-from sixfold.options import INTERRUPTED, connect
+from sixfold.options import connect
 from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.commit_stamps import wall_us
 from volume.ids import MAIN_VOLUME
@@ -88,10 +86,10 @@ def restore_from(
         location = ObjectAccess(url=access.url, keys=access.keys)
         client.change(RestoreRequest(access=location, name=cluster, time_us=time_us, snapshot=snapshot))
         try:
-            return _wait_until_serving(client, data_dir, cluster, status_command)
-        except KeyboardInterrupt:
-            console.out(f"The restore continues in the background. `{status_command}` shows its progress.")
-            raise typer.Exit(INTERRUPTED) from None
+            with on_interrupt(
+                f"The restore continues in the background. `{status_command}` shows its progress."
+            ):
+                return _wait_until_serving(client, data_dir, cluster, status_command)
         except CommandFailed:
             if control is None and status_with_retry(client).restore.state == "failed":
                 stop(data_dir, data_dir.load())  # the deployment has no cluster

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from proto.control_pb2 import AcceptLossReply, AcceptLossRequest
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import restore_advice, without_read_quorum
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
@@ -41,8 +41,7 @@ def accept_loss(
                 f"{name} has a read quorum, or is not a protection group of this volume: there is no"
                 " loss to accept"
             )
-        for line in restore_advice(status):
-            console.out(line)
+        print_lines(restore_advice(status))
         if not lost.copies:
             raise CommandFailed(f"cannot rebuild {name}: none of its copies is available")
         lost.loss_accepted = False  # so that a repeated command shows the same prompt

@@ -16,7 +16,7 @@ from sixfold.capacity import (
     apply_capacity,
     capacity_request,
 )
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines
 from sixfold.display.pause_status import pause_lines
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
@@ -52,8 +52,7 @@ def capacity(
         if spec is not None:
             apply_capacity(client, cluster, spec, is_here=control is None)
         status = client.status(cluster)
-    for line in _summary(status):
-        console.out(line)
+    print_lines(_summary(status))
     if gateway is False and status.gateway.at_endpoint:
         console.out(
             f"The gateway stays enabled, because auto-pause needs it. `--min {ACU_STEP}` disables auto-pause."

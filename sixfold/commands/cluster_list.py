@@ -4,12 +4,10 @@ import json
 from typing import Annotated, Any
 
 import typer
-from rich import box
-from rich.table import Table
 
 from cluster.engine import parse_engine_name
 from proto.control_pb2 import ClusterFacts, VolumeFacts
-from sixfold.display.output import console, size_text
+from sixfold.display.output import console, new_table, size_text
 from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.parsing.times import format_time
 
@@ -26,22 +24,10 @@ def clusters(
         typer.echo(json.dumps([_json_object(each) for each in found]))
         return
     ends = ["expires"] if any(each.expires_s for each in found) else []
-    headings = (
-        "name",
-        "engine",
-        "address",
-        "instances",
-        "source",
-        "own",
-        "shared",
-        "live",
-        "history",
-        "since",
-        *ends,
-    )
-    table = Table(*headings, box=box.SIMPLE_HEAD)
+    sizes = ("own", "shared", "live", "history")
+    table = new_table("name", "engine", "address", "instances", "source", *sizes, "since", *ends)
     for each in found:
-        table.add_row(*_row(each)[: len(headings)])
+        table.add_row(*_row(each)[: len(table.columns)])
     console.print(table)
 
 

@@ -29,7 +29,7 @@ from sixfold.clones import clone_and_report, explaining_early_times, make_cluste
 from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines
 from sixfold.engines import fetch_for, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, until_writer_serves
@@ -67,8 +67,7 @@ def create(
         created = make_cluster(client, MakeClusterRequest(name=new, engine=chosen, capacity=spec))
         status = wait_for_new_cluster(client, created.instance, new, dir, control)
     console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
-    for line in writer_connection_lines(status, DataDirectory(dir)):
-        console.out(line)
+    print_lines(writer_connection_lines(status, DataDirectory(dir)))
 
 
 def clone(

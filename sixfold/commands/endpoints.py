@@ -5,7 +5,6 @@ from dataclasses import replace
 from typing import Annotated
 
 import typer
-from rich import box
 from rich.table import Table
 
 from cluster.endpoint import (
@@ -22,7 +21,7 @@ from proto import control_pb2 as pb
 from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
 from sixfold.control_client import ControlClient
-from sixfold.display.output import console
+from sixfold.display.output import console, new_table
 from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
@@ -102,7 +101,7 @@ def _free_address(known: Mapping[str, str]) -> str:
 def _table(cluster: str, client: ControlClient) -> Table:
     routes = client.endpoints()
     endpoints, targets = routes.endpoints, routes.targets
-    table = Table("endpoint", "address", "routes to", box=box.SIMPLE_HEAD)
+    table = new_table("endpoint", "address", "routes to")
     cluster_targets = [each for each in targets if each.cluster == cluster]
     if not cluster_targets and cluster != MAIN_VOLUME:
         raise CommandFailed(no_such_cluster(cluster))

@@ -10,11 +10,11 @@ from proto import machines_pb2 as pb
 from proto.status_pb2 import ClusterStatus
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.machine_status import replacement_advice
-from sixfold.display.output import console, counted
+from sixfold.display.output import console, counted, on_interrupt
 from sixfold.display.region_status import is_secondary
 from sixfold.errors import CommandFailed
 from sixfold.local.stop import stop
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.regions import leave_region
 from volume.errors import MachineRemoved, PeerUnavailable
 
@@ -82,17 +82,10 @@ def leave(
                 )
             return leave_region(client, name)
         is_own = own is not None and own.name == machine
-        try:
-            _drain(
-                client,
-                pb.LeaveRequest(machine=machine, stand_ins=stand_ins or lost, lost=lost),
-                is_own=is_own,
-            )
-        except KeyboardInterrupt:
-            console.out(
-                f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
-            )
-            raise typer.Exit(INTERRUPTED) from None
+        request = pb.LeaveRequest(machine=machine, stand_ins=stand_ins or lost, lost=lost)
+        hint = f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
+        with on_interrupt(hint):
+            _drain(client, request, is_own=is_own)
     if is_own:
         stop(folder, folder.change(lambda spec: spec.with_machine(stage=Stage.LEFT)))
     console.out(

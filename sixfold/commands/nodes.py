@@ -12,13 +12,13 @@ from launcher.local_instances import check_zone, emptiest_zone
 from proto import status_pb2 as pb
 from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest, RemoveNodeRequest
 from sixfold.control_client import ControlClient
-from sixfold.display.output import console, counted
+from sixfold.display.output import console, counted, on_interrupt
 from sixfold.display.status_tables import copy_progress, segment_name
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import HOST, next_storage
 from sixfold.local.readiness import status_with_retry, wait_until_ready
 from sixfold.local.settings import is_taken
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 
 POLL_S: Final = 0.25
 STUCK_S: Final = 3.0
@@ -113,12 +113,9 @@ def drain(
         if left:
             moves = f"Moving {counted(left, 'segment')} of {node} to other nodes."
             console.out(f"{moves} The drain continues after Ctrl-C.")
-            try:
-                with console.status(f"draining {node}") as spinner:
-                    _watch_drain(node, client, spinner)
-            except KeyboardInterrupt:
-                console.out(f"The drain continues. Cancel it with `sixfold drain {node} --undo`.")
-                raise typer.Exit(INTERRUPTED) from None
+            hint = f"The drain continues. Cancel it with `sixfold drain {node} --undo`."
+            with on_interrupt(hint), console.status(f"draining {node}") as spinner:
+                _watch_drain(node, client, spinner)
     console.out(f"Drained {node}: it holds no segments.")
 
 

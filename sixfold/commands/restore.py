@@ -14,7 +14,7 @@ from sixfold.backups.restore import NO_SETTINGS, inspect_backup, restore_from
 from sixfold.clones import clone_and_report
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines
 from sixfold.engines import login_of, writer_connection_lines
 from sixfold.local.launch import next_steps
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
@@ -99,9 +99,8 @@ def _print_result(new: str, status: ClusterStatus, elapsed_s: float, dir: Path, 
     print_disabled(status)
     data_dir = DataDirectory(dir)
     is_first = cluster == MAIN_VOLUME and control is None
-    for line in (
+    print_lines(
         next_steps(data_dir.load(), data_dir, login)
         if is_first
         else writer_connection_lines(status, data_dir)
-    ):
-        console.out(line)
+    )

@@ -9,9 +9,9 @@ from rich.progress import BarColumn, Progress, TaskID, TextColumn
 
 from proto.control_pb2 import NodeScrub, ScrubReply, ScrubRequest
 from sixfold.control_client import ControlClient
-from sixfold.display.output import console, counted, size_text
+from sixfold.display.output import console, counted, on_interrupt, print_lines, size_text
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, INTERRUPTED, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from volume.errors import VolumeError
 
 SCRUB_S_MAX: Final = 8.0
@@ -43,17 +43,13 @@ def scrub(
     node did not respond. The scrub continues after Ctrl-C.
     """
     bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
-    try:
-        with connect(dir, control) as client, bars:
-            started = _request_scrub(client, node or [], start=True)
-            if not started:
-                raise CommandFailed("there are no storage nodes")
-            replies = _wait_until_done(started, client, bars)
-    except KeyboardInterrupt:
-        console.out("The scrub continues. `sixfold scrub` shows its progress.")
-        raise typer.Exit(INTERRUPTED) from None
-    for line in (*lines(replies), summary(replies)):
-        console.out(line)
+    hint = "The scrub continues. `sixfold scrub` shows its progress."
+    with on_interrupt(hint), connect(dir, control) as client, bars:
+        started = _request_scrub(client, node or [], start=True)
+        if not started:
+            raise CommandFailed("there are no storage nodes")
+        replies = _wait_until_done(started, client, bars)
+    print_lines([*lines(replies), summary(replies)])
     if not is_intact(replies):
         raise typer.Exit(1)
 

@@ -12,7 +12,7 @@ from proto import status_pb2 as pb
 from sixfold.cluster_status import status_of
 from sixfold.display.backup_status import backup_line, encryption_label
 from sixfold.display.machine_status import machines_table, metadata_line
-from sixfold.display.output import console, size_text
+from sixfold.display.output import console, print_lines, size_text
 from sixfold.display.pause_status import pause_lines
 from sixfold.display.region_status import regions_table
 from sixfold.display.status_tables import changes_table, instances_table, processes_table, segments_table
@@ -62,8 +62,7 @@ def print_status(status: pb.ClusterStatus) -> None:
     if status.HasField("volume"):
         console.out(volume_size_line(status.volume))
         console.print(backup_line(status.backup), soft_wrap=True)
-    for line in pause_lines(status):
-        console.out(line)
+    print_lines(pause_lines(status))
     for warning in warnings(status):
         console.print(warning, soft_wrap=True)
     if status.machines:

@@ -3,14 +3,13 @@
 from collections.abc import Sequence
 from typing import Final
 
-from rich import box
 from rich.table import Table
 from rich.text import Text
 
 from cluster.ports import BASE_PORT, BASE_PORTS, CONTROL_PORT
 from proto import status_pb2 as pb
 from runtime.addresses import address_at, host_and_port
-from sixfold.display.output import counted
+from sixfold.display.output import counted, new_table
 from volume.quorum import COPIES
 
 _COSTS: Final = {
@@ -23,7 +22,7 @@ _COLOURS: Final = {"running": "green", "joining": "yellow", "leaving": "cyan"}
 
 
 def machines_table(machines: Sequence[pb.Machine]) -> Table:
-    table = Table("machine", "az", "address", "state", "segments", "its loss stops", "", box=box.SIMPLE_HEAD)
+    table = new_table("machine", "az", "address", "state", "segments", "its loss stops", "")
     for each in machines:
         notes = ["control plane" if each.runs_control else "", _to_move(each)]
         table.add_row(

@@ -1,12 +1,40 @@
-"""The console that commands print to, and the formatting of counts and sizes."""
+"""The console that commands print to, and the formatting of tables, counts and sizes."""
 
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
+import typer
+from rich import box
 from rich.console import Console
+from rich.table import Table
 
 console: Final = Console(highlight=False)
 if not console.is_terminal:
     console.width = 160  # a pipe has no width, and 80 columns would truncate addresses that scripts need
+
+
+_INTERRUPTED: Final = 130
+"""The conventional exit status after Ctrl-C."""
+
+
+def print_lines(lines: Iterable[str]) -> None:
+    for line in lines:
+        console.out(line)
+
+
+@contextmanager
+def on_interrupt(message: str) -> Iterator[None]:
+    """After Ctrl-C in the block, print the message and exit."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        console.out(message)
+        raise typer.Exit(_INTERRUPTED) from None
+
+
+def new_table(*headings: str) -> Table:
+    return Table(*headings, box=box.SIMPLE_HEAD)
 
 
 def counted(number: int, thing: str) -> str:

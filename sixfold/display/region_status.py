@@ -2,12 +2,12 @@
 
 from datetime import UTC, datetime
 
-from rich import box
 from rich.table import Table
 from rich.text import Text
 
 from proto.regions_pb2 import GlobalStatus
 from proto.status_pb2 import ClusterStatus
+from sixfold.display.output import new_table
 
 
 def is_secondary(status: ClusterStatus) -> bool:
@@ -25,7 +25,7 @@ def is_halted(status: ClusterStatus) -> bool:
 
 
 def regions_table(regions: GlobalStatus) -> Table:
-    table = Table("region", "role", "SQL", "lag", "state", box=box.SIMPLE_HEAD)
+    table = new_table("region", "role", "SQL", "lag", "state")
     for each in regions.members:
         table.add_row(
             f"{each.name} (this)" if each.name == regions.own else each.name,

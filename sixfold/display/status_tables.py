@@ -3,14 +3,13 @@
 from collections.abc import Sequence
 from typing import Final
 
-from rich import box
 from rich.table import Table
 from rich.text import Text
 
 from cluster.engine import EngineName
 from control_plane.state.model import InstanceReport
 from proto import status_pb2 as pb
-from sixfold.display.output import size_text
+from sixfold.display.output import new_table, size_text
 from volume.quorum import COPIES
 from volume.segment_state import SegmentState
 
@@ -28,7 +27,7 @@ COLOURS: Final = {
 
 
 def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -> Table:
-    table = Table("process", "role", "az", "pid", "state", "health", "address", "", box=box.SIMPLE_HEAD)
+    table = new_table("process", "role", "az", "pid", "state", "health", "address", "")
     if on_machines := any(process.machine for process in processes):
         table.columns[2].header = "az, machine"
     node_of = {node.id: node for node in nodes}
@@ -49,17 +48,8 @@ def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -
 
 def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Table:
     log = "redo" if engine is EngineName.MYSQL else "WAL"
-    names = (
-        "instance",
-        "role",
-        "tier",
-        "SQL",
-        "connections",
-        "lag",
-        "local overlay",
-        f"{log} since checkpoint",
-    )
-    table = Table(*names, "local cache", box=box.SIMPLE_HEAD)
+    sizes = ("local overlay", f"{log} since checkpoint", "local cache")
+    table = new_table("instance", "role", "tier", "SQL", "connections", "lag", *sizes)
     for each in instances:
         if not each.HasField("report"):
             table.add_row(each.id, Text(each.state, style="yellow"), str(each.tier))
@@ -103,7 +93,7 @@ def segments_table(segments: Sequence[pb.Segment]) -> Table:
     groups: dict[int, list[pb.Segment]] = {}
     for segment in segments:
         groups.setdefault(segment.group, []).append(segment)
-    table = Table("group", "SCL", *SLOTS, box=box.SIMPLE_HEAD)
+    table = new_table("group", "SCL", *SLOTS)
     for group, members in list(groups.items())[-GROUPS_SHOWN_MAX:]:
         furthest = max(each.scl for each in members)
         table.add_row(f"pg{group}", str(furthest), *(_slot(members, slot) for slot in range(COPIES)))
@@ -131,8 +121,7 @@ def _segment(segment: pb.Segment) -> Text:
 
 def changes_table(changes: Sequence[pb.Change]) -> Table:
     """Return the table of segments that are being replaced, with the progress of copying their layers."""
-    headings = ("change", "from", "to", "reason", "source", "done", "rate", "left")
-    table = Table(*headings, box=box.SIMPLE_HEAD)
+    table = new_table("change", "from", "to", "reason", "source", "done", "rate", "left")
     for each in changes[:CHANGES_SHOWN_MAX]:
         table.add_row(
             segment_name(each),

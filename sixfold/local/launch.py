@@ -15,7 +15,7 @@ from sixfold.capacity import apply_capacity
 from sixfold.client_programs import shortest_invocation
 from sixfold.cluster_status import status_of
 from sixfold.display.command_hints import command
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines
 from sixfold.display.pause_status import pause_lines
 from sixfold.display.status_warnings import warnings
 from sixfold.engines import connection_lines, login_of, writer_connection_lines
@@ -44,18 +44,15 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         found.machines.add(host=spec.machine.host)
     state = "running" if started else f"already running in {folder.path}"
     console.out(missing or f"Sixfold is {state}. Connect with:")
-    for line in next_steps(spec, folder, login_of(found.instances), found):
-        console.out(line)
-    for line in machine_up.how_to_join(spec, found, folder) if spec.machine else ():
-        console.out(line)
+    print_lines(next_steps(spec, folder, login_of(found.instances), found))
+    print_lines(machine_up.how_to_join(spec, found, folder) if spec.machine else ())
     for process in spec.processes:
         if process.wanted in (DesiredState.KILLED, DesiredState.PAUSED):
             start_it = command("start", process.id, dir=dir)
             console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
     for warning in notes:
         console.print(warning, soft_wrap=True)
-    for line in pause_lines(found)[:1] if found.paused else ():
-        console.out(line)
+    print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
         run_in_foreground(folder, spec)
 
