@@ -14,8 +14,7 @@ from rich.text import Text
 from cluster.usage import SCALED
 from launcher.data_directory import DataDirectory
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
-from sixfold.billing.charges import Quantities, charges, totals
-from sixfold.billing.metered import SERVERLESS, quantities
+from sixfold.billing.charges import SERVERLESS, Quantities, charges, quantities, totals
 from sixfold.billing.prices import OWN_PRICES, BadPrices, Prices, read_prices
 from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.output import console

@@ -16,8 +16,8 @@ from sixfold.capacity import (
     apply_capacity,
     capacity_request,
 )
+from sixfold.display.capacity_status import pause_lines
 from sixfold.display.output import console, print_lines
-from sixfold.display.pause_status import pause_lines
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.errors import no_such_cluster

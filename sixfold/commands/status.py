@@ -11,9 +11,9 @@ from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from sixfold.cluster_status import status_of
 from sixfold.display.backup_status import backup_line, encryption_label
+from sixfold.display.capacity_status import pause_lines
 from sixfold.display.machine_status import machines_table, metadata_line
 from sixfold.display.output import console, print_lines, size_text
-from sixfold.display.pause_status import pause_lines
 from sixfold.display.region_status import regions_table
 from sixfold.display.status_tables import changes_table, instances_table, processes_table, segments_table
 from sixfold.display.status_warnings import warnings

@@ -1,14 +1,16 @@
-"""The lines of `sixfold status` about ACUs and about readers that auto scaling added."""
+"""The lines of `sixfold status` about ACUs, auto scaling, auto-pause and the gateway."""
 
 from collections.abc import Sequence
 
 from rich.text import Text
 
 from cluster.capacity import DRAIN_S_MAX
-from proto import status_pb2 as pb
+from proto.status_pb2 import CapacityStatus, ClusterStatus, GatewayStatus, Instance
+from sixfold.display.output import counted
+from sixfold.parsing.times import format_duration, format_time
 
 
-def capacity_notes(instances: Sequence[pb.Instance]) -> list[Text]:
+def capacity_notes(instances: Sequence[Instance]) -> list[Text]:
     alike: dict[tuple[str, str], list[str]] = {}
     for each in instances:
         if (capacity := each.report.capacity).acus:
@@ -32,3 +34,36 @@ def _limit_note(limited: str, why_not: str) -> str:
     if not why_not:
         return ""
     return f"; memory is not limited: {why_not}" if limited else f"; not limited: {why_not}"
+
+
+def pause_lines(status: ClusterStatus) -> list[str]:
+    """Return the lines. They contain names that clients have chosen."""
+    lines = (
+        _auto_pause_lines(status.capacity, paused=status.paused)
+        if status.capacity.HasField("pause_after_s")
+        else []
+    )
+    return lines + ([_gateway_lines(status.gateway)] if status.HasField("gateway") else [])
+
+
+def _auto_pause_lines(capacity: CapacityStatus, *, paused: bool) -> list[str]:
+    if paused:
+        lines = [
+            f"The cluster has been paused since {format_time(capacity.paused_s)}; the next connection resumes it."
+        ]
+    else:
+        why = f" Last postponed because {capacity.awake_because}." if capacity.awake_because else ""
+        lines = [f"Auto-pause after {format_duration(capacity.pause_after_s)} of inactivity.{why}"]
+    if capacity.woken_by:
+        lines.append(f"Last resumed at {format_time(capacity.woken_s)} by {capacity.woken_by}.")
+    if capacity.quiet_clients:
+        lines.append(f"Clients that do not resume the cluster: {', '.join(capacity.quiet_clients)}.")
+    return lines
+
+
+def _gateway_lines(gateway: GatewayStatus) -> str:
+    where = "at the cluster endpoint" if gateway.at_endpoint else "on its own port"
+    return (
+        f"The gateway {where} has {counted(gateway.sessions, 'session')} ({gateway.pinned} pinned). So"
+        f" far, {gateway.moved} moved to a new writer, and {gateway.ended} closed with the old one."
+    )

@@ -1,12 +1,17 @@
-"""Starts a deployment for `up` and `join`, and prints how to use it."""
+"""Starts a deployment for `up` and `join`, and prints how to use it.
+
+Without --detach, the command stays in the foreground, and the processes stop when it exits.
+"""
 
 import shlex
 import signal
 import sys
+import time
 from pathlib import Path
 
 from cluster.engine import Login
 from cluster.processes import DesiredState
+from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
@@ -14,17 +19,17 @@ from sixfold.api_access import api_usage_lines
 from sixfold.capacity import apply_capacity
 from sixfold.client_programs import shortest_invocation
 from sixfold.cluster_status import status_of
+from sixfold.display.capacity_status import pause_lines
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines
-from sixfold.display.pause_status import pause_lines
 from sixfold.display.status_warnings import warnings
 from sixfold.engines import connection_lines, login_of, writer_connection_lines
 from sixfold.local import machine_up
-from sixfold.local.foreground import run_in_foreground
+from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
-from sixfold.local.stop import stop
-from sixfold.options import DEFAULT_DIR, connect
+from sixfold.local.stop import running, stop
+from sixfold.options import DEFAULT_DIR, check_no_conflict, connect
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
@@ -54,7 +59,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         console.print(warning, soft_wrap=True)
     print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
-        run_in_foreground(folder, spec)
+        _run_in_foreground(folder, spec)
 
 
 def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -> None:
@@ -83,3 +88,42 @@ def next_steps(
         f"  {shortest_invocation(Path(sys.argv[0]))} down{where}",
         *api_usage_lines(spec, folder),
     ]
+
+
+def _run_in_foreground(folder: DataDirectory, spec: DeploymentSpec) -> None:
+    """Print each change of a process's state, until Ctrl-C or another command stops the deployment."""
+    console.out("Running in the foreground; Ctrl-C stops it. Use --detach to run in the background.")
+    try:
+        _watch(folder, spec)
+    except KeyboardInterrupt:
+        console.out("Stopping.")
+        stop(folder, folder.load())
+    if spec.machine and running(folder, folder.load()):
+        stop(folder, folder.load())  # a container runtime restarts it
+        raise did_not_start(folder, spec.ids[0], "it crashed, so all other processes were stopped")
+    check_no_conflict(folder)
+    console.out("Stopped.")
+
+
+def _watch(folder: DataDirectory, spec: DeploymentSpec) -> None:
+    shown: dict[str, str] = {}
+    with connect(folder.path) as client, console.status("running") as spinner:
+        while any(pids.find(folder, id) is not None for id in (spec.ids[:1] if spec.machine else spec.ids)):
+            found = status_or_none(client)
+            states = {each.id: each.state for each in found.processes} if found else {"control": "down"}
+            for id, state in states.items():
+                if shown.get(id, "running") != state:
+                    console.out(f"{id} {state}")
+            shown.update(states)
+            spinner.update(_summary(found))
+            time.sleep(1.0)
+
+
+def _summary(found: pb.ClusterStatus | None) -> str:
+    if found is None:
+        return (
+            "the control plane is not responding; it restarts automatically, except after `sixfold"
+            " kill control`"
+        )
+    count = sum(each.state == "running" for each in found.processes)
+    return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the deployment'}"
