@@ -42,9 +42,8 @@ def scaling_from(message: pb.Scaling) -> Scaling:
 
 async def wake(transport: Transport, control: str, cluster: str, who: str) -> None:
     """Resume an auto-paused cluster. Raises VolumeError."""
-    await CAPACITIES.ask(
-        transport, control, pb.WakeRequest(cluster=cluster, who=who), pb.CapacityReply, _WAKE_S
-    )
+    request = pb.WakeRequest(cluster=cluster, who=who)
+    await CAPACITIES.ask(transport, control, request, pb.CapacityReply, _WAKE_S)
 
 
 async def report_gateway(transport: Transport, control: str, name: str, counts: list[GatewayCounts]) -> None:

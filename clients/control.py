@@ -2,6 +2,7 @@
 
 from typing import Final, NamedTuple
 
+from clients.as_json import json_object
 from clients.service import Service
 from cluster.endpoint import ClusterRoute, Endpoint, Target, parse_balancing_policy
 from cluster.engine import EngineName, parse_engine_name
@@ -57,21 +58,13 @@ async def endpoints_after(
             Target(it.instance, it.sql, it.writes, it.serves, it.cluster, it.term, it.address, it.leaving)
             for it in reply.target
         ],
-        tuple(
-            ClusterRoute(
-                it.name,
-                it.paused,
-                tuple(it.quiet_clients),
-                it.hold,
-                it.pausing,
-                it.may_pause,
-                it.stopped,
-                it.volume,
-            )
-            for it in reply.cluster
-        ),
+        tuple(map(_cluster_route_from, reply.cluster)),
         reply.wants_report,
     )
+
+
+def _cluster_route_from(message: pb.ClusterRoute) -> ClusterRoute:
+    return ClusterRoute(**json_object(message) | {"quiet_clients": tuple(message.quiet_clients)})
 
 
 async def take_snapshot(transport: Transport, control: str, volume: str, name: str, lsn: int) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Final, NamedTuple
 
+from clients.as_json import json_object
 from clients.capacity import capacity_from, capacity_message
 from clients.regions import progress_from, region_state_from, region_state_message
 from clients.service import Service
@@ -70,18 +71,9 @@ async def survey(
 
 async def ask_login(transport: Transport, instance: str, user: str, timeout_s: float) -> LoginRules:
     """Fetch the login rules for a user. Raises VolumeError."""
-    message = await INSTANCE.ask(
-        transport, instance, pb.GetLoginRequest(user=user), pb.GetLoginReply, timeout_s
-    )
-    return LoginRules(
-        message.is_users_own,
-        message.has_tls,
-        message.max_connections,
-        message.verifier,
-        message.tls_versions,
-        message.tls_ciphers,
-        message.tls_curve,
-    )
+    request = pb.GetLoginRequest(user=user)
+    reply = await INSTANCE.ask(transport, instance, request, pb.GetLoginReply, timeout_s)
+    return LoginRules(**json_object(reply))
 
 
 def login_from(message: pb.Login) -> Login:
@@ -119,8 +111,6 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
 
 def assignment_from(request: pb.AttendRequest) -> Assignment:
     """Convert a request, except for `writer_serves`: a change of that alone is no new assignment for a role."""
-    assigned = request.database
-    region_state = region_state_from(assigned.standing)
     return Assignment(
         request.term,
         request.writer,
@@ -128,13 +118,7 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         request.writer_sql,
         request.alone,
         request.renews,
-        Database(
-            VolumeId(assigned.volume),
-            assigned.owner,
-            assigned.timelines_used,
-            tuple(assigned.before),
-            region_state,
-        ),
+        _database_from(request.database),
         group_from(request.group) if request.HasField("group") else None,
         options_from(request.options),
         request.restarts,
@@ -142,6 +126,12 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         tuple(request.reached_at),
         capacity_from(request.capacity),
     )
+
+
+def _database_from(message: pb.Database) -> Database:
+    region_state = region_state_from(message.standing)
+    volume, before = VolumeId(message.volume), tuple(message.before)
+    return Database(volume, message.owner, message.timelines_used, before, region_state)
 
 
 def options_message(options: ClusterParameters) -> pb.Options:
@@ -152,11 +142,7 @@ def options_message(options: ClusterParameters) -> pb.Options:
 
 
 def options_from(message: pb.Options) -> ClusterParameters:
-    admin = (
-        Admin(message.admin.user, message.admin.database, message.admin.verifier)
-        if message.admin.user
-        else None
-    )
+    admin = Admin(**json_object(message.admin)) if message.admin.user else None
     return ClusterParameters(message.version, tuple(sorted(message.settings.items())), admin, message.tokens)
 
 

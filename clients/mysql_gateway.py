@@ -22,9 +22,8 @@ async def inspect_session(
 
 
 async def token_verifier(transport: Transport, address: str) -> str:
-    return (
-        await INSTANCE.ask(transport, address, pb.GetTokenVerifierRequest(), pb.GetTokenVerifierReply)
-    ).verifier
+    reply = await INSTANCE.ask(transport, address, pb.GetTokenVerifierRequest(), pb.GetTokenVerifierReply)
+    return reply.verifier
 
 
 async def admit_token(transport: Transport, address: str, user: str, token: str) -> str:

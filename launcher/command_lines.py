@@ -1,17 +1,12 @@
 """Builds the command line of each process of a data directory."""
 
+import argparse
 import sys
+from pathlib import Path
 
 from cluster.engine import EngineName
 from cluster.ports import CONTROL_METRICS_PORT, CONTROL_PORT, GATEWAY_METRICS_PORT
-from launcher.data_directory import (
-    AGENT,
-    MODULES,
-    SUPERVISOR,
-    DataDirectory,
-    DeploymentSpec,
-    ProcessSpec,
-)
+from launcher.data_directory import AGENT, MODULES, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
 from runtime.aws_signature import KEY_FILE
 from runtime.installation import module_name
 
@@ -29,6 +24,14 @@ def _first_words(folder: DataDirectory, module: str, id: str) -> list[str]:
     return [sys.executable, "-P", "-m", module_name(module), "--id", id, "--dir", str(folder.data_dir(id))]
 
 
+def argument_parser(module: str, description: str | None) -> argparse.ArgumentParser:
+    """Return a parser for the arguments with which every command line begins."""
+    parser = argparse.ArgumentParser(prog=f"python -m {module}", description=description)
+    parser.add_argument("--id", required=True)
+    parser.add_argument("--dir", required=True, type=Path, help="its own directory in the data directory")
+    return parser
+
+
 def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
     """Return a process's command line. It contains the name and directory by which pids.py recognises it."""
     words, machine = _first_words(folder, MODULES[process.role], process.id), spec.machine
@@ -41,10 +44,8 @@ def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSp
     match process.role:
         case "endpoints":
             words += [*control, *(["--host", machine.host] if machine else [])]
-            words += [
-                "--metrics",
-                f"{process.address.rpartition(':')[0]}:{spec.base_port + GATEWAY_METRICS_PORT}",
-            ]
+            host = process.address.rpartition(":")[0]
+            words += ["--metrics", f"{host}:{spec.base_port + GATEWAY_METRICS_PORT}"]
         case "api":
             words += ["--listen", process.address, *control]
         case "etcd":
@@ -54,10 +55,9 @@ def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSp
         case "instance":
             words += [*listening, "--az", process.az, *control, *_instance_words(folder, spec, process)]
         case "control" if machine:
-            address, metrics = (
-                machine.at(spec.base_port + offset) for offset in (CONTROL_PORT, CONTROL_METRICS_PORT)
-            )
-            words += ["--listen", address, "--metrics", metrics, "--machine", str(folder.path)]
+            words += ["--listen", machine.at(spec.base_port + CONTROL_PORT)]
+            words += ["--metrics", machine.at(spec.base_port + CONTROL_METRICS_PORT)]
+            words += ["--machine", str(folder.path)]
             words += ["--first-machine", f"{machine.name},{machine.az}"] if machine.is_first else []
         case "control":
             words += [*listening, "--local-cluster", str(folder.path)]

@@ -203,6 +203,9 @@ class DeploymentSpec:
     def engine_of(self, cluster: str) -> EngineName:
         return next((process.engine for process in self.instances_of(cluster)), self.engine)
 
+    def bindir(self, engine: EngineName) -> str:
+        return self.mysql if engine is EngineName.MYSQL else self.postgres
+
     def with_engine(self, engine: EngineName) -> "DeploymentSpec":
         """Set the engine of `main`, which must not have a volume yet."""
         first = self.instances_of(MAIN_VOLUME)
@@ -307,30 +310,16 @@ class DataDirectory:
 
     def __init__(self, path: Path) -> None:
         # The processes' command lines contain this path, so it must be canonical.
-        self.path = path.resolve()
-
-    @property
-    def spec_file(self) -> Path:
-        return self.path / "cluster.json"
-
-    @property
-    def tls_dir(self) -> Path:
-        return self.path / "tls"
-
-    @property
-    def password_file(self) -> Path:
-        return self.path / "password"
-
-    @property
-    def control_planes_file(self) -> Path:
-        return self.path / "control-planes"
+        self.path: Final = path.resolve()
+        self.spec_file: Final = self.path / "cluster.json"
+        self.id_file: Final = self.path / "deployment.id"
+        self.encryption_file: Final = self.path / ENCRYPTION_FILE
+        self.tls_dir: Final = self.path / "tls"
+        self.password_file: Final = self.path / "password"
+        self.control_planes_file: Final = self.path / "control-planes"
 
     def exists(self) -> bool:
         return self.spec_file.is_file()
-
-    @property
-    def id_file(self) -> Path:
-        return self.path / "deployment.id"
 
     def ensure_id(self) -> None:
         if not self.id_file.exists():
@@ -343,10 +332,6 @@ class DataDirectory:
         """
         seed, stat = self.id_file.read_bytes() if self.id_file.exists() else b"", self.path.stat()
         return hashlib.sha256(b"%d %d %b" % (stat.st_dev, stat.st_ino, seed)).hexdigest()[:ID_LENGTH]
-
-    @property
-    def encryption_file(self) -> Path:
-        return self.path / ENCRYPTION_FILE
 
     @property
     def is_encrypted(self) -> bool:

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Final
 
 from clients.services import COUNCIL
+from launcher.command_lines import argument_parser
 from launcher.etcd_files import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
 from proto import council_pb2 as pb
 from runtime import lifecycle, linux, logs
-from runtime.addresses import host_and_port
+from runtime.addresses import address_at, host_and_port
 from runtime.loops import ErrorLog
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
@@ -107,8 +108,7 @@ async def _as_numbers(address: str) -> str:
     """Resolve the address, because etcd cannot listen at a DNS name."""
     host, port = host_and_port(address)
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    host = str(found[0][4][0])
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return address_at(str(found[0][4][0]), port)
 
 
 async def _request_membership(tls: Tls, control: str, number: int | None) -> LocalEtcdMember:
@@ -186,11 +186,7 @@ async def _serve(args: argparse.Namespace, stopping: asyncio.Event) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m launcher.etcd", description=__doc__)
-    parser.add_argument("--id", required=True)
-    parser.add_argument(
-        "--dir", required=True, type=Path, help="the directory `etcd` in the machine's data directory"
-    )
+    parser = argument_parser("launcher.etcd", __doc__)
     parser.add_argument("--control", required=True, type=control_argument, metavar="HOST:PORT,...")
     parser.add_argument("--tls", required=True, type=Path, metavar="DIR", help="the machine's certificate")
     args = parser.parse_args()

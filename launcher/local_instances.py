@@ -45,9 +45,8 @@ def next_instance(
     taken = {host_and_port(each.sql)[0] for each in others}
     host = next(it for number in count(11) if (it := f"{_network(host)}.{number}") not in taken)
     id = id or next_name(cluster, {process.id for process in spec.processes})
-    return replace(
-        instance_at(spec, id, az, host, port, cluster, engine or spec.engine_of(cluster)), tier=tier
-    )
+    planned = instance_at(spec, id, az, host, port, cluster, engine or spec.engine_of(cluster))
+    return replace(planned, tier=tier)
 
 
 def instance_at(

@@ -180,9 +180,8 @@ class ProcessSupervisor:
         if not self._all_dead(list(ids)):
             raise VolumeBusy(f"cannot stop {', '.join(ids)}: a process has not exited yet; try again")
         for process in managed:
-            self._records[process.id] = (
-                _ProcessRecord()
-            )  # so that it does not count as lost at its next start
+            # It must not count as lost at its next start.
+            self._records[process.id] = _ProcessRecord()
 
     def has(self, role: str, id: str) -> bool:
         return any((process.role, process.id) == (role, id) for process in self._managed())

@@ -1,9 +1,7 @@
 """`python -m launcher.machine`: runs all processes of one machine in a deployment of several."""
 
-import argparse
 import asyncio
 import sys
-from pathlib import Path
 from typing import Final
 
 from clients.address_claims import claim_addresses
@@ -11,6 +9,7 @@ from clients.pki import keep_renewed
 from clients.services import MACHINES
 from launcher.agent import EXPECTED_ERRORS, Agent
 from launcher.assignment import running_of, settings_of, with_assignment
+from launcher.command_lines import argument_parser
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, Stage
 from launcher.machine_processes import MachineProcesses
@@ -102,12 +101,7 @@ async def _serve(folder: DataDirectory, fork_server: ForkServer, stopping: async
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m launcher.machine", description=__doc__)
-    parser.add_argument("--id", required=True)
-    parser.add_argument(
-        "--dir", required=True, type=Path, help="directory of its log, inside the data directory"
-    )
-    args = parser.parse_args()
+    args = argument_parser("launcher.machine", __doc__).parse_args()
     logs.configure(args.dir / "log" / f"{args.id}.log")
     folder = DataDirectory(args.dir.parent)
     try:

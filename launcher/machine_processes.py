@@ -5,7 +5,6 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from cluster.engine import EngineName
 from cluster.processes import plan_processes
 from launcher.assignment import processes_to_stop
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
@@ -77,8 +76,7 @@ class MachineProcesses(ProcessSupervisor):
     def _start(self, id: str) -> None:
         spec = self.spec()
         process = spec.process(id)
-        own_programs = spec.mysql if process.engine is EngineName.MYSQL else spec.postgres
-        may_fetch = process.role == "instance" and spec.machine and not own_programs
+        may_fetch = process.role == "instance" and spec.machine and not spec.bindir(process.engine)
         if not (may_fetch and self._fetches.is_busy_with(process.engine)):
             super()._start(id)
 

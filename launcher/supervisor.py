@@ -4,18 +4,16 @@ There the control plane restarts all other processes, this one included. The sup
 and exits when no process of the deployment is left. On several machines, launcher/machine.py does this job.
 """
 
-import argparse
 import asyncio
 import random
 import sys
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from cluster.processes import Action, plan_processes
 from launcher import pids
-from launcher.command_lines import supervisor_command_line
+from launcher.command_lines import argument_parser, supervisor_command_line
 from launcher.data_directory import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
 from launcher.local_processes import ProcessSupervisor
 from launcher.nursery import ForkServer
@@ -84,10 +82,7 @@ async def _serve(folder: DataDirectory, stopping: asyncio.Event) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m launcher.supervisor", description=__doc__)
-    parser.add_argument("--id", required=True)
-    parser.add_argument("--dir", required=True, type=Path, help="for its log, inside the data directory")
-    args = parser.parse_args()
+    args = argument_parser("launcher.supervisor", __doc__).parse_args()
     logs.configure(args.dir / "log" / f"{args.id}.log")
     return lifecycle.run(lambda stopping: _serve(DataDirectory(args.dir.parent), stopping))
 
