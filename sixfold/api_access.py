@@ -7,7 +7,7 @@ import typer
 
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
-from runtime.addresses import PORT_MAX, host_and_port
+from runtime.addresses import PORT_MAX, address_at, host_and_port
 from runtime.aws_signature import KEY_FILE, REGION
 from sixfold.display.command_hints import command
 from sixfold.local.layout import HOST
@@ -25,7 +25,7 @@ def url_of(address: str) -> str:
     """Return the URL for clients on this machine."""
     host, port = host_and_port(address)
     host = {"0.0.0.0": HOST, "::": "::1"}.get(host, host)
-    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
+    return f"http://{address_at(host, port)}"
 
 
 def api_usage_lines(spec: DeploymentSpec, data_dir: DataDirectory) -> list[str]:

@@ -4,7 +4,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Final, NamedTuple, Self, TypeVar
 
 from google.protobuf.empty_pb2 import Empty
@@ -81,9 +80,7 @@ class ControlClient:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._transport is not None:
             self._runner.run(self._transport.close())
         self._runner.close()
@@ -101,9 +98,8 @@ class ControlClient:
 
     def status(self, cluster: str = MAIN_VOLUME) -> ClusterStatus:
         """Return the cluster's status. Also raises OlderCluster."""
-        timeout_s = (
-            CHANGE_S_MAX if self._target.tls or self._target.token else QUICK_S_MAX
-        )  # the leader may change
+        # With several machines, the leader may change during the call.
+        timeout_s = CHANGE_S_MAX if self._target.tls or self._target.token else QUICK_S_MAX
         reply = self.ask(pb.StatusRequest(cluster=cluster), pb.StatusReply, timeout_s)
         if not reply.HasField("status"):
             raise OlderCluster(_RESTART)
@@ -142,18 +138,17 @@ class ControlClient:
             for each in reply.writer
         ]
 
-    def endpoints(self) -> Routes:
-        """Return the current routes: the endpoints, and the instances of all clusters."""
-        return self._run(lambda transport: endpoints_after(transport, self._address, 0, wait_s=0.0))
+    def endpoints(self, known_version: int = 0, wait_s: float = 0.0) -> Routes:
+        """Return the routes: the endpoints, and the instances of all clusters.
+
+        The call waits up to `wait_s` for a version after `known_version`.
+        """
+        return self._run(lambda transport: endpoints_after(transport, self._address, known_version, wait_s))
 
     def wait_for_change(self) -> None:
         """Return when an instance starts or stops serving clients, or after LONG_POLL_S_MAX. The first call returns at once."""
         try:
-            self._version = self._run(
-                lambda transport: endpoints_after(
-                    transport, self._address, self._version, wait_s=LONG_POLL_S_MAX
-                )
-            ).version
+            self._version = self.endpoints(self._version, LONG_POLL_S_MAX).version
         except VolumeError:
             time.sleep(RETRY_S)  # the control plane may be restarting
 

@@ -94,9 +94,7 @@ EngineOption = Annotated[
 
 def bindir_of(data_dir: DataDirectory, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`; empty for the bundled binaries."""
-    if not data_dir.exists():
-        return ""
-    return data_dir.load().mysql if engine is EngineName.MYSQL else data_dir.load().postgres
+    return data_dir.load().bindir(engine) if data_dir.exists() else ""
 
 
 def fetch(engine: EngineName) -> None:
@@ -138,20 +136,14 @@ def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory)
     """Return connection instructions. Every machine routes the endpoint's port to the writer, so a client
     needs only one reachable machine.
     """
-    engine, login, port = (
-        parse_engine_name(status.engine),
-        login_of(status.instances),
-        host_and_port(status.endpoint)[1],
-    )
+    engine, login = parse_engine_name(status.engine), login_of(status.instances)
+    port = host_and_port(status.endpoint)[1]
     addresses = [
         address_at(each.host, port) for each in status.machines if each.state not in ("leaving", "lost")
     ]
     lines = CLIENTS[engine].lines_for_machines(addresses, login, bindir_of(data_dir, engine))
-    where = (
-        data_dir.password_file
-        if data_dir.password_file.exists()
-        else "the file `password` in each machine's data directory"
-    )
+    file = data_dir.password_file
+    where = file if file.exists() else "the file `password` in each machine's data directory"
     return [*lines, f"  The password is in {where}"]
 
 
@@ -162,9 +154,8 @@ def use_password(data_dir: DataDirectory) -> None:
     if data_dir.password_file.exists():
         password = read_password(data_dir.password_file)
         os.environ.update(PGPASSWORD=password, MYSQL_PWD=password)
-        if (
-            data_dir.load().machine
-        ):  # otherwise this is a secondary region of a deployment on several machines
+        # Without a machine, this is a secondary region of a deployment on several machines.
+        if data_dir.load().machine:
             os.environ.setdefault("PGSSLMODE", "require")
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from runtime.user_files import read_text
+from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 
 OWN_PRICES: Final = Path(__file__).with_name("prices.toml")
@@ -15,7 +16,7 @@ OWN_PRICES: Final = Path(__file__).with_name("prices.toml")
 _PRICE_MAX: Final = 10**9
 
 
-class BadPrices(Exception):
+class BadPrices(CommandFailed):
     """The price file is invalid. The message says what to change."""
 
 

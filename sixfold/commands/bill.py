@@ -15,7 +15,7 @@ from cluster.usage import SCALED
 from launcher.data_directory import DataDirectory
 from proto.meter_pb2 import GetUsageReply, GetUsageRequest, Usage
 from sixfold.billing.charges import SERVERLESS, Quantities, charges, quantities, totals
-from sixfold.billing.prices import OWN_PRICES, BadPrices, Prices, read_prices
+from sixfold.billing.prices import OWN_PRICES, Prices, read_prices
 from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
@@ -61,7 +61,7 @@ def bill(
     if show_prices:
         print(OWN_PRICES.read_text(), end="")
         return
-    rates, size = _load_prices(prices or OWN_PRICES), size.strip()
+    rates, size = read_prices(prices or OWN_PRICES), size.strip()
     if size not in (known := [*rates.instance_hour, SERVERLESS]):
         raise CommandFailed(f"the price list has no class {size!r}: set --class to one of {', '.join(known)}")
     if not 0 <= acus <= _ACUS_MAX:
@@ -74,13 +74,6 @@ def bill(
         print(json.dumps(found, indent=2, default=lambda number: f"{number:f}"))
     else:
         _print(found)
-
-
-def _load_prices(path: Path) -> Prices:
-    try:
-        return read_prices(path)
-    except BadPrices as error:
-        raise CommandFailed(str(error)) from None
 
 
 def _parse_month(text: str) -> str:

@@ -110,12 +110,8 @@ def _report_backup_keys(dir: Path, master_id: str) -> None:
         console.out("The deployment is not responding. Its backups need the old key until it runs again.")
         return
     for url, id in backups.items():
-        has = (
-            "the new key"
-            if id == master_id
-            else "the OLD key for now; `sixfold backup` shows when that has changed"
-        )
-        console.out(f"The backup at {url} needs {has}.")
+        old_key = "the OLD key for now; `sixfold backup` shows when that has changed"
+        console.out(f"The backup at {url} needs {'the new key' if id == master_id else old_key}.")
     console.out(
         "Keep the old key for other machines, stopped backups and copies of the data directory that"
         " still use it."

@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Annotated, Final
@@ -57,16 +58,13 @@ def console(
         raise CommandFailed(
             "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold token`"
         )
-    url, api_dir = (
-        url_of(parse_api(api) if api else _api_address(data_dir, control)),
-        data_dir.data_dir("api"),
-    )
+    url = url_of(parse_api(api) if api else _api_address(data_dir, control))
+    api_dir = data_dir.data_dir("api")
     try:
-        keys = (
-            AccessKey(key_id_of(token), aws_secret_of(token))
-            if token
-            else read_access_key(api_dir / KEY_FILE)
-        )
+        if token:
+            keys = AccessKey(key_id_of(token), aws_secret_of(token))
+        else:
+            keys = read_access_key(api_dir / KEY_FILE)
         link, valid_s = _new_link(url, keys)
     except PermissionError as error:
         raise CommandFailed(
@@ -119,8 +117,7 @@ def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
 
     request = AWSRequest("POST", f"{url}/")
     SigV4Auth(Credentials(keys.id, keys.secret), "console", REGION).add_auth(request)
-    connection = HTTPConnection(url.removeprefix("http://"), timeout=RESPONSE_TIMEOUT_S)
-    try:
+    with closing(HTTPConnection(url.removeprefix("http://"), timeout=RESPONSE_TIMEOUT_S)) as connection:
         connection.request("POST", "/", headers=dict(request.headers))
         host, port = connection.sock.getpeername()[:2]
         response = connection.getresponse()
@@ -132,10 +129,7 @@ def _new_link(url: str, keys: AccessKey) -> tuple[str, int]:
                 " deployment may be using the port, or the key file changed after the API server started"
             )
         body = json.load(response)
-    finally:
-        connection.close()
-    host = f"[{host}]" if ":" in host else host
-    return f"http://{host}:{port}/#code={body['code']}", body["valid_s"]
+    return f"http://{address_at(host, port)}/#code={body['code']}", body["valid_s"]
 
 
 def _open_browser(folder: Path | None, link: str) -> bool:

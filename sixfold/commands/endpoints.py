@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 from rich.table import Table
@@ -27,6 +27,8 @@ from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
+
+_UNLISTED: Final = (WRITER_ENDPOINT, SAME_PORT_READER_ENDPOINT, GATEWAY_ENDPOINT)
 
 
 def endpoints(
@@ -100,9 +102,8 @@ def _free_address(known: Mapping[str, str]) -> str:
 
 def _table(cluster: str, client: ControlClient) -> Table:
     routes = client.endpoints()
-    endpoints, targets = routes.endpoints, routes.targets
     table = new_table("endpoint", "address", "routes to")
-    cluster_targets = [each for each in targets if each.cluster == cluster]
+    cluster_targets = [each for each in routes.targets if each.cluster == cluster]
     if not cluster_targets and cluster != MAIN_VOLUME:
         raise CommandFailed(no_such_cluster(cluster))
     writer = next((each.id for each in cluster_targets if each.writes), "no writer")
@@ -112,12 +113,8 @@ def _table(cluster: str, client: ControlClient) -> Table:
     table.add_row(
         "cluster", status.endpoint, f"the region {status.regions.primary}" if is_secondary(status) else writer
     )
-    for endpoint in endpoints:
-        if endpoint.cluster == cluster and endpoint.name not in (
-            WRITER_ENDPOINT,
-            SAME_PORT_READER_ENDPOINT,
-            GATEWAY_ENDPOINT,
-        ):
+    for endpoint in routes.endpoints:
+        if endpoint.cluster == cluster and endpoint.name not in _UNLISTED:
             members = [each for each in rank_targets(endpoint, cluster_targets, {}) if each.serves]
             readers = members if endpoint.spread is BalancingPolicy.ALL else readers_or_writer(members)
             table.add_row(endpoint.name, endpoint.address, ", ".join(each.id for each in readers) or "nobody")

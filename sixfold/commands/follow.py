@@ -18,7 +18,7 @@ from cluster.regions import Region, RegionState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
 from runtime.objects.access import ObjectStoreAccess
-from runtime.objects.opening import open_objects
+from runtime.objects.opening import open_objects, write_privately
 from runtime.password_file import password_in_environment, write_password
 from sixfold.backups.restore import restore_from
 from sixfold.display.command_hints import command
@@ -103,7 +103,7 @@ def follow(
     region_state = _join(primary, own, access)
     file = data_dir.data_dir(spec.control.id) / FIRST_REGION_STATE
     try:
-        _save(region_state, file)
+        write_privately(file, pb.Standing(**asdict(region_state)).SerializeToString())
         if password:
             write_password(data_dir.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings)
@@ -166,21 +166,10 @@ async def _wait_for_backup(access: ObjectStoreAccess, time_s: float) -> RestoreP
         await asyncio.sleep(_POLL_S)
 
 
-def _save(region_state: RegionState, path: Path) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.open("wb") as file:
-        file.write(pb.Standing(**asdict(region_state)).SerializeToString())
-        file.flush()
-        os.fsync(file.fileno())
-
-
 def _wait_for_replication(dir: Path, primary: Region) -> None:
+    failure = f"nothing is being replicated: check that the backup is a recent one of {primary.sql}"
     with connect(dir) as client:
-        wait_for_regions(
-            client,
-            _is_replicating,
-            f"nothing is being replicated: check that the backup is a recent one of {primary.sql}",
-        )
+        wait_for_regions(client, _is_replicating, failure)
 
 
 def _is_replicating(status: pb.GlobalStatus) -> bool:

@@ -13,6 +13,7 @@ from sixfold.display.output import console
 from sixfold.display.region_status import primary_changes
 from sixfold.local.readiness import until_writer_serves, wait_until_ready
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
+from sixfold.parsing.times import format_time
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX
 
@@ -94,7 +95,7 @@ def events(
         else:
             lines = _writer_changes(client, cluster)
     for time_s, line in sorted(lines, key=lambda each: each[0]):
-        console.out(f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time_s))}  {line}")
+        console.out(f"{format_time(time_s)}  {line}")
 
 
 def _writer_changes(client: ControlClient, cluster: str) -> list[tuple[float, str]]:

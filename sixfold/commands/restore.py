@@ -18,13 +18,7 @@ from sixfold.display.output import console, print_lines
 from sixfold.engines import login_of, writer_connection_lines
 from sixfold.local.launch import next_steps
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
-from sixfold.master_key import (
-    MasterKeyCommand,
-    MasterKeyFile,
-    backup_access,
-    key_source,
-    key_source_of,
-)
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, key_source_of
 from sixfold.options import DEFAULT_DIR, At, Control, Dir
 from sixfold.parsing.times import format_time_us, parse_time_us
 from volume.ids import MAIN_VOLUME

@@ -66,8 +66,9 @@ def _connection_target(
     """Return the engine, address and login for the cluster's writer, one of its readers, or the named
     instance.
     """
+    with_readers = reader or instance is not None
     if control is not None or data_dir.load().machine:
-        status = _status_after_resume(data_dir, cluster, control, with_readers=reader or instance is not None)
+        status = _status_after_resume(data_dir, cluster, control, with_readers=with_readers)
         if status.control_plane == "down":
             _add_own_machine(status, data_dir)
         elif status.machines:
@@ -76,33 +77,26 @@ def _connection_target(
             raise CommandFailed(
                 f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
             )
-        instances, endpoint, engine = (
-            list(status.instances),
-            status.endpoint,
-            parse_engine_name(status.engine),
-        )
-        addresses = {each.id: each.report.sql_address for each in instances if each.report.sql_address}
+        endpoint, engine = status.endpoint, parse_engine_name(status.engine)
+        addresses = {each.id: each.report.sql_address for each in status.instances if each.report.sql_address}
     else:  # this works while the control plane is down
         spec = data_dir.load()
         if not any(pids.find(data_dir, each.id) for each in spec.processes):
             raise CommandFailed("the deployment is not running: start it with `sixfold up`")
         try:
-            status = _status_after_resume(
-                data_dir, cluster, None, with_readers=reader or instance is not None
-            )
+            status = _status_after_resume(data_dir, cluster, None, with_readers=with_readers)
         except OlderCluster:
             status = ClusterStatus(instances=ask_instances(data_dir, cluster))
-        instances = list(status.instances)
         endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
         if not reader:
             _check_listener(data_dir, status, cluster, instance)
         engine = spec.engine_of(cluster)
-    login = login_of(instances)
+    login = login_of(status.instances)
     if reader:
-        for each in instances:
+        for each in status.instances:
             if each.report.state == "ok" and each.report.role == "reader":
                 return engine, each.report.sql_address, login
-        for each in instances:
+        for each in status.instances:
             if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
                 return engine, each.report.sql_address, login
         raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
@@ -147,11 +141,9 @@ def _best_address(status: ClusterStatus, data_dir: DataDirectory) -> str:
             return each.report.sql_address
     machine = data_dir.load().machine if data_dir.exists() else None
     is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in status.machines)
-    return (
-        machine.at(host_and_port(status.endpoint)[1])
-        if machine and is_here and status.endpoint
-        else status.endpoint
-    )
+    if machine and is_here and status.endpoint:
+        return machine.at(host_and_port(status.endpoint)[1])
+    return status.endpoint
 
 
 def _add_own_machine(status: ClusterStatus, data_dir: DataDirectory) -> None:

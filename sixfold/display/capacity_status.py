@@ -38,11 +38,8 @@ def _limit_note(limited: str, why_not: str) -> str:
 
 def pause_lines(status: ClusterStatus) -> list[str]:
     """Return the lines. They contain names that clients have chosen."""
-    lines = (
-        _auto_pause_lines(status.capacity, paused=status.paused)
-        if status.capacity.HasField("pause_after_s")
-        else []
-    )
+    has_auto_pause = status.capacity.HasField("pause_after_s")
+    lines = _auto_pause_lines(status.capacity, paused=status.paused) if has_auto_pause else []
     return lines + ([_gateway_lines(status.gateway)] if status.HasField("gateway") else [])
 
 

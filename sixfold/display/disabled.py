@@ -33,11 +33,10 @@ def print_disabled(status: ClusterStatus) -> None:
 def _sentences(item: Disabled) -> Iterator[str]:
     where = f" in database {item.database}" if item.database else ""
     wording = {"more": "Disabled {} more.", "unchecked database": "Could not check database {}."}
-    yield (
-        wording[item.kind].format(item.name)
-        if item.kind in wording
-        else f"Disabled {item.kind} {item.name}{where}."
-    )
+    if item.kind in wording:
+        yield wording[item.kind].format(item.name)
+    else:
+        yield f"Disabled {item.kind} {item.name}{where}."
     if item.advice:
         yield item.advice
     if item.statement:
@@ -52,8 +51,5 @@ def text_output(*, as_json: bool) -> AbstractContextManager[object]:
 def print_json(cluster: str, time_us: int, status: ClusterStatus) -> None:
     """Print the JSON result. `time_us` is the restore point."""
     disabled = [json_object(each) for each in disabled_in(status)]
-    typer.echo(
-        json.dumps(
-            {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
-        )
-    )
+    result = {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
+    typer.echo(json.dumps(result))

@@ -56,20 +56,12 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
         notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"
-        notes.append(
-            Text(
-                f"Commits are blocked: {why}. Unblock them with `sixfold regions --max-lag off`.", style="red"
-            )
-        )
+        line = f"Commits are blocked: {why}. Unblock them with `sixfold regions --max-lag off`."
+        notes.append(Text(line, style="red"))
     for name in regions.lost:
         how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold delete {name}`"
-        notes.append(
-            Text(
-                f"The snapshot {name} has this region's commits that were not replicated before a"
-                f" promotion: {how}.",
-                style="yellow",
-            )
-        )
+        line = f"The snapshot {name} has this region's commits that were not replicated before a promotion: {how}."
+        notes.append(Text(line, style="yellow"))
     return notes
 
 
@@ -78,12 +70,8 @@ def primary_changes(regions: GlobalStatus) -> list[tuple[float, str]]:
     lines = []
     for each in regions.reigns:
         how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"
-        lines.append(
-            (
-                each.since_s,
-                f"{each.primary} became the primary: {how if each.term > 1 else 'initial primary'}",
-            )
-        )
+        line = f"{each.primary} became the primary: {how if each.term > 1 else 'initial primary'}"
+        lines.append((each.since_s, line))
     return lines
 
 

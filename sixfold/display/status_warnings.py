@@ -3,7 +3,6 @@
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from datetime import datetime
 from typing import Final
 
 from rich.text import Text
@@ -14,6 +13,7 @@ from sixfold.display.clock_status import clock_warnings
 from sixfold.display.machine_status import conflict_notes, machine_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
+from sixfold.parsing.times import format_time
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 
@@ -95,8 +95,7 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
 def _short_history(volume: pb.VolumeSize) -> list[Text]:
     if not volume.short_since_s:
         return []
-    since = datetime.fromtimestamp(volume.short_since_s)
-    line = f"History goes back only to {since:%Y-%m-%d %H:%M:%S}, although the retention window is {volume.window_s / 3600:g} hours."
+    line = f"History goes back only to {format_time(volume.short_since_s)}, although the retention window is {volume.window_s / 3600:g} hours."
     return [Text(line, style="yellow")]
 
 

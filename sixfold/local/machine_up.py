@@ -96,9 +96,8 @@ def found(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
 def _first_password(folder: DataDirectory) -> str:
     if given := password_in_environment():
         return given
-    return (
-        read_password(folder.password_file) if folder.password_file.exists() else ""
-    ) or secrets.token_hex(16)
+    saved = read_password(folder.password_file) if folder.password_file.exists() else ""
+    return saved or secrets.token_hex(16)
 
 
 def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDirectory) -> list[str]:

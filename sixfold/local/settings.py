@@ -71,9 +71,7 @@ def check_engines(folder: DataDirectory, settings: Settings) -> None:
     This first downloads the engines that the deployment's clusters need.
     """
     first = engine_for(folder, settings)
-    check_writers(
-        folder.load() if folder.exists() else new_spec(first, settings), settings.writers, settings.readers
-    )
+    check_writers(saved_or_new_spec(folder, settings), settings.writers, settings.readers)
     if settings.locale is not None and first is EngineName.MYSQL:
         raise CommandFailed(CLIENTS[first].OTHER_LOCALE)
     needed = {first, *(each.engine for each in (folder.load().instances if folder.exists() else ()))}
@@ -113,6 +111,10 @@ def newer_mysql(folder: DataDirectory, settings: Settings) -> str:
 def new_spec(engine: EngineName, settings: Settings) -> DeploymentSpec:
     base_port = settings.base_port or BASE_PORTS[engine]
     return cluster_spec(base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine)
+
+
+def saved_or_new_spec(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
+    return folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
 
 
 def prepare(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
@@ -191,7 +193,7 @@ def check_api(folder: DataDirectory, settings: Settings) -> None:
     """Raise CommandFailed if the API server cannot listen at --api, so that only a valid address is saved."""
     if settings.api is None:
         return
-    before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
+    before = saved_or_new_spec(folder, settings)
     port = host_and_port(settings.api)[1]
     for address, id, what in listeners(_with_settings(before, settings)):
         if what != "api" and host_and_port(address)[1] == port:

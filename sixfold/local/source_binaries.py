@@ -26,13 +26,8 @@ def with_source_binaries(settings: Settings, engine: EngineName, url: str) -> Se
     try:
         if not (bindir := bindir_of(source, engine)) or url not in _backup_urls(source):
             return settings
-    except (
-        CommandFailed,
-        DataDirectoryError,
-        VolumeError,
-        OSError,
-    ):  # the deployment is stopped, corrupt or another user's
-        return settings
+    except (CommandFailed, DataDirectoryError, VolumeError, OSError):
+        return settings  # the deployment is stopped, corrupt or another user's
     console.out(f"Using {engine.label} from {bindir}, as the deployment in {source.path} does.")
     return (
         replace(settings, mysql=bindir) if engine is EngineName.MYSQL else replace(settings, postgres=bindir)

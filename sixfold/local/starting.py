@@ -23,9 +23,9 @@ from sixfold.local.settings import (
     check_engines,
     check_ports,
     engine_for,
-    new_spec,
     newer_mysql,
     prepare,
+    saved_or_new_spec,
 )
 from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
 from sixfold.local.stop import kill_moved, running, stop
@@ -93,7 +93,7 @@ def _start_with_lock(folder: DataDirectory, settings: Settings, wait: _Wait) -> 
 
 def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
     engine_for(folder, settings)  # checked first, because `sixfold down` would not help with another engine
-    before = folder.load() if folder.exists() else new_spec(engine_for(folder, settings), settings)
+    before = saved_or_new_spec(folder, settings)
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
     bootstraps = settings.listen is not None and not before.machine

@@ -67,6 +67,10 @@ def answers(address: str, timeout_s: int) -> bool:
         return False
 
 
+def _probe_command(mysql: list[str], address: str, login: Login) -> list[str]:
+    return [*mysql, *_connection_args(address, login), "-e", "DO 0"]
+
+
 def _drop_refused_password(mysql: list[str], address: str, login: Login) -> None:
     """Unset MYSQL_PWD if the server rejects it.
 
@@ -75,9 +79,9 @@ def _drop_refused_password(mysql: list[str], address: str, login: Login) -> None
     """
     if os.environ.get("MYSQL_PWD") and is_loopback(host_and_port(address)[0]):
         without = {name: value for name, value in os.environ.items() if name != "MYSQL_PWD"}
-        args = [*mysql, *_connection_args(address, login._replace(database="")), "-e", "DO 0"]
-        denied = b"ERROR 1045 " in subprocess.run(args, capture_output=True).stderr
-        if denied and subprocess.run(args, env=without, capture_output=True).returncode == 0:
+        probe = _probe_command(mysql, address, login._replace(database=""))
+        denied = b"ERROR 1045 " in subprocess.run(probe, capture_output=True).stderr
+        if denied and subprocess.run(probe, env=without, capture_output=True).returncode == 0:
             del os.environ["MYSQL_PWD"]
 
 
@@ -86,12 +90,7 @@ def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
     report, which is up to a second old.
     """
     usual = reported._replace(database=Login().database)
-    if (
-        subprocess.run(
-            [*mysql, *_connection_args(address, usual), "-e", "DO 0"], capture_output=True
-        ).returncode
-        == 0
-    ):
+    if subprocess.run(_probe_command(mysql, address, usual), capture_output=True).returncode == 0:
         return usual
     return reported._replace(database="") if reported == usual else reported
 

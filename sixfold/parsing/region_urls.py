@@ -25,10 +25,8 @@ def parse_region(name: str, url: str) -> Region:
         parts = urlsplit(url.strip() if "://" in url else f"//{url.strip()}")
         if parts.scheme not in _SCHEMES or not parts.hostname or " " in parts.hostname:
             raise ValueError
-        host, port = (
-            f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname,
-            parts.port or (BASE_PORTS[EngineName.MYSQL] if parts.scheme == "mysql" else BASE_PORT),
-        )
+        host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+        port = parts.port or (BASE_PORTS[EngineName.MYSQL] if parts.scheme == "mysql" else BASE_PORT)
         query = parse_qs(parts.query)
         control = query.get("control", [str(port + CONTROL_PORT)])[-1]
         control = f"{host}:{control}" if control.isdecimal() else control

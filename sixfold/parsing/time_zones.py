@@ -34,10 +34,8 @@ def zones_named(word: str) -> list[tzinfo]:
     if offset := _OFFSET.fullmatch(name):
         ahead = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
         return [timezone(ahead if offset[1] == "+" else -ahead)]
-    if name in time.tzname and name not in (
-        "UTC",
-        "GMT",
-    ):  # this machine's own abbreviations take their local meaning
+    # This machine's own abbreviations take their local meaning.
+    if name in time.tzname and name not in ("UTC", "GMT"):
         return [timezone(-timedelta(seconds=time.timezone if name == time.tzname[0] else time.altzone))]
     if "/" in word:
         try:
@@ -56,9 +54,8 @@ def instants_of(shown: datetime, zone: tzinfo | None) -> set[datetime]:
     """
     found = set()
     for fold in (0, 1):
-        moment = datetime.fromtimestamp(shown.replace(tzinfo=zone, fold=fold).timestamp(), UTC).astimezone(
-            zone
-        )
+        time_s = shown.replace(tzinfo=zone, fold=fold).timestamp()
+        moment = datetime.fromtimestamp(time_s, UTC).astimezone(zone)
         if moment.replace(tzinfo=None) == shown.replace(tzinfo=None):
             found.add(moment.replace(tzinfo=timezone(moment.utcoffset() or timedelta())))
     return found

@@ -139,9 +139,8 @@ def _take_clock(text: str) -> tuple[time | None, str]:
     hour = int(found[1])
     if found[3]:
         hour = datetime.strptime(f"{hour} {found[3]}", "%I %p").hour
-    return time.fromisoformat(
-        f"{hour:02}:{found[2] or '00'}"
-    ), f"{text[: found.start()]} {text[found.end() :]}"
+    clock = time.fromisoformat(f"{hour:02}:{found[2] or '00'}")
+    return clock, f"{text[: found.start()]} {text[found.end() :]}"
 
 
 def _last(clock: time, zone: tzinfo | None, now: datetime) -> set[datetime]:

@@ -72,9 +72,8 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
 
 
 def _run_statement(psql: list[str], environment: dict[str, str], statement: str) -> bool:
-    done = (
-        subprocess.run([*psql, "--no-psqlrc", "-c", statement], env=environment, check=False).returncode == 0
-    )
+    args = [*psql, "--no-psqlrc", "-c", statement]
+    done = subprocess.run(args, env=environment, check=False).returncode == 0
     if not done and any(map(makes_tablespace_elsewhere, Script([os.fsencode(statement)]).parts())):
         print_notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
     return done

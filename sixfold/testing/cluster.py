@@ -90,7 +90,7 @@ class Cluster:
         """
         self.wait_for_writer()
         with self.connect() as session:
-            os.kill(self.writer()["pid"], signal.SIGKILL)
+            self._kill(self.writer()["pid"])
             wait_until(lambda: not self._is_writer(session), "the old writer to exit")
         if wait:
             self.wait_for_writer()
@@ -106,6 +106,9 @@ class Cluster:
             return False
 
         wait_until(serves, f"a writer of {self.name}")
+
+    def _kill(self, pid: int) -> None:
+        os.kill(pid, signal.SIGKILL)
 
     def _is_writer(self, session: Any) -> bool:
         try:

@@ -3,14 +3,13 @@
 import secrets
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import quote, urlsplit
 
-import psycopg
 from testcontainers.core.container import DockerContainer, ExecConfig
 
 from sixfold.errors import CommandFailed
@@ -117,11 +116,5 @@ class _ContainedCluster(Cluster):
         """Return the container's time, because Docker may run on another machine with another clock."""
         return datetime.fromisoformat(self._container.exec(["date", "-Ins"]).output.decode().strip())
 
-    def kill_writer(self, *, wait: bool = True) -> None:
-        self.wait_for_writer()
-        with self.connect() as session:
-            self._container.exec(["sh", "-c", f"kill -9 {self.writer()['pid']:d}"])
-            with suppress(psycopg.OperationalError):
-                wait_until(lambda: not session.execute("SELECT 1").fetchone(), "the old writer to exit")
-        if wait:
-            self.wait_for_writer()
+    def _kill(self, pid: int) -> None:
+        self._container.exec(["sh", "-c", f"kill -9 {pid:d}"])
