@@ -29,6 +29,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Any:
         control = FakeControl(statuses=[{}], scrubs=scrubs)
         monkeypatch.setattr("sixfold.options.ControlClient", control)
         monkeypatch.setattr(module, "console", Console(width=160, force_terminal=terminal))
+        monkeypatch.setattr("sixfold.display.output.console", module.console)
         sound = True
         with module.console.capture() as told:
             try:
