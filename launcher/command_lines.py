@@ -12,14 +12,14 @@ from runtime.installation import module_name
 
 
 def machine_command_line(folder: DataDirectory) -> list[str]:
-    return _first_words(folder, "launcher.machine", AGENT)
+    return _base_command(folder, "launcher.machine", AGENT)
 
 
 def supervisor_command_line(folder: DataDirectory) -> list[str]:
-    return _first_words(folder, "launcher.supervisor", SUPERVISOR)
+    return _base_command(folder, "launcher.supervisor", SUPERVISOR)
 
 
-def _first_words(folder: DataDirectory, module: str, id: str) -> list[str]:
+def _base_command(folder: DataDirectory, module: str, id: str) -> list[str]:
     # -P: do not import from the current directory.
     return [sys.executable, "-P", "-m", module_name(module), "--id", id, "--dir", str(folder.data_dir(id))]
 
@@ -34,7 +34,7 @@ def argument_parser(module: str, description: str | None) -> argparse.ArgumentPa
 
 def command_line(folder: DataDirectory, spec: DeploymentSpec, process: ProcessSpec) -> list[str]:
     """Return a process's command line. It contains the name and directory by which pids.py recognises it."""
-    words, machine = _first_words(folder, MODULES[process.role], process.id), spec.machine
+    words, machine = _base_command(folder, MODULES[process.role], process.id), spec.machine
     control = ["--control", str(folder.control_planes_file) if machine else spec.control.address]
     listening = ["--listen", process.address, "--metrics", process.metrics]
     if folder.is_encrypted and process.role in ("control", "storage", "instance"):

@@ -13,7 +13,7 @@ class EngineFetches:
     def __init__(self) -> None:
         self._running: dict[EngineName, subprocess.Popen[bytes]] = {}
 
-    def is_busy_with(self, engine: EngineName) -> bool:
+    def is_downloading(self, engine: EngineName) -> bool:
         """Is the engine being downloaded? Starts a download if it is missing.
 
         After a failed download this returns False once, so that the instance starts and reports what is

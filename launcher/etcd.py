@@ -62,9 +62,9 @@ async def start_etcd(
     ]
     words += [
         f"--client-cert-allowed-hostname={etcd_member.name}",  # only the control plane of this machine
-        f"--listen-client-urls=https://{await _as_numbers(etcd_member.address)}",
+        f"--listen-client-urls=https://{await _resolve(etcd_member.address)}",
         f"--advertise-client-urls=https://{etcd_member.address}",
-        f"--listen-peer-urls=https://{await _as_numbers(etcd_member.url.removeprefix('https://'))}",
+        f"--listen-peer-urls=https://{await _resolve(etcd_member.url.removeprefix('https://'))}",
         f"--initial-advertise-peer-urls={etcd_member.url}",
         f"--initial-cluster={','.join(members)}",
         f"--initial-cluster-state={'new' if etcd_member.founds else 'existing'}",
@@ -101,10 +101,10 @@ async def _record_cluster_minor(
         pause_s = min(2 * pause_s, _VERSION_EVERY_S)
         with suppress(OSError):  # the disk may be full; the next round tries again
             if (reply := await ask_cluster_minor(folder, etcd_member, [etcd_member.url])) is not None:
-                folder.note_cluster_minor(reply)
+                folder.save_cluster_minor(reply)
 
 
-async def _as_numbers(address: str) -> str:
+async def _resolve(address: str) -> str:
     """Resolve the address, because etcd cannot listen at a DNS name."""
     host, port = host_and_port(address)
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -146,11 +146,11 @@ async def run_member(folder: EtcdFiles, tls: Tls, control: str) -> None:
         etcd_member = await _request_membership(tls, control, None)
         folder.delete_data()
         if not etcd_member.founds:
-            folder.put_in_charge()
+            folder.mark_authoritative()
         folder.save(etcd_member)
     program = choose_program(found, await _cluster_minor(folder, etcd_member), folder.program)
     if etcd_member.founds and not folder.has_data():
-        folder.note_cluster_minor(program.minor)
+        folder.save_cluster_minor(program.minor)
     etcd = await start_etcd(program, folder, etcd_member)
     log.info("etcd.started", pid=etcd.pid, seat=etcd_member.number, version=f"3.{program.minor}")
 

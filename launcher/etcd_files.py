@@ -56,15 +56,15 @@ class EtcdFiles:
         self.program: Final = machine / "etcd-program"
         self._minor = self.path / "minor-version"
         self._etcd_member = self.path / "seat.json"
-        self._in_charge = machine / "metadata-in-etcd"
+        self._authoritative_marker = machine / "metadata-in-etcd"
 
     def is_authoritative(self) -> bool:
-        return self._in_charge.exists()
+        return self._authoritative_marker.exists()
 
-    def put_in_charge(self) -> None:
+    def mark_authoritative(self) -> None:
         """Make etcd the authoritative store, durably and permanently."""
         write_privately(
-            self._in_charge, b"The metadata of this cluster is in etcd. Do not delete this file.\n"
+            self._authoritative_marker, b"The metadata of this cluster is in etcd. Do not delete this file.\n"
         )
 
     def has_data(self) -> bool:
@@ -83,7 +83,7 @@ class EtcdFiles:
         except ValueError:
             raise UnknownFormat(f"cannot read {self._minor}: it is corrupt; delete it") from None
 
-    def note_cluster_minor(self, minor: int) -> None:
+    def save_cluster_minor(self, minor: int) -> None:
         if minor != self.cluster_minor():
             write_privately(self._minor, b"%d\n" % minor)
 

@@ -77,7 +77,7 @@ class MachineProcesses(ProcessSupervisor):
         spec = self.spec()
         process = spec.process(id)
         may_fetch = process.role == "instance" and spec.machine and not spec.bindir(process.engine)
-        if not (may_fetch and self._fetches.is_busy_with(process.engine)):
+        if not (may_fetch and self._fetches.is_downloading(process.engine)):
             super()._start(id)
 
     def _managed(self) -> list[ProcessSpec]:

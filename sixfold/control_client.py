@@ -52,7 +52,7 @@ class ControlTarget(NamedTuple):
     tls: Path | None = None
     """A directory with a client certificate."""
     token: str = ""
-    silence: str = "the control plane is not responding (start it with `sixfold up`)"
+    unreachable: str = "the control plane is not responding (start it with `sixfold up`)"
     """The error message if it does not respond."""
     deployment: str = ""
     """The deployment ID of a data directory on loopback."""
@@ -111,7 +111,7 @@ class ControlClient:
         """
         return list(self.ask(pb.SetWantedRequest(target=target, wanted=wanted), pb.SetWantedReply).process)
 
-    def meet(self) -> None:
+    def verify_peer(self) -> None:
         """Verify that the peer belongs to the join token's deployment, without sending the token's secret."""
         from runtime.rpc.tls_by_token import TlsByToken
 
@@ -205,4 +205,4 @@ class ControlClient:
         except NotTrusted:
             raise
         except (PeerUnavailable, DeadlineExceeded) as error:
-            raise PeerUnavailable(self._target.silence) from error
+            raise PeerUnavailable(self._target.unreachable) from error

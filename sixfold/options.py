@@ -79,9 +79,9 @@ def control_address(dir: Path, control: str | None = None) -> ControlTarget:
     directory's.
     """
     if control:
-        tls, silence = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
+        tls, unreachable = os.environ.get("SIXFOLD_TLS"), f"the control plane is not responding at {control}"
         addresses = ",".join(_with_port(each) for each in control.split(","))
-        return ControlTarget(addresses, Path(tls) if tls else None, token_in_environment(), silence)
+        return ControlTarget(addresses, Path(tls) if tls else None, token_in_environment(), unreachable)
     data_dir = DataDirectory(dir)
     spec = data_dir.load()
     if spec.machine is None:
@@ -92,8 +92,8 @@ def control_address(dir: Path, control: str | None = None) -> ControlTarget:
     check_has_not_left(spec)
     check_no_conflict(data_dir)
     known = data_dir.control_planes_file.read_text().strip().replace(",", ", ")
-    silence = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
-    return ControlTarget(str(data_dir.control_planes_file), data_dir.tls_dir, silence=silence)
+    unreachable = f"no control plane is responding at {known} (start one with `sixfold up` on those machines)"
+    return ControlTarget(str(data_dir.control_planes_file), data_dir.tls_dir, unreachable=unreachable)
 
 
 def connect(dir: Path, control: str | None = None) -> ControlClient:

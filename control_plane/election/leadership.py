@@ -118,7 +118,7 @@ class Leadership:
 
         def commit() -> None:
             try:
-                folder.put_in_charge()
+                folder.mark_authoritative()
             except OSError as error:  # the file may exist anyway; the next start finds out
                 events.error("metadata.move_in_doubt", reason=str(error))
                 self._on_deposed()

@@ -32,7 +32,7 @@ from sixfold.display.disabled import AsJson, print_disabled, print_json, text_ou
 from sixfold.display.output import console, print_lines
 from sixfold.engines import fetch_for, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import status_with_retry, until_writer_serves
+from sixfold.local.readiness import status_with_retry, wait_for_writer
 from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_duration, format_time, format_time_us, parse_duration, parse_time_us
 from volume.errors import no_such_cluster
@@ -169,7 +169,7 @@ def backtrack(
             reply = client.ask(
                 pb.BacktrackRequest(cluster=cluster, time_us=time_us), pb.BacktrackReply, SLOW_S_MAX
             )
-        until_writer_serves(client, reply.term, cluster)
+        wait_for_writer(client, reply.term, cluster)
         status, elapsed_s = status_with_retry(client, cluster), time.monotonic() - started_s
         undo = command(
             "backtrack", _with_offset(int(reply.left_s)), dir=dir, control=control, cluster=cluster

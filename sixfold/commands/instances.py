@@ -11,7 +11,7 @@ from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstan
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.display.region_status import primary_changes
-from sixfold.local.readiness import until_writer_serves, wait_until_ready
+from sixfold.local.readiness import wait_for_writer, wait_until_ready
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_time
 from volume.ids import MAIN_VOLUME
@@ -75,7 +75,7 @@ def failover(
     with connect(dir, control) as client:
         started_s = time.monotonic()
         _, term = client.fail_over(to or "", cluster)
-        writer = until_writer_serves(client, term, cluster)
+        writer = wait_for_writer(client, term, cluster)
     console.out(f"Promoted {writer} to writer in {time.monotonic() - started_s:.1f} s.")
 
 

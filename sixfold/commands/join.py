@@ -201,7 +201,7 @@ def _find_control(other: TypedAddress, token: str) -> ControlTarget:
     for address in (address_at(host, port) for port in ports for host in hosts):
         with ControlClient(control := ControlTarget(address, token=token)) as client:
             try:
-                client.meet()
+                client.verify_peer()
             except NotTrusted as error:
                 raise CommandFailed(f"{error}; {_MAKE_ONE}") from error
             except PeerUnavailable:

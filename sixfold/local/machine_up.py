@@ -64,7 +64,7 @@ def check_machine_ports(host: str, base_port: int, advice: str) -> None:
 
 
 def prepare_bootstrap(folder: DataDirectory, spec: DeploymentSpec, settings: Settings) -> None:
-    """Prepare for `found`: check the ports, and stop the deployment if it runs on loopback. Raises
+    """Prepare for `bootstrap`: check the ports, and stop the deployment if it runs on loopback. Raises
     CommandFailed.
     """
     assert settings.listen is not None
@@ -78,7 +78,7 @@ def prepare_bootstrap(folder: DataDirectory, spec: DeploymentSpec, settings: Set
         console.out("Clients now need TLS and a password.")
 
 
-def found(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
+def bootstrap(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     """Convert a stopped loopback deployment into the first of several machines. After an interruption, call
     this again.
     """

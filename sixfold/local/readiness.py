@@ -102,7 +102,7 @@ def wait_until_ready(
             control.wait_for_change()
 
 
-def until_others_serve(folder: DataDirectory, control: ControlClient) -> None:
+def wait_for_other_clusters(folder: DataDirectory, control: ControlClient) -> None:
     """Wait for the writers of the clusters other than `main`. One that fails is reported, but is not an
     error.
     """
@@ -145,7 +145,7 @@ def resume_and_wait(
         control.wait_for_change()
 
 
-def until_writer_serves(control: ControlClient, term: int, cluster: str) -> str:
+def wait_for_writer(control: ControlClient, term: int, cluster: str) -> str:
     """Wait until the writer of this term, or of a later one, serves clients, and return its name."""
     deadline = StartDeadline(READY_S_MAX)
     while True:

@@ -164,7 +164,7 @@ def _launch(
     ensure_access_key(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
     if bootstraps:
-        spec = machine_up.found(folder, settings)
+        spec = machine_up.bootstrap(folder, settings)
     elif not (spec.machine and spec.machine.stage is Stage.FOUNDING):
         check_ports(spec, ran_before)
     words = machine_command_line(folder) if spec.machine else command_line(folder, spec, spec.control)

@@ -22,7 +22,7 @@ from sixfold.local.readiness import (
     problem_of,
     readiness_problem,
     status_or_none,
-    until_others_serve,
+    wait_for_other_clusters,
 )
 from sixfold.local.settings import Settings, is_taken
 from sixfold.options import connect
@@ -54,7 +54,7 @@ def wait_for_startup(folder: DataDirectory, process: pids.Child | None, readers:
                     continue
                 if machine or process is not None:
                     spinner.update("waiting for the other clusters")
-                    until_others_serve(folder, client)
+                    wait_for_other_clusters(folder, client)
                 return ""
             if machine and status is not None and (broken := _crash_looping(status, machine.name)):
                 return (

@@ -194,7 +194,12 @@ async def test_a_crash_at_any_step_of_the_migration_leaves_one_authoritative_sto
     etcd_member, tmp_path, monkeypatch
 ):
     """The metadata changes after each crash, so that a copy that is left in etcd is stale."""
-    steps = [(EtcdStore, "lead"), (EtcdStore, "read"), (EtcdStore, "write"), (EtcdFiles, "put_in_charge")]
+    steps = [
+        (EtcdStore, "lead"),
+        (EtcdStore, "read"),
+        (EtcdStore, "write"),
+        (EtcdFiles, "mark_authoritative"),
+    ]
     leadership, metadata = await control_plane(tmp_path)
     Keyring(tmp_path / "control/backup").remember(
         access := ObjectStoreAccess("s3://bucket", {"key": "secret"})
@@ -217,7 +222,7 @@ async def test_a_crash_at_any_step_of_the_migration_leaves_one_authoritative_sto
             await leadership.move_to_etcd(metadata)
         await metadata.close()
         leadership, metadata = await control_plane(tmp_path)
-        after, has_moved = await metadata.state(), method == "put_in_charge"
+        after, has_moved = await metadata.state(), method == "mark_authoritative"
         assert replace(after, council=before.council) == before
         assert after.council.in_etcd == has_moved != (tmp_path / "control/metadata.db").exists()
     await metadata.close()

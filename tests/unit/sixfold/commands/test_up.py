@@ -131,7 +131,7 @@ def test_a_machine_that_still_waits_does_not_say_that_sixfold_runs(tmp_path, mon
     """The machine's process runs, but no control plane responds."""
     folder, base_port = DataDirectory(tmp_path), free_ports(20)
     prepare(folder, Settings(base_port=base_port))
-    machine_up.found(folder, Settings(listen="127.0.0.1"))
+    machine_up.bootstrap(folder, Settings(listen="127.0.0.1"))
     folder.change(lambda spec: spec.with_machine(stage=Stage.MEMBER))
     monkeypatch.setattr(startup_wait, "ALONE_S_MAX", 0)
     monkeypatch.setattr(machine_up, "own_address", str)  # it refuses loopback
