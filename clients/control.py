@@ -64,7 +64,9 @@ async def endpoints_after(
 
 
 def _cluster_route_from(message: pb.ClusterRoute) -> ClusterRoute:
-    return ClusterRoute(**json_object(message) | {"quiet_clients": tuple(message.quiet_clients)})
+    fields = json_object(message)
+    fields["quiet_clients"] = tuple(message.quiet_clients)
+    return ClusterRoute(**fields)
 
 
 async def take_snapshot(transport: Transport, control: str, volume: str, name: str, lsn: int) -> None:
