@@ -1,7 +1,7 @@
 """Versions of pages: one at a time, or many in one buffer. Pure."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from volume.ids import Lsn
 from volume.limits import PAGE_SIZE_BYTES
@@ -36,4 +36,6 @@ class Versions:
         return Version(Lsn(self.lsns[index]), bytes(self.data[at : at + PAGE_SIZE_BYTES]))
 
     def __iter__(self) -> Iterator[Version]:
-        return map(self.__getitem__, range(len(self.lsns)))
+        data = bytes(self.data)
+        contents = [data[at : at + PAGE_SIZE_BYTES] for at in range(0, len(data), PAGE_SIZE_BYTES)]
+        return map(Version, cast("Sequence[Lsn]", self.lsns), contents)

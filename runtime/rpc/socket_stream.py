@@ -7,6 +7,7 @@ cores): 0.18 instead of 1.16 ms, and 0.6 instead of 2.7 ms of CPU time over all 
 import asyncio
 import socket
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 from typing import Final, cast
@@ -98,6 +99,12 @@ class SocketStream(asyncio.BufferedProtocol):
         assert self._room is None and self._broken is None
         assert len(message) <= MESSAGE_BYTES_MAX
         self._write(MESSAGE, message)
+
+    def send_all_nowait(self, messages: Iterable[bytes]) -> None:
+        assert self._room is None and self._broken is None
+        if self._socket is not None and not self._socket.is_closing():
+            self._has_sent = True
+            self._socket.write(b"".join([HEAD.pack(len(each), MESSAGE) + each for each in messages]))
 
     async def receive(self, take: InlineHandler | None = None) -> bytes | None:
         if take is not None:

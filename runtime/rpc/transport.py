@@ -1,6 +1,6 @@
 """The RPC interface between processes. socket_transport.py implements it, and so does the simulation."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -20,6 +20,9 @@ class Stream(Protocol):
 
     def send_nowait(self, message: bytes) -> None:
         """Send without waiting. Call this only while `has_room` is true."""
+
+    def send_all_nowait(self, messages: Iterable[bytes]) -> None:
+        """Like `send_nowait`, for several small messages in one write."""
 
     async def receive(self, take: InlineHandler | None = None) -> bytes | None:
         """Return the next message, or None after the peer has closed the stream. Raises VolumeError if the stream has

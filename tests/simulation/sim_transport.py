@@ -292,6 +292,12 @@ class _End:
     def has_room(self) -> bool:
         return self.broken is None and self._connection.open and self.other.undelivered < _UNDELIVERED_MAX
 
+    def send_all_nowait(self, messages) -> None:
+        assert self.has_room and self.on_lent_readable is None
+        for message in messages:
+            if self._connection.open:  # an injected fault may reset the connection, which loses the rest
+                self._write(message)
+
     def send_nowait(self, message: bytes) -> None:
         assert self.has_room and self.on_lent_readable is None
         self._write(message)

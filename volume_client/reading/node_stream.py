@@ -49,7 +49,10 @@ class NodeStream:
     ) -> None:
         """A read snapshot passes NO_EPOCH, so no writer can fence it, and the epoch of its read point's timeline."""
         self._node = StorageClient(transport, address)
-        self._volume, self._epoch, self._timeline_epoch = volume, epoch, timeline_epoch
+        self._common_fields = pb.ReadPagesRequest(
+            volume=volume, epoch=epoch, timeline_epoch=timeline_epoch, takes_blocks=True
+        ).SerializeToString()
+        """The encoded fields that all requests share. Protobuf merges concatenated messages."""
         self._address = address
         self._stream: Stream | None = None
         self._receiver: asyncio.Task[None] | None = None
@@ -59,7 +62,7 @@ class NodeStream:
         """One timer for all requests. A timer for each request would cost a tenth of a read."""
         self._last_id = 0
         self._unsent: dict[int, bytes] = {}
-        """The requests that wait for space in the stream's write buffer, oldest first."""
+        """The requests of this iteration of the event loop, and those that wait for space in the stream; oldest first."""
         self._sender: asyncio.Task[None] | None = None
 
     async def read(self, wanted: GroupRead) -> list[Version]:
@@ -78,21 +81,19 @@ class NodeStream:
             return self._last_id
         request = pb.ReadPagesRequest(
             id=self._last_id,
-            volume=self._volume,
-            epoch=self._epoch,
-            timeline_epoch=self._timeline_epoch,
             group=wanted.group,
             read_lsn=wanted.read_lsn,
             required_scl=wanted.required,
             page=wanted.pages,
-            takes_blocks=True,
         )
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CALL_TIMEOUT_S
         self._waiting[self._last_id] = _Waiting(wanted.pages, on_answer, deadline)
         if self._timer is None:
             self._timer = loop.call_at(deadline, self._expire_requests)
-        self._send(self._last_id, request.SerializeToString())
+        if not self._unsent:
+            loop.call_soon(self._send)
+        self._unsent[self._last_id] = self._common_fields + request.SerializeToString()
         return self._last_id
 
     def forget(self, id: int) -> None:
@@ -100,13 +101,14 @@ class NodeStream:
         self._waiting.pop(id, None)
         self._unsent.pop(id, None)
 
-    def _send(self, id: int, request: bytes) -> None:
-        stream = self._open()
-        if stream.has_room:
-            stream.send_nowait(request)
+    def _send(self) -> None:
+        """Send the requests in one write. A write costs more CPU than the rest of a small request."""
+        if not self._unsent:
             return
-        self._unsent[id] = request
-        if self._sender is None or self._sender.done():
+        if (stream := self._open()).has_room:
+            stream.send_all_nowait(self._unsent.values())
+            self._unsent.clear()
+        elif self._sender is None or self._sender.done():
             self._sender = asyncio.create_task(self._send_when_there_is_room())
 
     async def _send_when_there_is_room(self) -> None:
@@ -173,6 +175,7 @@ class NodeStream:
         return True
 
     async def close(self) -> None:
+        self._unsent.clear()
         if self._timer is not None:
             self._timer.cancel()
         tasks = [task for task in (self._sender, self._receiver) if task is not None]
