@@ -29,7 +29,7 @@ def try_commands(variables: dict[str, str]) -> None:
     sixfold("failover", "--cluster", "dev")
     sixfold("restore", "kept", "again")
     assert word("--cluster", "again") == word("--at", before) == "old"
-    reader = sixfold("add-reader", "--az", "az3").split()[0]
+    reader = sixfold("add-reader", "--az", "az3").removeprefix("Added reader ").split()[0]
     assert word("--instance", reader) == "new"
     sixfold("remove-reader", reader)
     sixfold("backtrack", before)

@@ -86,7 +86,7 @@ class OldCluster(Processes):
 
     def status(self) -> dict[str, Any] | None:
         """From the field that both releases fill."""
-        reply = self._ask(lambda client: client._call(StatusRequest(), StatusReply))
+        reply = self._ask(lambda client: client.ask(StatusRequest(), StatusReply))
         return None if reply is None else json.loads(reply.json)
 
     def control(self) -> ControlClient:
