@@ -3,7 +3,7 @@
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -127,6 +127,8 @@ def test_a_lag_limit_blocks_commits_only_until_the_region_leaves(tmp_path: Path,
         two.must("regions", "--max-lag", "1s")
         cut([one, two])
         pool.submit(one.add, 3)
+        # Commits may also have been blocked for a moment before the cut, and the status may still say so.
+        one.until(lambda: (one.regions()["members"][1]["lag_s"] or 0) > 5)
         one.until(lambda: one.regions()["members"][0]["holds_commits"])
         held = pool.submit(one.add, 4)
         with one.writing() as rows:
@@ -180,9 +182,8 @@ def test_an_interrupted_switchover_leaves_one_primary(tmp_path: Path) -> None:
 @pytest.mark.timeout(600)
 def test_a_secondary_of_mysql_continues_after_its_replication_was_stopped_or_blocked(tmp_path: Path) -> None:
     with global_database(tmp_path, 2, engine=EngineName.MYSQL) as (one, two):
-        with pymysql.connect(
-            unix_socket=str(two.folder.data_dir("db1") / "mysql/run/mysql.sock"), user="root"
-        ) as root:
+        run_dir = two.folder.data_dir("db1") / "mysql/run"  # too long for a socket address
+        with chdir(run_dir), pymysql.connect(unix_socket="mysql.sock", user="root") as root:
             root.query("STOP REPLICA")
         one.add(1)
         two.until_it_has({1})
