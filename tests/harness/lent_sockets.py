@@ -122,7 +122,8 @@ class EventLoop:
 
     @property
     def has_work(self) -> bool:
-        return self._other.is_readable
+        """Whether the loop would wake up. Epoll reports a hang-up even for a muted connection."""
+        return self._other.is_readable or any(events & select.EPOLLHUP for _, events in self._epoll.poll(0))
 
     def add_work(self) -> None:
         self._other.feed(b"work")

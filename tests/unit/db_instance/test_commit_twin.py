@@ -265,6 +265,7 @@ def _stored(grant: CommitGrant, log: LogReport) -> dict[int, tuple[int, bytes]]:
     return pages
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
 def test_c_and_twin_agree(seeds: int) -> None:
     met = Counter[str]()

@@ -166,6 +166,7 @@ def _observe(case: Case, run: Callable[..., Any]) -> dict[str, Any]:
         return seen | sockets | {"calls": calls, "file": os.pread(file, 1 << 20, 0).rstrip(b"\0")}
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.long)])
 def test_c_and_twin_agree(seeds: int) -> None:
     met = Counter[str]()
