@@ -119,8 +119,8 @@ class OperatorWorkload:
             await self.rng.choice(deeds)()
             await asyncio.sleep(self.rng.uniform(0, 2 * pause_s))
 
-    async def _fork(self, name: str) -> VolumeId | None:
-        bound = self.rng.choice([None, Bound(ANY_LSN, _now_us() - self.rng.randrange(1_500_000))])
+    async def _fork(self, name: str, newest: Bound | None = None) -> VolumeId | None:
+        bound = self.rng.choice([newest, Bound(ANY_LSN, _now_us() - self.rng.randrange(1_500_000))])
         if not await self.ask(lambda: self.world.forks.fork("main", name, bound)):
             await self.delete(name)
             return None
@@ -137,7 +137,8 @@ class OperatorWorkload:
         """Backtrack in the same steps as Clusters.backtrack."""
         world, until_s = self.world, math.ceil(SimClock().now())
         fork, old = self.name("main+"), f"main~{until_s}"
-        if self.counts["backtracks"] >= 2 or (id := await self._fork(fork)) is None:
+        now = Bound(ANY_LSN, _now_us())  # a backtrack names a time before its request, however long it waits
+        if self.counts["backtracks"] >= 2 or (id := await self._fork(fork, now)) is None:
             return
         await self.ask(
             lambda: world.control.metadata.change(rules.replace_volume, "main", fork, old, until_s)
