@@ -64,6 +64,8 @@ def _sql(cluster: Cluster, *statements: str, reader: bool = False) -> list[tuple
 
 def _until_reader_has(cluster: Cluster, mark: str) -> None:
     cluster.until(lambda: _sql(cluster, f"INSERT INTO marks VALUES ('{mark}') ON CONFLICT DO NOTHING") == [])
+    # The reader may not have replayed the creation of the table yet.
+    cluster.until(lambda: _sql(cluster, "SELECT to_regclass('marks') IS NOT NULL", reader=True) == [(True,)])
     query = f"SELECT pg_is_in_recovery() FROM marks WHERE name = '{mark}'"
     cluster.until(lambda: _sql(cluster, query, reader=True) == [(True,)])
 
