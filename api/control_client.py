@@ -1,14 +1,17 @@
 """The API process's client for the control plane."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import Message
 
 from clients.access import RIGHTS, AccessClient
 from clients.service import Reply, service_of
 from cluster.roles import ROOT_KEY_PRINCIPAL, Action, Principal, denial_reason, is_allowed
+from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
 from runtime.rpc.transport import Transport
 from volume.errors import NotAllowed
@@ -73,3 +76,11 @@ class ControlClient:
         )
         answer = await RIGHTS.ask(self.transport, self.address, wrapped, ActForReply, timeout_s)
         return reply.FromString(answer.reply)
+
+    async def change(self, request: Message, timeout_s: float = ASK_S_MAX) -> None:
+        """Send a request whose reply is not needed."""
+        await self.ask(request, Empty, timeout_s)
+
+    async def describe(self, timeout_s: float = ASK_S_MAX) -> Sequence[Cluster]:
+        """Return all clusters and snapshots."""
+        return (await self.ask(DescribeRequest(), DescribeReply, timeout_s)).cluster

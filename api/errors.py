@@ -31,6 +31,10 @@ def invalid_combination(message: str) -> ApiError:
     return ApiError("InvalidParameterCombination", message)
 
 
+def invalid_cluster_state(message: str) -> ApiError:
+    return ApiError("InvalidDBClusterStateFault", message)
+
+
 def bad_request(message: str) -> ApiError:
     """Return the Data API's error for a request that it cannot run."""
     return ApiError("BadRequestException", message)

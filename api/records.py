@@ -76,4 +76,4 @@ def _fields_of(record: pb.Record) -> Fields:
 
 async def put_records(control: ControlClient, *records: pb.Record) -> None:
     """Apply the record changes atomically."""
-    await control.ask(pb.PutRecordsRequest(record=records), pb.ChangeReply)
+    await control.change(pb.PutRecordsRequest(record=records))

@@ -15,7 +15,7 @@ async def resume(control: ControlClient, cluster: str, what: str) -> None:
     """Resume the cluster. Any database client can do that, so the caller does not need the role `operate`."""
     who = f"{what} (from {control.caller.address})" if control.caller else what
     request = capacity_pb2.WakeRequest(cluster=cluster, who=who)
-    await replace(control, caller=None).ask(request, capacity_pb2.CapacityReply)
+    await replace(control, caller=None).change(request)
 
 
 def is_resuming(cluster: clusters_pb2.Cluster) -> bool:

@@ -69,6 +69,10 @@ async def _existing(control: ControlClient, given: Fields) -> ApiRecord:
     raise ApiError("ResourceNotFoundException", "Secrets Manager can't find the specified secret.")
 
 
+def _invalid(message: str) -> ApiError:
+    return ApiError("InvalidParameterException", message)
+
+
 def _refuse_deleted(secret: ApiRecord) -> None:
     if "DeletedDate" in secret.fields:
         raise ApiError(
@@ -79,13 +83,11 @@ def _refuse_deleted(secret: ApiRecord) -> None:
 
 async def _create_secret(control: ControlClient, given: Fields) -> Fields:
     if not re.fullmatch(r"[A-Za-z0-9/_+=.@-]+", given["Name"]):
-        raise ApiError("InvalidParameterException", "A name consists of letters, digits and /_+=.@-")
+        raise _invalid("A name consists of letters, digits and /_+=.@-")
     if len(pick(given, *_VALUES)) != 1:
-        raise ApiError("InvalidParameterException", "Give either SecretString or SecretBinary.")
+        raise _invalid("Give either SecretString or SecretBinary.")
     if given.get("AddReplicaRegions"):
-        raise ApiError(
-            "InvalidParameterException", "Sixfold does not replicate secrets: leave out AddReplicaRegions."
-        )
+        raise _invalid("Sixfold does not replicate secrets: leave out AddReplicaRegions.")
     fields = pick(given, *_VALUES, "Description", "KmsKeyId", "Tags")
     fields["VersionId"] = given.get("ClientRequestToken") or str(uuid.uuid4())
     if secret := await find_secret(control, given["Name"]):
@@ -120,10 +122,7 @@ async def _describe_secret(control: ControlClient, given: Fields) -> Fields:
 async def _delete_secret(control: ControlClient, given: Fields) -> Fields:
     at_once, days = given.get("ForceDeleteWithoutRecovery"), given.get("RecoveryWindowInDays", 30)
     if not 7 <= days <= 30 or (at_once and "RecoveryWindowInDays" in given):
-        raise ApiError(
-            "InvalidParameterException",
-            "Give RecoveryWindowInDays from 7 to 30, or ForceDeleteWithoutRecovery.",
-        )
+        raise _invalid("Give RecoveryWindowInDays from 7 to 30, or ForceDeleteWithoutRecovery.")
     secret, now_s = await _existing(control, given), time.time()
     if secret.cluster:
         raise ApiError(

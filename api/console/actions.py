@@ -35,9 +35,8 @@ async def _add_reader(control: ControlClient, *, cluster: str, az: str = "") -> 
     return {"instance": added.instance, "az": added.az}
 
 
-async def _remove_reader(control: ControlClient, *, instance: str) -> Answer:
-    await control.ask(pb.RemoveInstanceRequest(instance=instance), pb.RemoveInstanceReply, SLOW_S_MAX)
-    return {}
+async def _remove_reader(control: ControlClient, *, instance: str) -> None:
+    await control.change(pb.RemoveInstanceRequest(instance=instance), SLOW_S_MAX)
 
 
 async def _failover(control: ControlClient, *, cluster: str, to: str = "") -> Answer:
@@ -57,16 +56,14 @@ async def _find_moment(control: ControlClient, *, cluster: str, time_s: float) -
     return {"landed_s": found.landed.time_us / 1e6}
 
 
-async def _clone(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+async def _clone(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> None:
     request = clusters_pb2.MakeClusterRequest(name=name, source=cluster, at=_moment(time_s), with_writer=True)
-    await control.ask(request, clusters_pb2.MakeClusterReply, SLOW_S_MAX)
-    return {}
+    await control.change(request, SLOW_S_MAX)
 
 
-async def _snapshot(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> Answer:
+async def _snapshot(control: ControlClient, *, cluster: str, name: str, time_s: float = 0) -> None:
     fork = pb.ForkVolumeRequest(volume=cluster, name=name, at=_moment(time_s))
-    await control.ask(fork, pb.ForkVolumeReply, SLOW_S_MAX)
-    return {}
+    await control.change(fork, SLOW_S_MAX)
 
 
 async def _backtrack(control: ControlClient, *, cluster: str, time_s: float) -> Answer:
@@ -74,16 +71,12 @@ async def _backtrack(control: ControlClient, *, cluster: str, time_s: float) -> 
     return {"left_s": (await control.ask(request, pb.BacktrackReply, SLOW_S_MAX)).left_s}
 
 
-async def _delete(control: ControlClient, *, cluster: str) -> Answer:
-    await control.ask(pb.DeleteClusterRequest(name=cluster), pb.DeleteClusterReply, SLOW_S_MAX)
-    return {}
+async def _delete(control: ControlClient, *, cluster: str) -> None:
+    await control.change(pb.DeleteClusterRequest(name=cluster), SLOW_S_MAX)
 
 
-async def _start_cluster(control: ControlClient, *, cluster: str) -> Answer:
-    await control.ask(
-        clusters_pb2.ChangeClusterRequest(name=cluster, stopped=False), clusters_pb2.ChangeReply
-    )
-    return {}
+async def _start_cluster(control: ControlClient, *, cluster: str) -> None:
+    await control.change(clusters_pb2.ChangeClusterRequest(name=cluster, stopped=False))
 
 
 async def _kill(control: ControlClient, *, target: str) -> Answer:
@@ -104,7 +97,7 @@ async def _set_desired_state(control: ControlClient, target: str, wanted: str) -
 class ConsoleAction(NamedTuple):
     """A console action's handler, and the permission that it requires."""
 
-    run: Callable[..., Awaitable[Answer]]
+    run: Callable[..., Awaitable[Answer | None]]
     needs: Action
 
 
@@ -137,7 +130,7 @@ async def perform(control: ControlClient, name: str, fields: Mapping[str, Any]) 
     if action.needs is not Action.LOOK:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)
-    return await action.run(control, **fields)
+    return await action.run(control, **fields) or {}
 
 
 def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -> None:

@@ -28,10 +28,10 @@ async def state(control: ControlClient, *, cluster: str = "") -> dict[str, Any]:
     not exist.
     """
     described, volumes = await asyncio.gather(
-        control.ask(clusters_pb2.DescribeRequest(), clusters_pb2.DescribeReply, QUERY_S_MAX),
+        control.describe(QUERY_S_MAX),
         control.ask(pb.GetClustersRequest(), pb.GetClustersReply, QUERY_S_MAX),
     )
-    clusters = {each.name: _cluster(each, volumes.cluster) for each in described.cluster}
+    clusters = {each.name: _cluster(each, volumes.cluster) for each in described}
     chosen = clusters.get(cluster) or clusters.get(MAIN_VOLUME)
     if chosen is None:
         raise ApiError("NoCluster", "There is no cluster yet: see `sixfold status`.", 503)

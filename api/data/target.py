@@ -78,7 +78,7 @@ async def find_target(control: ControlClient, given: Fields) -> CallTarget:
 
 async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:
     named = re.fullmatch(r"arn:[^:]*:rds:[^:]*:[^:]*:cluster:(.+)", resource.lower())
-    for cluster in (await control.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster:
+    for cluster in await control.describe():
         if named and cluster.name == named[1] and not cluster.is_snapshot:
             return cluster
     raise bad_request(f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn.")

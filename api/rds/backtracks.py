@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_cluster_state
 from api.rds.failover import check_runs, wait_for_writer
 from api.rds.inventory import read_inventory
 from api.rds.listing import filtered, paged
@@ -61,7 +61,7 @@ async def _backtrack(
         except LsnCollected:
             continue
         except InvalidRequest as error:
-            raise ApiError("InvalidDBClusterStateFault", str(error)) from error
+            raise invalid_cluster_state(str(error)) from error
     raise too_early("InvalidParameterValue", cluster)
 
 

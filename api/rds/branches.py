@@ -53,7 +53,7 @@ async def create_branch(control: ControlClient, given: Fields) -> Fields:
     }
     request.record.append(ApiRecord(arn("branch", request.name), fields, request.name).saved())
     request.ttl_s, request.with_writer = ttl_s, True
-    await control.ask(request, pb.MakeClusterReply)
+    await control.change(request)
     return {"Branch": _find(await read_inventory(control), root.name, name)}
 
 
@@ -89,7 +89,7 @@ async def delete_branch(control: ControlClient, given: Fields) -> Fields:
         )
     request = control_pb2.DeleteClusterRequest(name=inventory.cluster(branch["BranchArn"]).name)
     try:
-        await control.ask(request, control_pb2.DeleteClusterReply)
+        await control.change(request)
     except Protected as error:
         raise ApiError("InvalidBranchState", str(error)) from None
     return {"Branch": branch | {"Status": "deleting"}}

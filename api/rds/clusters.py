@@ -4,7 +4,7 @@ from typing import Final
 
 from api.arns import arn, kind_and_name, name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid, invalid_combination
+from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, fetch_programs
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
@@ -45,7 +45,7 @@ _UNSUPPORTED: Final = {
 async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
     request = new_cluster(await read_inventory(control), given, None)
     await fetch_programs(control, engine_named(given["Engine"]))
-    await control.ask(request, pb.MakeClusterReply)
+    await control.change(request)
     return await cluster_answer(control, request.name)
 
 
@@ -161,7 +161,7 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     if "DBClusterParameterGroupName" in given:
         request.settings.SetInParent()
         request.settings.all.update(_use_group(inventory, given, cluster.engine, request))
-    await control.ask(request, pb.ChangeReply)
+    await control.change(request)
     return await cluster_answer(control, cluster.name)
 
 
@@ -172,14 +172,12 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
     check_unprotected(cluster.name, fields)  # the control plane would refuse only after the final snapshot
     if cluster.instance and not given.get("DeleteDBInstances"):
         names = ", ".join(each.name for each in cluster.instance)
-        raise ApiError(
-            "InvalidDBClusterStateFault", f"{cluster.name} still has instances: delete {names} first"
-        )
+        raise invalid_cluster_state(f"{cluster.name} still has instances: delete {names} first")
     if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
         raise invalid_combination("specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot")
     if given.get("FinalDBSnapshotIdentifier"):
         await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
-    await control.ask(control_pb2.DeleteClusterRequest(name=cluster.name), control_pb2.DeleteClusterReply)
+    await control.change(control_pb2.DeleteClusterRequest(name=cluster.name))
     return {"DBCluster": fields | {"Status": "deleting"}}
 
 

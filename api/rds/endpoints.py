@@ -50,9 +50,7 @@ async def delete_db_cluster_endpoint(control: ControlClient, given: Fields) -> F
     inventory = await read_inventory(control)
     cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
     records = [inventory.record(_KIND, endpoint.name).removed()]
-    await control.ask(
-        pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records), pb.ChangeReply
-    )
+    await control.change(pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records))
     return _fields(cluster, endpoint) | {"Status": "deleting"}
 
 
@@ -98,9 +96,7 @@ def _members(inventory: Inventory, cluster: pb.Cluster, identifiers: list[str]) 
 async def _put(
     control: ControlClient, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record
 ) -> Fields:
-    await control.ask(
-        pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records), pb.ChangeReply
-    )
+    await control.change(pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records))
     return _fields(*_find(await read_inventory(control), endpoint.name))
 
 

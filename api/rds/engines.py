@@ -74,9 +74,7 @@ async def check_parameters(control: ControlClient, engine: EngineName, parameter
 def _bindir(control: ControlClient, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`, if any."""
     folder = DataDirectory(control.folder.parent)
-    if not folder.exists():
-        return ""
-    return folder.load().mysql if engine is EngineName.MYSQL else folder.load().postgres
+    return folder.load().bindir(engine) if folder.exists() else ""
 
 
 async def _stderr_on_failure(module: str, *arguments: str) -> str:

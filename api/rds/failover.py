@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from api.control_client import ControlClient
-from api.errors import ApiError
+from api.errors import ApiError, invalid_cluster_state
 from api.rds.descriptions import cluster_answer
 from api.rds.inventory import read_inventory
 from api.records import Fields
@@ -14,7 +14,6 @@ from proto import clusters_pb2 as pb
 from proto import control_pb2
 from volume.errors import InvalidRequest, VolumeBusy, VolumeError
 
-_STATE: Final = "InvalidDBClusterStateFault"
 _SERVES_S_MAX: Final = 20.0
 """Together with the request itself, this stays below the 60 s after which AWS's clients retry."""
 
@@ -32,12 +31,12 @@ async def failover_db_cluster(control: ControlClient, given: Fields) -> Fields:
             raise ApiError("InvalidDBInstanceState", f"{target.name} is not a reader of {cluster.name}")
         to = target.name
     elif len(cluster.instance) < 2:
-        raise ApiError(_STATE, f"{cluster.name} has no reader to promote; add one with CreateDBInstance")
+        raise invalid_cluster_state(f"{cluster.name} has no reader to promote; add one with CreateDBInstance")
     try:
         request = control_pb2.FailoverRequest(cluster=cluster.name, to=to)
         reply = await control.ask(request, control_pb2.FailoverReply)
     except (InvalidRequest, VolumeBusy) as error:
-        raise ApiError(_STATE, str(error)) from error
+        raise invalid_cluster_state(str(error)) from error
     await wait_for_writer(control, cluster.name, reply.term)
     return await cluster_answer(control, cluster.name)
 
@@ -53,11 +52,11 @@ async def start_db_cluster(control: ControlClient, given: Fields) -> Fields:
 async def _set_stopped(control: ControlClient, given: Fields, *, stopped: bool) -> Fields:
     cluster = (await read_inventory(control)).cluster(given["DBClusterIdentifier"])
     if cluster.stopped == stopped:
-        raise ApiError(_STATE, f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
+        raise invalid_cluster_state(f"{cluster.name} is {'stopped already' if stopped else 'not stopped'}")
     try:
-        await control.ask(pb.ChangeClusterRequest(name=cluster.name, stopped=stopped), pb.ChangeReply)
+        await control.change(pb.ChangeClusterRequest(name=cluster.name, stopped=stopped))
     except InvalidRequest as error:
-        raise ApiError(_STATE, str(error)) from error
+        raise invalid_cluster_state(str(error)) from error
     if cluster.instance and not stopped:
         await _wait_until(lambda: _writer_serves(control, cluster.name))
     return await cluster_answer(control, cluster.name)
@@ -69,9 +68,9 @@ async def _writer_serves(control: ControlClient, name: str) -> bool:
 
 def check_runs(cluster: pb.Cluster) -> None:
     if cluster.stopped:
-        raise ApiError(_STATE, f"{cluster.name} is stopped; start it with StartDBCluster")
+        raise invalid_cluster_state(f"{cluster.name} is stopped; start it with StartDBCluster")
     if not cluster.instance:
-        raise ApiError(_STATE, f"{cluster.name} has no instance; add one with CreateDBInstance")
+        raise invalid_cluster_state(f"{cluster.name} has no instance; add one with CreateDBInstance")
 
 
 async def wait_for_writer(control: ControlClient, cluster: str, term: int) -> None:

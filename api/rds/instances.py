@@ -7,7 +7,7 @@ from typing import Final
 
 from api.arns import name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid, invalid_combination
+from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.descriptions import ZONES, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
 from api.rds.inventory import Inventory, read_inventory
@@ -51,9 +51,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
     if engine_named(given["Engine"]) != cluster.engine:
         raise invalid_combination(f"{cluster.name} has the engine {ENGINES[cluster.engine]}")
     if cluster.stopped or not cluster.ready:
-        raise ApiError(
-            "InvalidDBClusterStateFault", f"{cluster.name} is not currently in the available state"
-        )
+        raise invalid_cluster_state(f"{cluster.name} is not currently in the available state")
     record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
     record = _changed(inventory, record, given, cluster.engine).with_fields(
         {"InstanceCreateTime": time.time(), "TagList": tags_in(given)}
@@ -65,7 +63,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         tier=given.get("PromotionTier"),
         record=[record.saved()],
     )
-    await control.ask(request, pb.ChangeReply)
+    await control.change(request)
     return await instance_answer(control, name)
 
 
@@ -107,7 +105,7 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
     )
-    await control.ask(request, pb.ChangeReply)
+    await control.change(request)
     return await instance_answer(control, instance.name)
 
 
@@ -117,7 +115,7 @@ async def reboot_db_instance(control: ControlClient, given: Fields) -> Fields:
         raise invalid_combination("ForceFailover is not for Aurora: use FailoverDBCluster")
     if cluster.stopped:
         raise ApiError("InvalidDBInstanceState", f"{cluster.name} is stopped: use StartDBCluster")
-    await control.ask(pb.ChangeInstanceRequest(name=instance.name, restart=True), pb.ChangeReply)
+    await control.change(pb.ChangeInstanceRequest(name=instance.name, restart=True))
     return await instance_answer(control, instance.name)
 
 
@@ -130,5 +128,5 @@ async def delete_db_instance(control: ControlClient, given: Fields) -> Fields:
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("FinalDBSnapshotIdentifier"):
         raise invalid_combination("a final snapshot belongs to DeleteDBCluster")
-    await control.ask(pb.DropInstanceRequest(name=instance.name), pb.ChangeReply)
+    await control.change(pb.DropInstanceRequest(name=instance.name))
     return {"DBInstance": instance_fields(inventory, cluster, instance) | {"DBInstanceStatus": "deleting"}}

@@ -67,7 +67,7 @@ class Inventory:
 
 
 async def read_inventory(control: ControlClient) -> Inventory:
-    found = (await control.ask(pb.DescribeRequest(), pb.DescribeReply)).cluster
+    found = await control.describe()
     return Inventory(
         {each.name: each for each in found if not each.is_snapshot},
         {each.name: each for each in found if each.is_snapshot},

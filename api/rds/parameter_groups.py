@@ -120,7 +120,7 @@ class _Groups:
         """
         settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
         for cluster in self._users(inventory, group) if self is CLUSTER_GROUPS else ():
-            await control.ask(pb.ChangeClusterRequest(name=cluster, settings=settings), pb.ChangeReply)
+            await control.change(pb.ChangeClusterRequest(name=cluster, settings=settings))
         await put_records(control, group.saved())
         return group.fields
 

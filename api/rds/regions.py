@@ -47,7 +47,7 @@ async def detach_secondary(
     """
     there = await _control_client_of(control, regions, secondary)
     await _note_if_other_region(control, there or control, f"Regions/Leave region={secondary.name}")
-    await (there or control).ask(pb.LeaveRequest(region=secondary.name), pb.Standing, _CHANGE_S_MAX)
+    await (there or control).change(pb.LeaveRequest(region=secondary.name), _CHANGE_S_MAX)
 
 
 async def _note_if_other_region(control: ControlClient, there: ControlClient, what: str) -> None:

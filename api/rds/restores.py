@@ -21,7 +21,7 @@ async def restore_db_cluster_from_snapshot(control: ControlClient, given: Fields
             "InvalidDBClusterSnapshotStateFault", f"{snapshot.name} is still being created; try again"
         )
     request = new_cluster(inventory, given, snapshot)
-    await control.ask(request, pb.MakeClusterReply)
+    await control.change(request)
     return await cluster_answer(control, request.name)
 
 
@@ -32,7 +32,7 @@ async def restore_db_cluster_to_point_in_time(control: ControlClient, given: Fie
     if time_s is not None:
         request.at.time_us = microseconds(time_s)
     try:
-        await control.ask(request, pb.MakeClusterReply)
+        await control.change(request)
     except LsnCollected as error:
         raise too_early("InvalidRestoreFault", source) from error
     return await cluster_answer(control, request.name)

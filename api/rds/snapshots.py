@@ -12,7 +12,7 @@ from api.rds.listing import filtered, paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from proto import clusters_pb2 as pb
-from proto import control_pb2
+from proto.control_pb2 import DeleteClusterRequest
 
 _KIND: Final = "cluster-snapshot"
 _EXISTS: Final = "DBClusterSnapshotAlreadyExistsFault"
@@ -50,7 +50,7 @@ async def make_final_snapshot(
     """
     name = new_name(identifier)
     if inventory.record(_KIND, name).fields.get("FinalOf") == cluster.number:
-        await _delete(control, name)
+        await control.change(DeleteClusterRequest(name=name))
     else:
         inventory.check_free(name, _EXISTS)
     await _make(
@@ -87,7 +87,7 @@ async def describe_db_cluster_snapshots(control: ControlClient, given: Fields) -
 async def delete_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     snapshot = inventory.snapshot(given["DBClusterSnapshotIdentifier"])
-    await _delete(control, snapshot.name)
+    await control.change(DeleteClusterRequest(name=snapshot.name))
     return {"DBClusterSnapshot": _fields(inventory, snapshot) | {"Status": "deleted"}}
 
 
@@ -120,13 +120,7 @@ async def _make(control: ControlClient, name: str, source: pb.Cluster, fields: F
         code = "InvalidDBClusterSnapshotStateFault" if source.is_snapshot else "InvalidDBClusterStateFault"
         raise ApiError(code, f"{source.name} is still being created; try again")
     record = ApiRecord(arn(_KIND, name), fields, cluster=name).saved()
-    await control.ask(
-        pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]), pb.MakeClusterReply
-    )
-
-
-async def _delete(control: ControlClient, name: str) -> None:
-    await control.ask(control_pb2.DeleteClusterRequest(name=name), control_pb2.DeleteClusterReply)
+    await control.change(pb.MakeSnapshotRequest(name=name, source=source.name, record=[record]))
 
 
 async def _answer(control: ControlClient, name: str) -> Fields:
