@@ -2,6 +2,7 @@
 
 import math
 import time
+from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -17,37 +18,26 @@ from sixfold.parsing.times import parse_duration
 
 MIN_ACU_HELP: Final = "Minimum capacity of an instance, in steps of 0.5 ACU. 0 enables auto-pause."
 MAX_ACU_HELP: Final = "Maximum capacity of an instance; 0 means no limit."
-CAPACITY_PANEL: Final = "Serverless and gateway"
+capacity_option: Final = partial(typer.Option, rich_help_panel="Serverless and gateway")
 Gateway = Annotated[
     bool | None,
-    typer.Option(
+    capacity_option(
         "--gateway/--no-gateway",
         show_default=False,
         help="Serve the cluster endpoint through the gateway, which keeps sessions open during a failover.",
-        rich_help_panel=CAPACITY_PANEL,
     ),
 ]
-MinAcu = Annotated[
-    float | None, typer.Option(metavar="ACUS", help=MIN_ACU_HELP, rich_help_panel=CAPACITY_PANEL)
-]
-MaxAcu = Annotated[
-    float | None, typer.Option(metavar="ACUS", help=MAX_ACU_HELP, rich_help_panel=CAPACITY_PANEL)
-]
+MinAcu = Annotated[float | None, capacity_option(metavar="ACUS", help=MIN_ACU_HELP)]
+MaxAcu = Annotated[float | None, capacity_option(metavar="ACUS", help=MAX_ACU_HELP)]
 PauseAfter = Annotated[
-    str | None,
-    typer.Option(
-        metavar="LENGTH",
-        help="Idle time before auto-pause. Default: '5 minutes'.",
-        rich_help_panel=CAPACITY_PANEL,
-    ),
+    str | None, capacity_option(metavar="LENGTH", help="Idle time before auto-pause. Default: '5 minutes'.")
 ]
 QuietClients = Annotated[
     list[str] | None,
-    typer.Option(
+    capacity_option(
         metavar="NAME",
         help="An application whose connections do not resume the cluster. Repeatable, or"
         " comma-separated; '' clears the list.",
-        rich_help_panel=CAPACITY_PANEL,
     ),
 ]
 

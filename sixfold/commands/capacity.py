@@ -2,18 +2,16 @@
 
 from typing import Annotated
 
-import typer
-
 from cluster.capacity import ACU_STEP
 from proto.status_pb2 import ClusterStatus
 from sixfold.capacity import (
-    CAPACITY_PANEL,
     MAX_ACU_HELP,
     MIN_ACU_HELP,
     Gateway,
     PauseAfter,
     QuietClients,
     apply_capacity,
+    capacity_option,
     capacity_request,
 )
 from sixfold.display.capacity_status import pause_lines
@@ -26,12 +24,10 @@ from volume.ids import MAIN_VOLUME
 
 def capacity(
     min_acu: Annotated[
-        float | None,
-        typer.Option("--min", "--min-acu", metavar="ACUS", help=MIN_ACU_HELP, rich_help_panel=CAPACITY_PANEL),
+        float | None, capacity_option("--min", "--min-acu", metavar="ACUS", help=MIN_ACU_HELP)
     ] = None,
     max_acu: Annotated[
-        float | None,
-        typer.Option("--max", "--max-acu", metavar="ACUS", help=MAX_ACU_HELP, rich_help_panel=CAPACITY_PANEL),
+        float | None, capacity_option("--max", "--max-acu", metavar="ACUS", help=MAX_ACU_HELP)
     ] = None,
     gateway: Gateway = None,
     pause_after: PauseAfter = None,

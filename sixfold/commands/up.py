@@ -1,6 +1,7 @@
 """`sixfold up`: starts a deployment, and waits until its writer accepts connections."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -24,15 +25,15 @@ from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
 from sixfold.local.layout import parse_size
 from sixfold.local.options import (
-    ENGINE_PANEL,
-    NETWORK_PANEL,
     Api,
     BasePort,
     Detach,
     MySql,
     Postgres,
     Set,
+    engine_option,
     engine_options,
+    network_option,
 )
 from sixfold.local.starting import check_exists
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
@@ -50,7 +51,7 @@ from volume.limits import (
 
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 
-_STORAGE_PANEL: Final = "Storage"
+_storage_option: Final = partial(typer.Option, rich_help_panel="Storage")
 
 
 def _segment_size(text: str) -> int:
@@ -94,47 +95,38 @@ Existing = Annotated[
 ]
 SegmentSize = Annotated[
     int | None,
-    typer.Option(
-        parser=_segment_size,
-        metavar="SIZE",
-        help="Size of a protection group. Default: 10GiB.",
-        rich_help_panel=_STORAGE_PANEL,
-    ),
+    _storage_option(parser=_segment_size, metavar="SIZE", help="Size of a protection group. Default: 10GiB."),
 ]
 Locale = Annotated[
     str | None,
-    typer.Option(
+    engine_option(
         metavar="NAME",
         help="Collation of a new PostgreSQL cluster: a language such as sv-SE, or C for byte order."
         " Default: language-neutral.",
-        rich_help_panel=ENGINE_PANEL,
     ),
 ]
 LocalCache = Annotated[
     int | None,
-    typer.Option(
+    _storage_option(
         parser=_local_cache_mib,
         metavar="SIZE",
         help=f"Size of each instance's page cache on local disk, or off. It is saved. Default: {LOCAL_CACHE_BYTES // GIB}GiB.",
-        rich_help_panel=_STORAGE_PANEL,
     ),
 ]
 Listen = Annotated[
     str | None,
-    typer.Option(
+    network_option(
         metavar="ADDRESS",
         help="This machine's address or host name, which lets other machines join. It is saved.",
-        rich_help_panel=NETWORK_PANEL,
     ),
 ]
 Zone = Annotated[
     str | None,
-    typer.Option(
+    network_option(
         "--az",
         parser=parse_zone,
         metavar="AZ",
         help="With --listen: this machine's availability zone. Default: az1.",
-        rich_help_panel=NETWORK_PANEL,
     ),
 ]
 

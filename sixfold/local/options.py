@@ -1,5 +1,6 @@
 """The options of the commands that start a deployment: `up`, `join`, `restore` and `follow`."""
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -10,41 +11,31 @@ from cluster.ports import BASE_PORT_MAX, BASE_PORTS
 from sixfold.api_access import parse_api
 from sixfold.local.settings import Settings
 
-# Headings of option groups in --help.
-ENGINE_PANEL: Final = "Database engine"
-NETWORK_PANEL: Final = "Network and machines"
+# Each declares an option under its heading in --help.
+engine_option: Final = partial(typer.Option, rich_help_panel="Database engine")
+network_option: Final = partial(typer.Option, rich_help_panel="Network and machines")
 Set = Annotated[
     list[str] | None,
-    typer.Option(
+    engine_option(
         metavar="NAME=VALUE",
         help="Set a PostgreSQL or MySQL parameter. Repeatable. It is saved until NAME= removes it; \"NAME=''\" sets an empty value.",
-        rich_help_panel=ENGINE_PANEL,
     ),
 ]
 Postgres = Annotated[
     str | None,
-    typer.Option(
-        metavar="BINDIR",
-        help="Directory with your own PostgreSQL binaries, version 15 or newer.",
-        rich_help_panel=ENGINE_PANEL,
-    ),
+    engine_option(metavar="BINDIR", help="Directory with your own PostgreSQL binaries, version 15 or newer."),
 ]
 MySql = Annotated[
     str | None,
-    typer.Option(
-        metavar="BINDIR",
-        help="Directory with your own MySQL binaries, version 8.4 or newer.",
-        rich_help_panel=ENGINE_PANEL,
-    ),
+    engine_option(metavar="BINDIR", help="Directory with your own MySQL binaries, version 8.4 or newer."),
 ]
 BasePort = Annotated[
     int | None,
-    typer.Option(
+    network_option(
         min=1024,
         max=BASE_PORT_MAX,
         help=f"SQL port; all other ports are offsets from it. Default: {BASE_PORTS[EngineName.POSTGRES]},"
         f" or {BASE_PORTS[EngineName.MYSQL]} for MySQL.",
-        rich_help_panel=NETWORK_PANEL,
     ),
 ]
 Detach = Annotated[
@@ -52,12 +43,11 @@ Detach = Annotated[
 ]
 Api = Annotated[
     str | None,
-    typer.Option(
+    network_option(
         parser=parse_api,
         metavar="ADDRESS",
         help="Address of the AWS APIs and the web console: PORT or HOST:PORT. It is saved. Default: the"
         " base port plus 17, on loopback.",
-        rich_help_panel=NETWORK_PANEL,
     ),
 ]
 
