@@ -92,7 +92,9 @@ class BackupController:
             volume, objects = state.volume(cluster).id, self._keyring.connect(access)
             check_location(state, cluster, access.url)
             old = backup_of(state, cluster) or Backup(cluster, f"{self._rng.getrandbits(128):032x}")
-            await self._put(old)  # before the claim, so that the location is still ours after a crash
+            await self._metadata.change(
+                put_backup, old
+            )  # before the claim, so that the location is still ours after a crash
             try:
                 async with asyncio.timeout(_CLAIM_S):
                     await self._claim(objects, old.identity, cluster)
@@ -101,7 +103,9 @@ class BackupController:
             self._keyring.remember(access)
             new = replace(old, url=access.url, on=True, bytes_per_s=bytes_per_s or old.bytes_per_s)
             new = replace(new, keep_s=keep_s or old.keep_s)
-            await self._put(new if old.url == new.url else replace(new, needs_from=volume))
+            await self._metadata.change(
+                put_backup, new if old.url == new.url else replace(new, needs_from=volume)
+            )
             await self._stop_uploader(cluster)
             await self._sync_uploaders()
         events.info("backup.on", cluster=cluster, url=access.url)
@@ -124,7 +128,7 @@ class BackupController:
         await self.write_last_log(cluster)
         async with self._lock:
             if (old := backup_of(await self._metadata.state(), cluster)) and old.on:
-                await self._put(replace(old, on=False))
+                await self._metadata.change(put_backup, replace(old, on=False))
                 await self._sync_uploaders()
                 events.info("backup.off", cluster=cluster, url=old.url)
 
@@ -142,9 +146,6 @@ class BackupController:
     def floor(self, volume: VolumeId) -> Lsn:
         """Return the LSN from which the nodes must keep the history of a volume that a backup needs."""
         return max((each.floor(volume) for each in self.uploaders.values()), default=LSN_ZERO)
-
-    async def _put(self, backup: Backup) -> None:
-        await self._metadata.change(lambda state: put_backup(state, backup))
 
     async def _sync_uploaders(self) -> None:
         wanted = {each.cluster: each for each in (await self._metadata.state()).backups if each.on}

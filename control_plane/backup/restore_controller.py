@@ -9,7 +9,6 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from backup.contents import BackupIndex
@@ -156,7 +155,7 @@ class RestoreController:
         return bool(unfinished)
 
     async def _complete(self, id: VolumeId, restored: RestoreState) -> None:
-        state = await self._metadata.change(partial(restore_rules.update_restore, id=id, complete=True))
+        state = await self._metadata.change(restore_rules.update_restore, id, complete=True)
         self._restore_plans.pop(id, None)
         if not state.records[id].deleted:
             events.info("restore.complete", cluster=restored.wish.name)
@@ -172,7 +171,7 @@ class RestoreController:
     async def _record(self, spec: RestoreSpec, holder: str, restore_plan: RestorePlan) -> None:
         fit, now_us = self._node_poller.fit() - self._node_poller.refusing(), int(1e6 * self._clock.now())
         state = await self._metadata.change(
-            lambda it: restore_rules.begin_restore(it, spec, holder, restore_plan, fit, now_us)
+            restore_rules.begin_restore, spec, holder, restore_plan, fit, now_us
         )
         self._restore_plans[state.volume(restoring(spec.name)).id] = restore_plan
         events.info("restore.begun", cluster=spec.name, url=spec.url, lsn=restore_plan.mark.lsn)
@@ -191,9 +190,7 @@ class RestoreController:
                 self._restore_plans.pop(volume.id, None)
                 if (attempts := attempts + 1) >= _ATTEMPTS:
                     events.error("restore.failed", cluster=name, reason=str(error))
-                    await self._metadata.change(
-                        partial(restore_rules.fail_restore, name=name, why=str(error))
-                    )
+                    await self._metadata.change(restore_rules.fail_restore, name, str(error))
             except VolumeError as error:
                 await self._record_problem(volume, str(error))
 
@@ -226,9 +223,7 @@ class RestoreController:
                 if final := next((each for each in errors if isinstance(each, _FATAL_ERRORS)), None):
                     raise final
             elif False not in answers and (not errors or self._clock.monotonic() > deadline_s):
-                await self._metadata.change(
-                    partial(restore_rules.record_created_segments, id=volume.id, made=made)
-                )
+                await self._metadata.change(restore_rules.record_created_segments, volume.id, made)
                 return await self._still_exists(volume)
             await self._record_problem(volume, str(errors[0]) if errors else "")
         return False
@@ -245,6 +240,6 @@ class RestoreController:
             return type(error)(f"{member.node}: {error}")
 
     async def _record_problem(self, volume: PlacedVolume, problem: str) -> None:
-        await self._metadata.change(partial(restore_rules.update_restore, id=volume.id, problem=problem))
+        await self._metadata.change(restore_rules.update_restore, volume.id, problem=problem)
         if problem:
             await self._clock.sleep(_ROUND_S * self._rng.uniform(0.5, 1.0))

@@ -93,9 +93,7 @@ class ClusterController:
                 self._check_droppable(state, name, id)
                 if state.writer_of(name) == id and state.spec(name).runs:
                     await self._try_switchover(state, name)
-            await self._metadata.change(
-                lambda now: cluster_specs.begin_removal(now, id, only_reader=only_reader)
-            )
+            await self._metadata.change(cluster_specs.begin_removal, id, only_reader=only_reader)
             await self.settle(name)
 
     def _check_droppable(self, state: State, name: str, id: str) -> None:

@@ -77,9 +77,7 @@ class EtcdMembershipController:
             from runtime.tls import certificates  # a large import that most deployments never need here
 
             made = certificates.make_ca("etcd", self._clock.now())
-            await self._metadata.change(
-                lambda state: election_rules.bootstrapped(state, made.certificate, made.key)
-            )
+            await self._metadata.change(election_rules.bootstrapped, made.certificate, made.key)
 
     async def _reconcile_members(self, etcd: "EtcdClient") -> None:
         members = await etcd.members()
@@ -96,9 +94,7 @@ class EtcdMembershipController:
                 return
             case election_rules.AddMember(machine):
                 number = await etcd.add_learner(election_rules.peer_url(machine))
-                await self._metadata.change(
-                    lambda state: election_rules.with_etcd_member(state, machine, number)
-                )
+                await self._metadata.change(election_rules.with_etcd_member, machine, number)
             case election_rules.PromoteMember(id):
                 await etcd.promote(id)
             case election_rules.RemoveMember(id):

@@ -143,7 +143,7 @@ class MachineHandlers:
             )
         async with machine_registry.placement_lock:
             state = await self._metadata.change(
-                lambda state: join_rules.leave(state, name, stand_ins=request.stand_ins, lost=lost)
+                join_rules.leave, name, stand_ins=request.stand_ins, lost=lost
             )
         machine_registry.wake()
         held = segments_by_node(state.volumes())
