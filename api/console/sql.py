@@ -59,9 +59,8 @@ async def run_sql(
 
 async def _until_resumed(control: ControlClient, cluster: str, instance: str) -> None:
     async def described() -> clusters_pb2.Cluster:
-        return next(
-            (each for each in await control.describe() if each.name == cluster), clusters_pb2.Cluster()
-        )
+        found = await control.describe()
+        return next((each for each in found if each.name == cluster), clusters_pb2.Cluster())
 
     found = await described()
     if found.stopped or not found.capacity.HasField("min_acu") or found.capacity.min_acu:
