@@ -50,9 +50,9 @@ class RestorePlan:
 
     mark: LogPosition
     """The restore point: the last commit that is restored."""
-    facts: ClusterProperties
+    properties: ClusterProperties
     base: BaseBackup
-    pieces: tuple[LogChunk, ...] = ()
+    chunks: tuple[LogChunk, ...] = ()
     is_end: bool = False
     """The backup has no later commit.
 
@@ -72,7 +72,7 @@ class RestorePlan:
 
     def of_group(self, group: GroupId) -> GroupRestorePlan:
         complete, end = self.base.complete(group), self.mark.end_of(group)
-        needed = (each for each in self.pieces if complete < min(end, each.head.end.end_of(group)))
+        needed = (each for each in self.chunks if complete < min(end, each.head.end.end_of(group)))
         sections = tuple(section for each in needed if (section := each.sections.get(group)))
         return GroupRestorePlan(self.base.layers_of(group), complete, end, sections)
 
@@ -192,7 +192,7 @@ async def chunks_from(
             at = bisect_right(starts, lsn)
             wanted = [lsn, *starts[at : at + _HEADS_AT_ONCE - 1]]
             heads = await asyncio.gather(
-                *(archive.piece(span, each) for each in wanted), return_exceptions=True
+                *(archive.chunk(span, each) for each in wanted), return_exceptions=True
             )
             if isinstance(heads[0], BaseException):
                 raise heads[0]

@@ -152,7 +152,7 @@ class BackupStore:
         """Return the LSNs after which the listed log chunks start, in ascending order."""
         return sorted({*map(Lsn, await self._numbers(span.folder)), *dict(span.joined)})
 
-    async def piece(self, span: Span, after: Lsn) -> LogChunk | None:
+    async def chunk(self, span: Span, after: Lsn) -> LogChunk | None:
         """Read the header of the log chunk that starts after this LSN; None if there is none."""
         name = span.chunk_name(after)
         try:

@@ -1,4 +1,4 @@
-"""The process `etcd` of a machine: finds etcd, asks the leading control plane for its seat, and runs etcd as its child.
+"""The process `etcd` of a machine: finds etcd, asks the leader for its membership, and runs etcd as its child.
 
 With data of its own it starts etcd without waiting for an answer: no control plane leads before etcd runs.
 """

@@ -152,7 +152,7 @@ class ProcessSupervisor:
         if not ids:
             raise InvalidRequest(f"no process or zone of this deployment is named {target!r}")
         if wanted is DesiredState.PAUSED:
-            ids = {facts.id for facts in self._statuses_of(ids) if facts.pid is not None}
+            ids = {status.id for status in self._statuses_of(ids) if status.pid is not None}
             if not ids:
                 raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._set_desired_state(ids, wanted)
@@ -228,7 +228,7 @@ class ProcessSupervisor:
         return [process for process in self.spec().processes if process.role != "control"]
 
     def _statuses_of(self, ids: Collection[str]) -> list[ProcessStatus]:
-        return [facts for facts in self.facts() if facts.id in ids]
+        return [status for status in self.facts() if status.id in ids]
 
     def _record_of(self, id: str) -> _ProcessRecord:
         return self._records.setdefault(id, _ProcessRecord())
@@ -325,14 +325,14 @@ class ProcessSupervisor:
                 pids.terminate(alive)
         if await poll_until(lambda: self._all_dead(ids), POLL_S, STOP_S_MAX):
             return
-        for facts in self._statuses_of(ids):
-            if facts.pid is not None:
-                events.warning("process.killed", id=facts.id, pid=facts.pid, reason="did not exit in time")
-                pids.send(facts.pid, SIGKILL)
+        for status in self._statuses_of(ids):
+            if status.pid is not None:
+                events.warning("process.killed", id=status.id, pid=status.pid, reason="did not exit in time")
+                pids.send(status.pid, SIGKILL)
         await poll_until(lambda: self._all_dead(ids), POLL_S, SETTLE_S_MAX)
 
     def _all_dead(self, ids: list[str]) -> bool:
-        return all(facts.pid is None for facts in self._statuses_of(ids))
+        return all(status.pid is None for status in self._statuses_of(ids))
 
 
 def _describe_exit(child: pids.Child | None) -> str:

@@ -62,10 +62,10 @@ def show_command_line(words: list[str]) -> bool:
     return True
 
 
-def keep_freed_memory(piece_bytes: int, total_bytes: int) -> None:
-    """Make glibc serve allocations up to `piece_bytes` from the heap, and keep `total_bytes` free at the heap's end."""
+def keep_freed_memory(allocation_bytes: int, total_bytes: int) -> None:
+    """Make glibc serve allocations up to `allocation_bytes` from the heap, and keep `total_bytes` free at the heap's end."""
     if hasattr(_libc, "mallopt"):
-        _libc.mallopt(_M_MMAP_THRESHOLD, piece_bytes)
+        _libc.mallopt(_M_MMAP_THRESHOLD, allocation_bytes)
         _libc.mallopt(_M_TRIM_THRESHOLD, total_bytes)
 
 

@@ -48,20 +48,20 @@ def for_postgres(sql: str, given: Container[str]) -> Statement:
     numbers: dict[str, int] = {}
     parts = [
         f"${numbers.setdefault(name, len(numbers) + 1)}" if name else text
-        for text, name in _pieces(_POSTGRES, sql, given)
+        for text, name in _fragments(_POSTGRES, sql, given)
     ]
     return Statement("".join(parts), list(numbers))
 
 
 def for_mysql(sql: str, given: Container[str]) -> Statement:
-    pieces = _pieces(_MYSQL, sql, given)
-    text = "".join("?" if name else text for text, name in pieces)
-    return Statement(text, [name for _, name in pieces if name])
+    fragments = _fragments(_MYSQL, sql, given)
+    text = "".join("?" if name else text for text, name in fragments)
+    return Statement(text, [name for _, name in fragments if name])
 
 
-def _pieces(lexer: re.Pattern[str], sql: str, given: Container[str]) -> list[tuple[str, str]]:
+def _fragments(lexer: re.Pattern[str], sql: str, given: Container[str]) -> list[tuple[str, str]]:
     """Each token's text, and its parameter's name if it is a placeholder."""
-    pieces, brackets, native = [], 0, ""
+    fragments, brackets, native = [], 0, ""
     for token, text in _tokens(lexer, sql):
         brackets += (text == "[") - (text == "]")
         native = native or token["native"]
@@ -72,10 +72,10 @@ def _pieces(lexer: re.Pattern[str], sql: str, given: Container[str]) -> list[tup
             if brackets <= 0:
                 raise bad_request(f"Cannot find parameter: {name}")
             name = ""  # a[:2]
-        pieces.append((text, name))
-    if native and any(name for _, name in pieces):
+        fragments.append((text, name))
+    if native and any(name for _, name in fragments):
         raise bad_request(f"Write every parameter as :name, not as {native}.")
-    return pieces
+    return fragments
 
 
 def _tokens(lexer: re.Pattern[str], sql: str) -> Iterator[tuple[re.Match[str], str]]:

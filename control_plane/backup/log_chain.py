@@ -57,7 +57,7 @@ class ChainEnd:
     commit: LogPosition
     """The last end of a log chunk that is also the end of a commit. A base backup can be taken there."""
     log_bytes: int = 0
-    pieces: int = 0
+    chunks: int = 0
     """These two count from the last base backup."""
 
     def add(self, chunk: LogChunk) -> None:
@@ -65,7 +65,7 @@ class ChainEnd:
         if chunk.head.commit_lsn == self.mark.lsn:
             self.commit = self.mark
         self.log_bytes += chunk.size_bytes
-        self.pieces += 1
+        self.chunks += 1
 
 
 class LogChain:
@@ -117,8 +117,8 @@ class LogChain:
         left = state.records[span.volume].left
         if self.end is None or self.end.span != span.number:
             self.end = await self._find_end(span, checked=left is None)
-        if (facts := properties_of(state, span.volume, self._context.configured())) != span.facts:
-            await self.change_span(span.number, lambda old: replace(old, facts=facts))
+        if (properties := properties_of(state, span.volume, self._context.configured())) != span.facts:
+            await self.change_span(span.number, lambda old: replace(old, facts=properties))
         try:
             if left is None:
                 await self._write(span, self.end, *await self._target(span, self.end, exactly))
@@ -127,7 +127,7 @@ class LogChain:
         except ObjectExists:
             self.end = None
         except (LsnCollected, CorruptRecord, VolumeBusy) as error:
-            if await self._is_superseded(self.end) or await self._archive.piece(span, self.end.mark.lsn):
+            if await self._is_superseded(self.end) or await self._archive.chunk(span, self.end.mark.lsn):
                 self.end, self._misses = None, 0  # the nodes have dropped this log because it is backed up
                 return False
             # No writer will ever make the end of a volume durable after the cluster has left it.
@@ -151,7 +151,7 @@ class LogChain:
                 await self.change(lambda index: index)
             name = span.chunk_name(end.mark.lsn)
             data = await fetch_chunk(
-                context.nodes, span.volume, end.mark, vdl, timeline, context.pace.piece_bytes
+                context.nodes, span.volume, end.mark, vdl, timeline, context.pace.chunk_bytes
             )
             await self._archive.objects.put(name, data)
             if await self._is_superseded(end):
@@ -203,8 +203,8 @@ class LogChain:
     async def _start_span(
         self, last: Span | None, volume: VolumeId, since_us: int, start: LogPosition, *, whole: bool
     ) -> None:
-        facts = properties_of(await self._context.metadata.state(), volume, self._context.configured())
-        span = Span(last.number + 1 if last else 1, volume, since_us, start, facts)
+        properties = properties_of(await self._context.metadata.state(), volume, self._context.configured())
+        span = Span(last.number + 1 if last else 1, volume, since_us, start, properties)
 
         def add(index: BackupIndex) -> BackupIndex:
             if not index.spans:

@@ -27,9 +27,9 @@ async def is_collected(nodes: BackupNodes, volume: VolumeId, mark: LogPosition) 
 
 
 async def fetch_chunk(
-    nodes: BackupNodes, volume: VolumeId, start: LogPosition, vdl: Lsn, timeline: Timeline, piece_bytes: int
+    nodes: BackupNodes, volume: VolumeId, start: LogPosition, vdl: Lsn, timeline: Timeline, chunk_bytes: int
 ) -> bytes:
-    """Build the log chunk from `start` to the VDL, or about `piece_bytes` of it.
+    """Build the log chunk from `start` to the VDL, or about `chunk_bytes` of it.
 
     Raises LsnCollected or CorruptRecord if the reachable nodes do not have this log.
     """
@@ -44,8 +44,8 @@ async def fetch_chunk(
     builder = ChunkBuilder(start, timeline)
     while lacking := [group for group, goal in enumerate(goals) if builder.reached(group) < goal]:
         last = min(lacking, key=builder.reached)
-        ahead_bytes = (len(lacking) - 1) * min(piece_bytes, GOSSIP_REPLY_BYTES_MAX)
-        if builder.size_bytes - ahead_bytes >= piece_bytes and builder.reached(last) > start.lsn:
+        ahead_bytes = (len(lacking) - 1) * min(chunk_bytes, GOSSIP_REPLY_BYTES_MAX)
+        if builder.size_bytes - ahead_bytes >= chunk_bytes and builder.reached(last) > start.lsn:
             return builder.seal(builder.reached(last), len(groups))
         await _fetch_more(nodes, builder, last, groups[last])
     return builder.seal(vdl, len(groups))

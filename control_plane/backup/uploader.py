@@ -109,11 +109,11 @@ class Uploader:
                 await self._take_base_backup(span, span.start)
             except LsnCollected:
                 await self._take_base_backup(span, end.commit)
-        elif self._context.pace.wants_base(end.log_bytes, end.pieces, self._round_bytes, since_s):
-            log_bytes, chunks = end.log_bytes, end.pieces
+        elif self._context.pace.wants_base(end.log_bytes, end.chunks, self._round_bytes, since_s):
+            log_bytes, chunks = end.log_bytes, end.chunks
             if end.commit.lsn > span.bases[-1].lsn:
                 await self._take_base_backup(span, end.commit)
-            end.log_bytes, end.pieces = end.log_bytes - log_bytes, end.pieces - chunks
+            end.log_bytes, end.chunks = end.log_bytes - log_bytes, end.chunks - chunks
         for each in earlier:
             if each.whole and not each.bases and each.volume in volumes:
                 with suppress(LsnCollected):

@@ -43,15 +43,17 @@ class VolumeHandlers:
         for volume in volumes:
             samples = state.vdl_samples(volume.name)
             names = [each.id for each in state.instances_of(volume.name)]
-            facts = reply.cluster.add(volume=facts_of(volume, volumes, reports, samples), instance=names)
-            facts.endpoint = await self._clusters.routing_table.writer_address(volume.name)
+            cluster = reply.cluster.add(
+                volume=volume_summary(volume, volumes, reports, samples), instance=names
+            )
+            cluster.endpoint = await self._clusters.routing_table.writer_address(volume.name)
             spec = state.records[volume.id].profile
-            facts.is_cluster, facts.stopped = state.is_cluster(volume.name), spec.stopped
-            facts.expires_s, facts.paused = spec.expires_s, spec.paused
-            facts.member = members.get(volume.name, "")
+            cluster.is_cluster, cluster.stopped = state.is_cluster(volume.name), spec.stopped
+            cluster.expires_s, cluster.paused = spec.expires_s, spec.paused
+            cluster.member = members.get(volume.name, "")
             if volume.name in past:
-                facts.past_of = past[volume.name].cluster
-                facts.past_until_s = round(past[volume.name].until_s)
+                cluster.past_of = past[volume.name].cluster
+                cluster.past_until_s = round(past[volume.name].until_s)
         return reply
 
     async def delete_cluster(self, request: pb.DeleteClusterRequest) -> None:
@@ -80,7 +82,7 @@ def moment_of(restore_point: RestorePoint) -> pb.Moment:
     return pb.Moment(lsn=restore_point.point.lsn, time_us=restore_point.time_us)
 
 
-def facts_of(
+def volume_summary(
     volume: PlacedVolume,
     volumes: Iterable[PlacedVolume],
     reports: Iterable[SegmentReport],

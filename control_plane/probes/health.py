@@ -44,26 +44,26 @@ def answers(answered_ago_s: float | None) -> bool:
     return answered_ago_s is not None and answered_ago_s <= SUSPECT_AFTER_S
 
 
-def process_state(facts: ProcessStatus, answered_ago_s: float | None) -> str:
-    if facts.pid is None:
-        if facts.wanted is not DesiredState.RUNNING:
-            return "stopped" if facts.wanted is DesiredState.STOPPED else "killed"
-        return "crashed" if facts.crashes else "starting"
-    if facts.paused:
+def process_state(process: ProcessStatus, answered_ago_s: float | None) -> str:
+    if process.pid is None:
+        if process.wanted is not DesiredState.RUNNING:
+            return "stopped" if process.wanted is DesiredState.STOPPED else "killed"
+        return "crashed" if process.crashes else "starting"
+    if process.paused:
         return "paused"
-    if answered_ago_s is not None and answered_ago_s > facts.age_s:
+    if answered_ago_s is not None and answered_ago_s > process.age_s:
         answered_ago_s = None  # the response came from the previous process
     if answers(answered_ago_s):
         return "running"
-    if answered_ago_s is None and facts.age_s < STARTING_S_MAX:
+    if answered_ago_s is None and process.age_s < STARTING_S_MAX:
         return "starting"
     return "unresponsive"
 
 
-def process_detail(facts: ProcessStatus, own_state: str) -> str:
+def process_detail(process: ProcessStatus, own_state: str) -> str:
     """Why the process is in its state, for a human."""
-    if facts.pid is None and facts.wanted is DesiredState.RUNNING and facts.crashes:
-        return f"{facts.last_exit}, restarting in {facts.restart_in_s:.1f} s"
+    if process.pid is None and process.wanted is DesiredState.RUNNING and process.crashes:
+        return f"{process.last_exit}, restarting in {process.restart_in_s:.1f} s"
     return own_state
 
 
@@ -129,7 +129,7 @@ class NodeHealth:
     why: str = ""
 
 
-def node_facts(
+def node_observations(
     nodes: Iterable[Node],
     volumes: Iterable[PlacedVolume],
     reports: Mapping[NodeId, NodeReport],
@@ -145,10 +145,10 @@ def node_facts(
     seen = [each for writer in writers for each in writer.node]
     read_us = {each.node: each.read_us for each in seen}
     lost_log = {each.node for each in seen if each.lost_log}
-    facts = {}
+    observed = {}
     for node in nodes:
         report = reports.get(node.id)
-        facts[node.id] = NodeObservations(
+        observed[node.id] = NodeObservations(
             silent_s.get(node.id, 0.0),
             report is not None,
             node.draining,
@@ -158,7 +158,7 @@ def node_facts(
             read_us.get(node.id, 0),
             node.id in lost_log,
         )
-    return facts
+    return observed
 
 
 def _disk_failure(report: NodeReport) -> str:
@@ -166,38 +166,38 @@ def _disk_failure(report: NodeReport) -> str:
     return next(failures, report.failed)
 
 
-def node_health(facts: Mapping[NodeId, NodeObservations], gone_after_s: float) -> dict[NodeId, NodeHealth]:
+def node_health(observed: Mapping[NodeId, NodeObservations], gone_after_s: float) -> dict[NodeId, NodeHealth]:
     answering = {
-        node: each for node, each in facts.items() if each.answered and each.silent_s <= SUSPECT_AFTER_S
+        node: each for node, each in observed.items() if each.answered and each.silent_s <= SUSPECT_AFTER_S
     }
     return {
         node: _silence_of(each, gone_after_s) if node not in answering else _health_of(node, answering)
-        for node, each in facts.items()
+        for node, each in observed.items()
     }
 
 
-def _silence_of(facts: NodeObservations, gone_after_s: float) -> NodeHealth:
-    why = f"no response for {facts.silent_s:.0f} s"
-    if facts.silent_s >= gone_after_s:
+def _silence_of(observed: NodeObservations, gone_after_s: float) -> NodeHealth:
+    why = f"no response for {observed.silent_s:.0f} s"
+    if observed.silent_s >= gone_after_s:
         return NodeHealth(Health.GONE, why)
-    if facts.silent_s > SUSPECT_AFTER_S:
+    if observed.silent_s > SUSPECT_AFTER_S:
         return NodeHealth(Health.UNREACHABLE, why)
     return NodeHealth(Health.UNKNOWN)
 
 
 def _health_of(node: NodeId, answering: Mapping[NodeId, NodeObservations]) -> NodeHealth:
-    facts = answering[node]
-    if facts.disk_failure:
-        return NodeHealth(Health.FAILED_DISK, facts.disk_failure)
-    if facts.lost_log:
+    observed = answering[node]
+    if observed.disk_failure:
+        return NodeHealth(Health.FAILED_DISK, observed.disk_failure)
+    if observed.lost_log:
         return NodeHealth(Health.FAILED_DISK, "its disk loses synced data: acknowledged log is missing")
-    if facts.draining:
-        left = f"{facts.segments} segment{'' if facts.segments == 1 else 's'} left"
-        return NodeHealth(Health.DRAINING, left) if facts.segments else NodeHealth(Health.DRAINED)
+    if observed.draining:
+        left = f"{observed.segments} segment{'' if observed.segments == 1 else 's'} left"
+        return NodeHealth(Health.DRAINING, left) if observed.segments else NodeHealth(Health.DRAINED)
     others = [each for other, each in answering.items() if other != node]
     for doing, own, theirs in (
-        ("syncs take", facts.sync_us, [each.sync_us for each in others]),
-        ("reads take", facts.read_us, [each.read_us for each in others]),
+        ("syncs take", observed.sync_us, [each.sync_us for each in others]),
+        ("reads take", observed.read_us, [each.read_us for each in others]),
     ):
         if (usual := _far_above(own, theirs)) is not None:
             return NodeHealth(Health.SLOW, f"{doing} {own / 1000:.0f} ms, elsewhere {usual / 1000:.0f}")

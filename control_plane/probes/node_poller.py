@@ -9,7 +9,7 @@ from typing import Final
 
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
-from control_plane.probes.health import GONE_AFTER_S, NodeHealth, answers, node_facts, node_health
+from control_plane.probes.health import GONE_AFTER_S, NodeHealth, answers, node_health, node_observations
 from control_plane.probes.out_of_space import NodesOutOfSpace
 from control_plane.probes.reports import RESTART_S, AgedReport
 from control_plane.probes.rpc_clients import RpcClients
@@ -105,8 +105,8 @@ class NodePoller:
         writers = [seen.report for seen in self.instance_reports().values() if answers(seen.ago_s)]
         state = await self._metadata.state()
         nodes, volumes = state.nodes, state.volumes()
-        facts = node_facts(nodes, volumes, self._nodes, self.silent_s(), writers)
-        return node_health(facts, self.gone_after_s)
+        observed = node_observations(nodes, volumes, self._nodes, self.silent_s(), writers)
+        return node_health(observed, self.gone_after_s)
 
     def answering(self) -> frozenset[NodeId]:
         return frozenset(id for id, seen in self.node_reports().items() if answers(seen.ago_s))

@@ -21,9 +21,9 @@ class BackupSchedule:
     """
 
     round_s: float = 4.0
-    piece_bytes: int = 16 * MIB
+    chunk_bytes: int = 16 * MIB
     base_bytes: int = 32 * MIB
-    base_pieces: int = 256
+    base_chunks: int = 256
     base_pause_s: float = 30.0
     prune_s: float = 3600.0
 
@@ -32,7 +32,7 @@ class BackupSchedule:
         is_calm = last_round_bytes < self.base_bytes / 128
         if is_calm and log_bytes >= self.base_bytes / 4:
             return True
-        return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or chunks >= self.base_pieces)
+        return since_s >= self.base_pause_s and (log_bytes >= self.base_bytes or chunks >= self.base_chunks)
 
 
 def backup_of(state: State, cluster: str) -> Backup | None:

@@ -11,8 +11,8 @@ from control_plane.probes.health import (
     Health,
     NodeHealth,
     answers,
-    node_facts,
     node_health,
+    node_observations,
     process_detail,
     process_state,
 )
@@ -247,7 +247,7 @@ def _health_of_nodes(sources: StatusSources) -> dict[NodeId, NodeHealth]:
     reports = {node: seen.report for node, seen in sources.node_reports.items()}
     silent_s = {node: seen.ago_s for node, seen in sources.node_reports.items()} | dict(sources.silent_s)
     writers = [seen.report for id, seen in sources.instance_reports.items() if _is_reachable(sources, id)]
-    observed = node_facts(sources.nodes, sources.volumes, reports, silent_s, writers)
+    observed = node_observations(sources.nodes, sources.volumes, reports, silent_s, writers)
     healths = node_health(observed, sources.gone_after_s)
     for node, each in healths.items():
         dead = each.health not in (Health.GONE, Health.UNREACHABLE) and not _is_reachable(sources, node)

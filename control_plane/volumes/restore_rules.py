@@ -41,10 +41,10 @@ def begin_restore(
     """Place the volume. An earlier attempt is deleted, so that the new one has an id that no node knows."""
     if state.has_volume(spec.name):
         raise InvalidRequest(f"cannot restore: {spec.name!r} is already the name of a cluster or snapshot")
-    name, facts = restoring(spec.name), restore_plan.facts
-    if any(each.cluster == spec.name and each.engine is not facts.engine for each in state.instances):
+    name, properties = restoring(spec.name), restore_plan.properties
+    if any(each.cluster == spec.name and each.engine is not properties.engine for each in state.instances):
         raise InvalidRequest(
-            f"cannot restore: the backup is of {facts.engine.label}, but the instances of {spec.name}"
+            f"cannot restore: the backup is of {properties.engine.label}, but the instances of {spec.name}"
             f" run {state.engine_of(spec.name).label}; restore it under another name, or into an empty --dir"
         )
     if state.has_volume(name):
@@ -58,21 +58,21 @@ def begin_restore(
     volume = PlacedVolume(
         id,
         name,
-        facts.segment_size,
+        properties.segment_size,
         restore_plan.timeline.epoch,
         "",
         tuple(groups),
-        window_s=facts.window_s,
+        window_s=properties.window_s,
         restored=restored,
-        engine=facts.engine,
+        engine=properties.engine,
     )
     # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
     # the old password again.
     is_region = state.region_state(spec.name).follows
-    profile = ClusterSpec() if is_region else ClusterSpec(options=facts.options)
+    profile = ClusterSpec() if is_region else ClusterSpec(options=properties.options)
     # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
-        volume, owner=now_us, histories_used=facts.history + HISTORIES_UNREPORTED, profile=profile
+        volume, owner=now_us, histories_used=properties.history + HISTORIES_UNREPORTED, profile=profile
     )
     return replace(state, records={**state.records, id: record})
 

@@ -73,9 +73,9 @@ def restore_from(
     if control is None:
         restore_plan = asyncio.run(inspect_backup(access, time_us, snapshot))
         if not data_dir.exists():
-            settings = with_source_binaries(settings, restore_plan.facts.engine, access.url)
+            settings = with_source_binaries(settings, restore_plan.properties.engine, access.url)
         use_master_key(data_dir, None if data_dir.exists() and data_dir.is_encrypted else key)
-        cluster = _start_deployment(data_dir, new, restore_plan.facts, settings)
+        cluster = _start_deployment(data_dir, new, restore_plan.properties, settings)
     elif settings != NO_SETTINGS:
         raise CommandFailed(
             "--base-port, --set, --postgres and --mysql apply only to a deployment on this machine"
@@ -107,7 +107,7 @@ async def inspect_backup(access: ObjectStoreAccess, time_us: int | None, snapsho
         else plan_restore(store, index, time_us, round(1e6 * time.time()))
     )
     layers = sum(layer.size_bytes for group in restore_plan.base.layers for layer in group)
-    size = size_text(layers + sum(chunk.size_bytes for chunk in restore_plan.pieces))
+    size = size_text(layers + sum(chunk.size_bytes for chunk in restore_plan.chunks))
     restore_point = format_time_us(wall_us(restore_plan.mark.time_us))
     which = "The latest restorable time is" if restore_plan.is_end else "The restore point is"
     console.out(f"{which} {restore_point}: {size} per copy.")

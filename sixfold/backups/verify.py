@@ -81,7 +81,7 @@ def verify(
     report("\n".join([*found.problems, f"Verified {size_text(found.size_bytes)}: {kinds} are intact."]))
     restored_s = None
     if restore_plan is not None and restore_test is not None and not found.problems:
-        time_us = _test_restore(store, key, restore_plan, restore_test.bindir(restore_plan.facts.engine))
+        time_us = _test_restore(store, key, restore_plan, restore_test.bindir(restore_plan.properties.engine))
         restored_s = time_us / 1e6
         report(f"A test restore to {format_time_us(time_us)} answered a query, and was removed.")
     if as_json:
@@ -116,9 +116,9 @@ def _test_restore(store: BackupStore, key: KeySource | None, restore_plan: Resto
 
     The engine does not serve unless it has replayed its whole log.
     """
-    engine = restore_plan.facts.engine
+    engine = restore_plan.properties.engine
     size_bytes = sum(each.size_bytes for group in restore_plan.base.layers for each in group)
-    size_bytes += sum(each.size_bytes for each in restore_plan.pieces)
+    size_bytes += sum(each.size_bytes for each in restore_plan.chunks)
     others = _lock_holders(store)
     with reserved_ports() as port, temporary_folder() as commands, console.status("restoring"):
         if shutil.disk_usage(commands.folder).free < COPIES * size_bytes:

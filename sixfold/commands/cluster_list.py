@@ -31,43 +31,43 @@ def clusters(
     console.print(table)
 
 
-def _row(facts: ClusterFacts) -> list[str]:
-    volume, kind = facts.volume, _kind(facts)
+def _row(cluster: ClusterFacts) -> list[str]:
+    volume, kind = cluster.volume, _kind(cluster)
     words = {
-        "member": f"volume of {facts.member}",
-        "past": f"{facts.past_of} until {format_time(facts.past_until_s)}",
-        "cluster": "stopped" if facts.stopped else facts.endpoint + " (paused)" * facts.paused,
+        "member": f"volume of {cluster.member}",
+        "past": f"{cluster.past_of} until {format_time(cluster.past_until_s)}",
+        "cluster": "stopped" if cluster.stopped else cluster.endpoint + " (paused)" * cluster.paused,
     }
     return [
         volume.name,
         parse_engine_name(volume.engine),
         words.get(kind, kind),
-        ", ".join(facts.instance) or ("none" if kind == "cluster" else ""),
+        ", ".join(cluster.instance) or ("none" if kind == "cluster" else ""),
         volume.source,
         size_text(volume.own_bytes),
         size_text(volume.shared_bytes),
         *("" if size is None else size_text(size) for size in _live_and_history(volume).values()),
-        *(format_time(each) if each else "" for each in (volume.readable_since_s, facts.expires_s)),
+        *(format_time(each) if each else "" for each in (volume.readable_since_s, cluster.expires_s)),
     ]
 
 
-def _json_object(facts: ClusterFacts) -> dict[str, Any]:
-    volume = facts.volume
+def _json_object(cluster: ClusterFacts) -> dict[str, Any]:
+    volume = cluster.volume
     return {
         "name": volume.name,
-        "kind": _kind(facts),
+        "kind": _kind(cluster),
         "engine": parse_engine_name(volume.engine),
-        "endpoint": facts.endpoint or None,
-        "instances": list(facts.instance),
-        "stopped": facts.stopped,
-        "paused": facts.paused,
+        "endpoint": cluster.endpoint or None,
+        "instances": list(cluster.instance),
+        "stopped": cluster.stopped,
+        "paused": cluster.paused,
         "source": volume.source or None,
         "own_bytes": volume.own_bytes,
         "shared_bytes": volume.shared_bytes,
         **_live_and_history(volume),
         "window_s": volume.window_s,
         "readable_since_s": volume.readable_since_s or None,
-        "expires_s": facts.expires_s or None,
+        "expires_s": cluster.expires_s or None,
     }
 
 
@@ -80,11 +80,11 @@ def _live_and_history(volume: VolumeFacts) -> dict[str, int | None]:
     }
 
 
-def _kind(facts: ClusterFacts) -> str:
-    if facts.is_cluster or facts.instance:
+def _kind(cluster: ClusterFacts) -> str:
+    if cluster.is_cluster or cluster.instance:
         return "cluster"
-    if facts.member:
+    if cluster.member:
         return "member"
-    if facts.past_of:
+    if cluster.past_of:
         return "past"
-    return "snapshot" if facts.volume.ready else "not ready"
+    return "snapshot" if cluster.volume.ready else "not ready"

@@ -93,7 +93,7 @@ def follow(
     access = backup_access(backup, key)
     # Refuse a wrong backup before anything changes.
     with console.status("waiting for the first base backup"):
-        engine = asyncio.run(_wait_for_backup(access, 0.0)).facts.engine
+        engine = asyncio.run(_wait_for_backup(access, 0.0)).properties.engine
     settings = with_source_binaries(settings, engine, access.url)
     spec = new_spec(engine, settings)
     own = parse_region(name, own_url or spec.endpoint)

@@ -22,7 +22,7 @@ from volume.redo_record import apply_records, lsn_of
 
 GROUP_PAGES = 4096
 PLACE = ObjectStoreAccess("/backup")
-_PACE = BackupSchedule(piece_bytes=500, base_pieces=3, base_pause_s=10)
+_PACE = BackupSchedule(chunk_bytes=500, base_chunks=3, base_pause_s=10)
 
 
 class MemoryStore:

@@ -8,8 +8,8 @@ from control_plane.probes.health import (
     Health,
     NodeHealth,
     NodeObservations,
-    node_facts,
     node_health,
+    node_observations,
     process_detail,
     process_state,
 )
@@ -141,7 +141,7 @@ def test_node_state_comes_from_reports_metadata_and_the_writer() -> None:
     )
     writer = InstanceReport(node=[NodeSeen(node="s1", read_us=700)])
     reports = {NodeId("s1"): NodeReport((damaged, failed), 1, 400)}
-    assert node_facts(nodes, [volume], reports, {NodeId("s1"): 0.5, NodeId("s2"): 9.0}, [writer]) == {
+    assert node_observations(nodes, [volume], reports, {NodeId("s1"): 0.5, NodeId("s2"): 9.0}, [writer]) == {
         "s1": NodeObservations(0.5, True, True, 2, _IO, 400, 700),
         "s2": NodeObservations(9.0, False),
     }

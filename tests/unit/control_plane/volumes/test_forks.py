@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from control_plane.clusters.lifecycle import Clusters
-from control_plane.clusters.volume_rpc import facts_of
+from control_plane.clusters.volume_rpc import volume_summary
 from control_plane.failover.controller import FailoverController
 from control_plane.probes.health import RepairTimeouts
 from control_plane.state import rules
@@ -210,7 +210,7 @@ def test_shared_layers_are_counted_apart_from_own_layers() -> None:
         reports = [
             each for seen in world.node_poller.node_reports().values() for each in seen.report.segments
         ]
-        main, copy = (facts_of(volume, volumes, reports, ()) for volume in volumes)
+        main, copy = (volume_summary(volume, volumes, reports, ()) for volume in volumes)
         assert (copy.source, copy.own_bytes, copy.ready) == ("main", 0, True)
         assert main.shared_bytes == copy.shared_bytes > 0
         assert main.own_bytes > 0
@@ -256,7 +256,9 @@ def test_deltas_count_as_history_once_an_image_has_replaced_them() -> None:
             await _supervise(world, 3)
             volumes = (await world.metadata.state()).volumes()
             nodes = world.node_poller.node_reports().values()
-            facts = facts_of(volumes[0], volumes, [it for seen in nodes for it in seen.report.segments], ())
+            facts = volume_summary(
+                volumes[0], volumes, [it for seen in nodes for it in seen.report.segments], ()
+            )
             assert facts.live_bytes + facts.history_bytes == facts.own_bytes
             return facts.live_bytes, facts.history_bytes
 
