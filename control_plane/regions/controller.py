@@ -63,7 +63,7 @@ class RegionController:
     ) -> None:
         self.region_transport: Final = region_transport or transport
         """The transport to the other regions."""
-        self.standing = RegionState()
+        self.region_state = RegionState()
         self.stuck = ""
         """Why the failback has failed."""
         self.silent: set[str] = set()
@@ -96,15 +96,17 @@ class RegionController:
         Call this before any instance gets an assignment: another region may have been promoted while this one
         was down.
         """
-        await asyncio.gather(*map(self.meet, self.standing.others))
+        await asyncio.gather(*map(self.meet, self.region_state.others))
 
     async def run(self) -> None:
         """Exchange the topology and watch the writer, until cancelled."""
         while True:
             async with asyncio.TaskGroup() as group:
-                others = self.standing.others
+                others = self.region_state.others
                 exchanges = [group.create_task(run_loop(partial(self.meet, it), _POLL_S)) for it in others]
-                while not await self._wakeup.wait(await self._reconcile() if self.standing.charter else None):
+                while not await self._wakeup.wait(
+                    await self._reconcile() if self.region_state.charter else None
+                ):
                     pass
                 for each in exchanges:
                     each.cancel()
@@ -117,9 +119,9 @@ class RegionController:
         state = await self._metadata.change(
             lambda state: rules.with_region_state(state, rule(state.standing))
         )
-        old, new = self.standing, state.standing
+        old, new = self.region_state, state.standing
         if new != old and (topology := new.charter):
-            self.standing, self._changed_s = new, self._clock.monotonic()
+            self.region_state, self._changed_s = new, self._clock.monotonic()
             if old.charter is None or old.charter.mark != topology.mark:
                 self._seen, self._failback_attempts, self.stuck = {}, 0, ""
                 events.info(
@@ -131,10 +133,10 @@ class RegionController:
         return new
 
     async def meet(self, region: Region, awaits: str = "") -> Progress:
-        assert self.standing.charter is not None
+        assert self.region_state.charter is not None
         try:
             received, progress, self.lacks_backup[region.name] = await meet(
-                self.region_transport, region, self.standing.charter, awaits, _EXCHANGE_TIMEOUT_S
+                self.region_transport, region, self.region_state.charter, awaits, _EXCHANGE_TIMEOUT_S
             )
             await self.change(lambda own: rules.merge_topology(own, received))
         except VolumeError as error:
@@ -142,7 +144,7 @@ class RegionController:
             self.silent.add(region.name)
         else:
             self.silent.discard(region.name)
-            if received.mark != self.standing.charter.mark:
+            if received.mark != self.region_state.charter.mark:
                 return _UNKNOWN
         return self._record_progress(region.name, progress)
 
@@ -150,7 +152,7 @@ class RegionController:
         """Update this region's entry in `lacks_backup`, and return it."""
         backups = (await self._metadata.state()).backups
         lacks = not any(each.on and each.cluster == MAIN_VOLUME for each in backups)
-        self.lacks_backup[self.standing.own] = lacks
+        self.lacks_backup[self.region_state.own] = lacks
         return lacks
 
     async def survey(self, awaits: str = "") -> Progress:
@@ -160,13 +162,13 @@ class RegionController:
                 database, writer = (await self._metadata.state()).database(MAIN_VOLUME), await self.writer()
                 positions = {name: each.position for name, each in self._seen.items()}
                 progress = await survey(self._transport, writer.address, database, positions, awaits)
-                if await self.writer() != writer or database.standing != self.standing:
+                if await self.writer() != writer or database.standing != self.region_state:
                     return _UNKNOWN
             except (PeerUnavailable, DeadlineExceeded):
                 progress = Progress(problem="its writer does not answer")
             except VolumeError as error:
                 progress = Progress(problem=str(error))
-            return self._record_progress(self.standing.own, progress)
+            return self._record_progress(self.region_state.own, progress)
 
     def _record_progress(self, name: str, progress: Progress) -> Progress:
         before = self.progress_of(name)
@@ -193,7 +195,7 @@ class RegionController:
 
     async def _reconcile(self) -> float | None:
         """Run one round. Returns the time until the next, or None if only a change needs one."""
-        own, region_state = await self.survey(), self.standing
+        own, region_state = await self.survey(), self.region_state
         assert region_state.charter is not None
         with ErrorLog("region.round_failed", VolumeError, level="info"):
             if own.diverged and not self.stuck:
@@ -208,7 +210,7 @@ class RegionController:
 
     async def _fail_back(self, term: int) -> None:
         """Fail back: keep the volume as a snapshot, and backtrack to a time before the divergence point."""
-        if (time_s := rules.failback_time_s(self.standing, self._failback_attempts)) <= 0:
+        if (time_s := rules.failback_time_s(self.region_state, self._failback_attempts)) <= 0:
             self.stuck = "its data has diverged from the primary's"
             return
         if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):

@@ -16,7 +16,7 @@ from runtime.clock import Clock
 def global_status(
     regions: RegionController, volumes: Iterable[PlacedVolume], now_s: float
 ) -> pb.GlobalStatus | None:
-    region_state, topology = regions.standing, regions.standing.charter
+    region_state, topology = regions.region_state, regions.region_state.charter
     if topology is None or not region_state.others:
         return None
     return pb.GlobalStatus(

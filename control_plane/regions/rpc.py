@@ -66,14 +66,14 @@ class RegionHandlers:
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
         regions, received = self._regions, topology_from(request.charter)
-        if request.region != regions.standing.own:
+        if request.region != regions.region_state.own:
             raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
         await regions.change(lambda own: rules.merge_topology(own, received))
         progress = (
             await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
         )
         return pb.MeetReply(
-            charter=asdict(regions.standing)["charter"],
+            charter=asdict(regions.region_state)["charter"],
             progress=pb.Progress(**progress._asdict()),
             lacks_backup=await regions.note_own_backup(),
         )
@@ -114,7 +114,7 @@ class RegionHandlers:
 
     async def _switch_over(self, to: Region) -> RegionState:
         regions = self._regions
-        stays = f"{regions.standing.own} remains the primary"
+        stays = f"{regions.region_state.own} remains the primary"
         behind = f"{stays}, because {to.name} is not catching up"
         await RpcClients(self._transport).checkpoint((await regions.writer()).address, _STEP_S)
         own = await self._until(regions.survey, lambda it: it.serves, stays)
@@ -134,9 +134,9 @@ class RegionHandlers:
             await regions.change(rules.resumed)
 
     async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
-        regions, topology = self._regions, rules.topology_of(self._regions.standing)
+        regions, topology = self._regions, rules.topology_of(self._regions.region_state)
         primary = topology.primary
-        may_live = regions.standing.follows and not request.force and primary.name not in regions.silent
+        may_live = regions.region_state.follows and not request.force and primary.name not in regions.silent
         if may_live and (await regions.meet(primary)).serves:
             raise InvalidRequest(
                 f"the primary {primary.name} is reachable: use `sixfold switchover`, which loses no"
@@ -147,7 +147,7 @@ class RegionHandlers:
             lambda it: it.serves or topology.primary_term.is_undecided,
             "this region cannot become the primary now",
         )
-        surveyed = regions.standing
+        surveyed = regions.region_state
 
         def rule(now: RegionState) -> RegionState:
             if now.restart_key != surveyed.restart_key:
@@ -157,7 +157,7 @@ class RegionHandlers:
         return await self._change(rule)
 
     async def catch_up(self, request: pb.CatchUpRequest) -> pb.Standing | None:
-        regions, region_state = self._regions, self._regions.standing
+        regions, region_state = self._regions, self._regions.region_state
         if region_state.follows and region_state.charter:
             primary = region_state.charter.primary
             behind = (
@@ -168,7 +168,7 @@ class RegionHandlers:
             if not received.serves:
                 raise VolumeBusy(f"{behind}: {received.problem}")
             await self._until(partial(regions.survey, received.position), lambda it: it.reached, behind)
-        return region_state_message(regions.standing)
+        return region_state_message(regions.region_state)
 
     async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
         if self._region_state(request.database).follows:
@@ -189,7 +189,7 @@ class RegionHandlers:
             await self._forward(pb.LeaveRequest(region=region_state.own))
         except VolumeError as error:
             events.warning("region.left_unheard", reason=str(error))
-        last, topology = regions.standing, rules.topology_of(region_state)
+        last, topology = regions.region_state, rules.topology_of(region_state)
         # Its first secondary will correct the addresses.
         own = replace(topology.primary, name=region_state.own)
         await regions.change(lambda _: rules.new_global_database(own, topology.user, *self._stamp()))
@@ -201,7 +201,7 @@ class RegionHandlers:
         return region_state_message(last)
 
     async def status(self) -> pb.GlobalStatus | None:
-        if self._regions.standing.others:
+        if self._regions.region_state.others:
             await self._regions.note_own_backup()
         return global_status(self._regions, (await self._metadata.state()).volumes(), self._clock.now())
 
@@ -210,7 +210,7 @@ class RegionHandlers:
 
         Rejects a request that another region has forwarded, unless this is its primary.
         """
-        region_state = self._regions.standing
+        region_state = self._regions.region_state
         if database and (database != rules.topology_of(region_state).id or region_state.follows):
             raise InvalidRequest("the primary has changed: see `sixfold regions`")
         return region_state
@@ -218,7 +218,7 @@ class RegionHandlers:
     async def _forward(
         self, request: pb.SwitchoverRequest | pb.LimitLagRequest | pb.LeaveRequest, timeout_s: float = 5.0
     ) -> pb.Standing | None:
-        topology = rules.topology_of(self._regions.standing)
+        topology = rules.topology_of(self._regions.region_state)
         request.database = topology.id
         try:
             reply = await REGIONS.ask(
