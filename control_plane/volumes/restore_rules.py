@@ -103,7 +103,7 @@ def record_created_segments(state: State, id: VolumeId, made: Collection[tuple[G
     return change_volume(state, id, groups=tuple(groups))
 
 
-def update_restore(state: State, id: VolumeId, **fields: Any) -> State:
+def update_restore(state: State, /, id: VolumeId, **fields: Any) -> State:
     """Change fields of the volume's RestoreState. Nothing changes if the volume was deleted and its record is gone."""
     if id not in state.records:
         return state
