@@ -12,7 +12,7 @@ from clients.service import Service
 from proto import trust_pb2 as pb
 from runtime.clock import until_tick
 from runtime.logs import get_logger
-from runtime.loops import ErrorLog, run_loop
+from runtime.loops import ErrorLog, cancel_and_wait, run_loop
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import CERTIFICATE_FILE, RELOAD_S, Policy, Tls, write_atomically, write_policy
 from volume.errors import VolumeError
@@ -79,8 +79,7 @@ def with_tls_renewal(
         try:
             return await main(stopping)
         finally:
-            controller.cancel()
-            await asyncio.gather(controller, return_exceptions=True)
+            await cancel_and_wait(controller)
             await transport.close()
 
     return both

@@ -28,6 +28,7 @@ from runtime.addresses import address_argument, address_at, host_and_port
 from runtime.clock import RealClock
 from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
+from runtime.loops import cancel_and_wait
 from runtime.metrics import serve_metrics
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
@@ -229,8 +230,7 @@ async def serve(
         )
     following = asyncio.create_task(endpoints.run())
     await stopping.wait()
-    following.cancel()
-    await asyncio.gather(following, return_exceptions=True)
+    await cancel_and_wait(following)
     await transport.close()
     return 0
 

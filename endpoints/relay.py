@@ -13,7 +13,7 @@ from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
 from endpoints.sockets import enable_fast_keepalive, host_of
 from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger
-from runtime.loops import poll_until
+from runtime.loops import cancel_and_wait, poll_until
 from runtime.rpc.pipe import PipeEnd
 from volume.limits import CALL_TIMEOUT_S
 
@@ -162,9 +162,7 @@ class Relay:
     async def close(self) -> None:
         if self._server is not None:
             self._server.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     def keep_only(self, instances: Collection[str]) -> None:
         """Abort the connections to all other instances."""

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
+from runtime.loops import cancel_and_wait
 from volume.errors import VolumeError
 from volume.quorum import COPIES, WRITE_QUORUM
 
@@ -28,9 +29,7 @@ async def gather_responses(questions: Iterable[Coroutine[Any, Any, T]]) -> list[
             if not done:
                 break
     finally:
-        for task in waiting:
-            task.cancel()
-        await asyncio.gather(*asked, return_exceptions=True)
+        await cancel_and_wait(*asked)
     return [_answer(task) if task not in waiting else None for task in asked]
 
 
