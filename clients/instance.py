@@ -12,6 +12,7 @@ from cluster.assignment import Assignment
 from cluster.engine import Database, Login, LoginRules
 from cluster.parameters import Admin, ClusterParameters, Sibling
 from cluster.regions import Progress
+from cluster.software import Software
 from cluster.writer_group import GroupAssignment, GroupBootstrap, Peer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
@@ -99,6 +100,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
         reached_at=assignment.reached_at,
         capacity=capacity_message(assignment.capacity),
+        software=software_message(assignment.software),
         database=pb.Database(
             volume=database.volume,
             owner=database.owner,
@@ -125,7 +127,16 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         tuple(Sibling(each.name, each.host) for each in request.sibling),
         tuple(request.reached_at),
         capacity_from(request.capacity),
+        software=software_from(request.software),
     )
+
+
+def software_message(software: Software) -> pb.Software:
+    return pb.Software(version=software.version, extensions=software.extensions)
+
+
+def software_from(message: pb.Software) -> Software:
+    return Software(message.version, tuple(sorted(set(message.extensions))))
 
 
 def _database_from(message: pb.Database) -> Database:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
+from cluster.software import DEFAULT_SOFTWARE, Software
 from cluster.writer_group import GroupAssignment
 
 
@@ -36,3 +37,5 @@ class Assignment:
     capacity: Capacity = NO_CAPACITY
     writer_serves: bool = False
     """The writer serves clients, so readers must receive its changes."""
+    software: Software = DEFAULT_SOFTWARE
+    """What was requested for the cluster. `cluster.software.needed_by` says when it applies."""

@@ -103,7 +103,7 @@ _BY_ACTION: Final = {
         "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
         " SetEndpoint Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
-        " DropEndpoint PutRecords",
+        " DropEndpoint PutRecords FetchSoftware",
         "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
     },

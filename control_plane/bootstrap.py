@@ -7,6 +7,7 @@ process is recorded, the metadata defines it, and cluster.json has a copy.
 from dataclasses import replace
 
 from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
+from cluster.software import Software, parse_version
 from control_plane.config import Config, instance_of
 from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
@@ -17,6 +18,7 @@ from control_plane.state.machine_model import LOOPBACK, Machine, SharedSettings
 from control_plane.state.model import Node, NodeId
 from control_plane.state.multi_writer import put_members
 from control_plane.state.rules import put_endpoints, put_nodes
+from control_plane.state.software import request_software
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from launcher.local_instances import instance_at
@@ -42,6 +44,9 @@ async def record_processes(config: Config, metadata: Metadata) -> SharedSettings
     if path:
         await _record_group(folder := DataDirectory(path), metadata)
         settings = (await metadata.change(adopt, folder.load())).shared
+    if config.engine_version and not state.has_volume(MAIN_VOLUME):
+        software = Software(parse_version(settings.engine, config.engine_version))
+        await metadata.change(request_software, MAIN_VOLUME, software)
     if config.reader_endpoint:
         await metadata.change(put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
     if config.machine:

@@ -25,7 +25,7 @@ from control_plane.capacity.scaling_controller import Autoscaler
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.rebalance_controller import RebalanceController
-from control_plane.clusters.rpc import ClusterHandlers
+from control_plane.clusters.rpc import ClusterHandlers, SoftwareHandlers
 from control_plane.config import Config
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership
@@ -160,7 +160,8 @@ class Components:
         handlers = ClusterHandlers(
             self._metadata, self._poller, clusters, controller, self._machines, self._clock
         )
-        self.handlers |= CLUSTERS.handlers_of(handlers)
+        software = SoftwareHandlers(self._metadata, clusters, self._rpc_clients)
+        self.handlers |= CLUSTERS.handlers_of(handlers, software)
         self.loops.extend((clusters.run, controller.run))
 
     def _add_capacity(self) -> CapacityHandlers:

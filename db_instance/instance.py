@@ -13,7 +13,6 @@ same process.
 import asyncio
 import random
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 from cluster.assignment import Assignment
@@ -30,6 +29,7 @@ from db_instance.roles.reader import Reader
 from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.roles.writer import Writer
 from db_instance.served_files import NewMount
+from db_instance.software import Installations
 from db_instance.tasks import until_first_ends
 from db_instance.usage_counters import UsageCounters
 from runtime.addresses import host_and_port
@@ -69,11 +69,8 @@ class DbInstance:
         """The start failure that made this instance's previous process exit. Empty once the engine serves."""
         self._changed = Signal()
         self._assigned = Signal()
-        programs = kind.find_programs(config.bindir)
-        kind.check_settings(programs, config.settings)
-        self.parameter_applier = ParameterApplier(
-            partial(kind.check_settings, programs), clock, self._on_change
-        )
+        self.installations = Installations(config, kind)
+        self.parameter_applier = ParameterApplier(self.installations.check_settings, clock, self._on_change)
         lease = LeaseFile(config.dir / "lease")
         self._context = InstanceContext(
             config,
@@ -81,7 +78,7 @@ class DbInstance:
             clock,
             rng,
             kind,
-            programs,
+            self.installations,
             new_mount,
             lease,
             self.local_cache,
@@ -117,6 +114,7 @@ class DbInstance:
             return
         if assignment.term >= self.assignment.term and assignment != self.assignment:
             self.assignment = assignment
+            self.installations.requested = assignment.software
             self.parameter_applier.take(desired_parameters(assignment, self.config.id), assignment.restarts)
             self.capacity_controller.take(assignment.capacity)
             self._assigned.set()
@@ -142,8 +140,13 @@ class DbInstance:
     async def try_start(self, files: Mapping[str, bytes]) -> None:
         """Raise EngineError if this instance could not start as the writer. `files` come from the current writer's
         engine."""
+
+        async def read(path: str) -> bytes | None:
+            return files.get(path.removeprefix("data/"))
+
         if try_start := self._context.kind.try_start:
-            await try_start(self._context.programs, self.config.settings, files, self.config.dir)
+            installation = self.installations.current or await self.installations.choose(read, lambda _: None)
+            await try_start(installation.programs, self.config.settings, files, self.config.dir)
 
     async def _run_roles(self) -> None:
         """Run one role after another, as assigned."""

@@ -68,6 +68,11 @@ class ParameterApplier:
             self._changed.set()
         self.desired, self._assigned_restarts = desired, restarts
 
+    def forget_checks(self) -> None:
+        """Check the settings again at the next start, because the engine's binaries have changed."""
+        self._checked, self._last_good = ((), (), []), ()
+        self._failed.clear()
+
     async def prepare(self, engine: Engine) -> None:
         """Choose the settings for a start, and pass them to the engine. Call this before each start."""
         self._restart.clear()

@@ -3,9 +3,11 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
-from clients.instance import INSTANCE, assignment_from
+from clients.instance import INSTANCE, assignment_from, software_from
 from cluster.regions import Progress
+from cluster.software import check_software
 from cluster.writer_group import MemberState
 from db_instance.engines.engine import (
     AdmitsGateways,
@@ -28,6 +30,8 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.limits import PAGE_SIZE_BYTES
 from volume.typed_json import as_object
 from volume_client.local.cache import LocalCache
+
+_FETCH_WAIT_S: Final = 1.0
 
 
 class InstanceService:
@@ -116,6 +120,17 @@ class InstanceService:
             return pb.TryStartReply(problem=str(error))
         return pb.TryStartReply()
 
+    async def fetch(self, request: pb.FetchRequest) -> pb.FetchReply:
+        check_software(self._instance.config.engine, software := software_from(request.software))
+        try:
+            async with asyncio.timeout(_FETCH_WAIT_S):
+                programs = await self._instance.installations.programs(software)
+        except TimeoutError:
+            return pb.FetchReply()
+        except EngineError as error:
+            return pb.FetchReply(problem=str(error))
+        return pb.FetchReply(done=True, release=programs.release)
+
     async def step_down(self, request: pb.StepDownRequest) -> None:
         instance = self._instance
         is_meant = (request.instance, request.term) == (instance.config.id, instance.assignment.term)
@@ -189,6 +204,9 @@ class InstanceService:
             restarts=instance.parameter_applier.restarts,
             lacks_fast_path=not HAS_FAST_PATH,
         )
+        if installation := instance.installations.current:
+            reply.engine_version = installation.programs.release
+            reply.extensions.extend(installation.software.extensions)
         if (capacity_controller := instance.capacity_controller).acus:
             reply.capacity.acus = capacity_controller.acus
             reply.capacity.limited = capacity_controller.limited

@@ -28,11 +28,12 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from cluster.engine import EngineName
 from cluster.ports import GROUP_PORTS
 from cluster.processes import DesiredState
+from cluster.software import LAST_SOFTWARE, Software
 from runtime.addresses import address_at
 from runtime.deployment import ID_LENGTH
 from runtime.encryption.encrypted_disk import is_encrypted_file
@@ -40,6 +41,7 @@ from runtime.encryption.master_key import ENCRYPTION_FILE
 from volume.errors import no_such_cluster
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT
+from volume.typed_json import MALFORMED, typed
 
 FORMAT: Final = 6
 """Format 5 knows only loopback. Format 4 has no api process and no stopped clusters.
@@ -48,6 +50,8 @@ Format 3 also knows only PostgreSQL. Format 2 also has no locale, no size of the
 of clones.
 """
 
+ENGINE_VERSION: Final = "--engine-version"
+"""The control plane's option with the version of a new `main`."""
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: `main` is restored from a backup."""
 
@@ -177,6 +181,12 @@ class DeploymentSpec:
     @property
     def zones(self) -> list[str]:
         return sorted({process.az for process in self.processes if process.az})
+
+    @property
+    def first_version(self) -> str:
+        """The value of `up --engine-version` when the deployment was created. An upgrade does not change it."""
+        options = (option for each in self.of_role("control") for option in each.options)
+        return next((it.partition("=")[2] for it in options if it.startswith(f"{ENGINE_VERSION}=")), "")
 
     @property
     def awaits_restore(self) -> bool:
@@ -352,6 +362,15 @@ class DataDirectory:
 
     def make(self) -> None:
         (self.path / "run").mkdir(parents=True, exist_ok=True)
+
+    def last_software(self, instance: str) -> Software | None:
+        """Return the binaries with which an instance on this machine ran last; None if it has not recorded any."""
+        try:
+            return cast(
+                Software, typed(Software, json.loads((self.data_dir(instance) / LAST_SOFTWARE).read_text()))
+            )
+        except (OSError, *MALFORMED):
+            return None
 
     def load(self) -> DeploymentSpec:
         try:

@@ -8,7 +8,6 @@ from typing import Final
 from cluster.processes import plan_processes
 from launcher.assignment import processes_to_stop
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
-from launcher.engine_fetches import EngineFetches
 from launcher.local_processes import POLL_S, SETTLE_S_MAX, ProcessSupervisor
 from launcher.nursery import ForkServer
 from runtime.clock import RealClock
@@ -23,7 +22,6 @@ class MachineProcesses(ProcessSupervisor):
 
     def __init__(self, folder: DataDirectory, fork_server: ForkServer | None) -> None:
         super().__init__(folder, RealClock(), random.Random(), fork_server=fork_server)
-        self._fetches = EngineFetches()
         self._seen: object = None
         self._waiter: asyncio.Future[None] | None = None
 
@@ -58,7 +56,6 @@ class MachineProcesses(ProcessSupervisor):
     async def stop_in_order(self, *, with_all_machines: bool) -> None:
         """Stop all processes role by role, because each role needs the later ones while it shuts down."""
         self.is_stopping = True
-        self._fetches.close()
         managed = self._managed()
         control = [each for each in managed if each.role == "control"]
         await self._terminate([each for each in managed if each.role == "instance"])
@@ -72,13 +69,6 @@ class MachineProcesses(ProcessSupervisor):
         before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in self.facts()]
         if self._seen != before and self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
-
-    def _start(self, id: str) -> None:
-        spec = self.spec()
-        process = spec.process(id)
-        may_fetch = process.role == "instance" and spec.machine and not spec.bindir(process.engine)
-        if not (may_fetch and self._fetches.is_downloading(process.engine)):
-            super()._start(id)
 
     def _managed(self) -> list[ProcessSpec]:
         spec = self.spec()

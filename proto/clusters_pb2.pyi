@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from proto import capacity_pb2 as _capacity_pb2
 from proto import control_pb2 as _control_pb2
+from proto import instance_pb2 as _instance_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -182,6 +183,8 @@ class Cluster(_message.Message):
     PAUSED_S_FIELD_NUMBER: _builtins.int
     WOKEN_S_FIELD_NUMBER: _builtins.int
     WOKEN_BY_FIELD_NUMBER: _builtins.int
+    REQUESTED_FIELD_NUMBER: _builtins.int
+    ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -212,6 +215,8 @@ class Cluster(_message.Message):
     woken_s: _builtins.float
     """when it was last resumed, and by whom"""
     woken_by: _builtins.str
+    engine_version: _builtins.str
+    """the release that a writer ran last; until then, what was requested. Empty if unknown"""
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -224,6 +229,8 @@ class Cluster(_message.Message):
     def scaling(self) -> _capacity_pb2.Scaling:
         """not set: off"""
 
+    @_builtins.property
+    def requested(self) -> _instance_pb2.Software: ...
     def __init__(
         self,
         *,
@@ -253,10 +260,12 @@ class Cluster(_message.Message):
         paused_s: _builtins.float = ...,
         woken_s: _builtins.float = ...,
         woken_by: _builtins.str = ...,
+        requested: _instance_pb2.Software | None = ...,
+        engine_version: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "scaling", b"scaling"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "requested", b"requested", "scaling", b"scaling"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -384,6 +393,7 @@ class MakeClusterRequest(_message.Message):
     WITH_WRITER_FIELD_NUMBER: _builtins.int
     OWN_OPTIONS_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty cluster"""
@@ -398,6 +408,8 @@ class MakeClusterRequest(_message.Message):
     """also create the instance NAME-db1, atomically"""
     own_options: _builtins.bool
     """settings and tokens are those of `options`, even if they are empty"""
+    engine_version: _builtins.str
+    """of an empty cluster: a series or a release; empty for the default"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
@@ -425,10 +437,11 @@ class MakeClusterRequest(_message.Message):
         with_writer: _builtins.bool = ...,
         own_options: _builtins.bool = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
+        engine_version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "engine", b"engine", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "engine", b"engine", "engine_version", b"engine_version", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -539,6 +552,7 @@ class ChangeClusterRequest(_message.Message):
     RECORD_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    SOFTWARE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     password: _builtins.str
     tokens: _builtins.bool
@@ -556,6 +570,10 @@ class ChangeClusterRequest(_message.Message):
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
     @_builtins.property
     def capacity(self) -> _capacity_pb2.Capacity: ...
+    @_builtins.property
+    def software(self) -> _instance_pb2.Software:
+        """each instance uses it from the next start of its engine"""
+
     def __init__(
         self,
         *,
@@ -570,10 +588,11 @@ class ChangeClusterRequest(_message.Message):
         record: _abc.Iterable[Global___Record] | None = ...,
         user: _builtins.str = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
+        software: _instance_pb2.Software | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "password", b"password", "port", b"port", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "password", b"password", "port", b"port", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__password: _TypeAlias = _typing.Literal["password"]  # noqa: Y015
     _WhichOneofArgType__password: _TypeAlias = _typing.Literal["_password", b"_password"]  # noqa: Y015
@@ -601,6 +620,31 @@ class ChangeClusterRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__window_s) -> _WhichOneofReturnType__window_s | None: ...
 
 Global___ChangeClusterRequest: _TypeAlias = ChangeClusterRequest  # noqa: Y015
+
+@_typing.final
+class FetchSoftwareRequest(_message.Message):
+    """Have every instance of the cluster download these binaries. Repeat the request until it is done or has a problem."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    SOFTWARE_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    @_builtins.property
+    def software(self) -> _instance_pb2.Software: ...
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        software: _instance_pb2.Software | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["software", b"software"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "software", b"software"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FetchSoftwareRequest: _TypeAlias = FetchSoftwareRequest  # noqa: Y015
 
 @_typing.final
 class MakeInstanceRequest(_message.Message):

@@ -125,6 +125,7 @@ class AttendRequest(_message.Message):
     SIBLING_FIELD_NUMBER: _builtins.int
     REACHED_AT_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    SOFTWARE_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """the writer term: an assignment with an older one is ignored"""
     writer: _builtins.str
@@ -164,6 +165,8 @@ class AttendRequest(_message.Message):
 
     @_builtins.property
     def capacity(self) -> _capacity_pb2.Capacity: ...
+    @_builtins.property
+    def software(self) -> Global___Software: ...
     def __init__(
         self,
         *,
@@ -184,14 +187,91 @@ class AttendRequest(_message.Message):
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
         reached_at: _abc.Iterable[_builtins.str] | None = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
+        software: Global___Software | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options", "software", b"software"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AttendRequest: _TypeAlias = AttendRequest  # noqa: Y015
+
+@_typing.final
+class Software(_message.Message):
+    """cluster/software.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    EXTENSIONS_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    @_builtins.property
+    def extensions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        version: _builtins.str = ...,
+        extensions: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["extensions", b"extensions", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Software: _TypeAlias = Software  # noqa: Y015
+
+@_typing.final
+class FetchRequest(_message.Message):
+    """Download these binaries unless the machine has them, and check the instance's settings against them. The reply
+    comes within a few seconds, and the download continues.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOFTWARE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def software(self) -> Global___Software: ...
+    def __init__(
+        self,
+        *,
+        software: Global___Software | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["software", b"software"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["software", b"software"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FetchRequest: _TypeAlias = FetchRequest  # noqa: Y015
+
+@_typing.final
+class FetchReply(_message.Message):
+    """Download in cluster/software.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DONE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    done: _builtins.bool
+    problem: _builtins.str
+    release: _builtins.str
+    def __init__(
+        self,
+        *,
+        done: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+        release: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "problem", b"problem", "release", b"release"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FetchReply: _TypeAlias = FetchReply  # noqa: Y015
 
 @_typing.final
 class Options(_message.Message):
@@ -991,6 +1071,8 @@ class StatusReply(_message.Message):
     UPGRADE_FIELD_NUMBER: _builtins.int
     DISABLED_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
+    ENGINE_VERSION_FIELD_NUMBER: _builtins.int
+    EXTENSIONS_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first assignment"""
@@ -1042,6 +1124,8 @@ class StatusReply(_message.Message):
     """what an auto-pause would interrupt, besides `connections`"""
     lacks_fast_path: _builtins.bool
     """its installation has no C extensions"""
+    engine_version: _builtins.str
+    """the release of the engine's most recent run, such as "17.10" """
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -1075,6 +1159,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def disabled(self) -> _containers.RepeatedCompositeFieldContainer[Global___Disabled]:
         """of a writer: what the last clone, restore, backtrack or promotion disabled"""
+
+    @_builtins.property
+    def extensions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the packages that were added to those binaries"""
 
     def __init__(
         self,
@@ -1118,10 +1206,12 @@ class StatusReply(_message.Message):
         upgrade: Global___EngineUpgrade | None = ...,
         disabled: _abc.Iterable[Global___Disabled] | None = ...,
         lacks_fast_path: _builtins.bool = ...,
+        engine_version: _builtins.str = ...,
+        extensions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "disabled", b"disabled", "epoch", b"epoch", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

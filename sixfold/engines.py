@@ -3,7 +3,6 @@
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Final, Protocol
 from urllib.parse import quote
@@ -12,6 +11,7 @@ import typer
 
 from clients.instance import login_from
 from cluster.engine import EngineName, Login, parse_engine_name
+from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
@@ -80,8 +80,7 @@ def parse_engine(text: str) -> EngineName:
     version = programs.PACKAGES[engine].version
     if found[2] and not f"{version}.".startswith(f"{found[2]}."):
         raise typer.BadParameter(
-            f"Sixfold provides {engine.label} {version}. For another version, specify {engine}, and pass"
-            f" its binaries with `sixfold up --{engine} BINDIR`"
+            f"this option names only the engine: write `--engine {engine} --engine-version {found[2]}`"
         )
     return engine
 
@@ -92,28 +91,40 @@ EngineOption = Annotated[
 ]
 
 
+_OFFERS: Final = " ".join(
+    f"{it.label}: {', '.join(OFFERED[it])} (default {DEFAULT_SERIES[it]})." for it in EngineName
+)
+EngineVersion = Annotated[
+    str | None,
+    typer.Option(
+        metavar="VERSION",
+        help=f"Version of a new cluster. {_OFFERS}",
+    ),
+]
+
+
 def bindir_of(data_dir: DataDirectory, engine: EngineName) -> str:
     """Return the directory given with `up --postgres` or `up --mysql`; empty for the bundled binaries."""
     return data_dir.load().bindir(engine) if data_dir.exists() else ""
 
 
-def fetch(engine: EngineName) -> None:
+def fetch(engine: EngineName, software: Software = DEFAULT_SOFTWARE) -> None:
     """Download the engine's binaries if they are missing, with progress on stderr. Raises CommandFailed."""
-    package = programs.PACKAGES[engine]
+    package = programs.package_of(engine, software.version, software.extensions)
     if package.is_in(package.installed):
         return
-    words = [sys.executable, "-P", programs.__file__, "--engine", engine, str(package.installed)]
-    if subprocess.run(words, check=False).returncode != 0:
+    if subprocess.run(package.fetch_command(), check=False).returncode != 0:
         raise CommandFailed(
-            f"{engine.label} is not installed: try again, choose another location with XDG_DATA_HOME, or"
+            f"{package.label} is not installed: try again, choose another location with XDG_DATA_HOME, or"
             f" use your own binaries with `sixfold up --{engine} BINDIR`"
         )
 
 
-def fetch_for(data_dir: DataDirectory, engine: EngineName) -> None:
-    """Download the engine unless the deployment uses the user's own binaries."""
+def fetch_for(data_dir: DataDirectory, engine: EngineName, version: str = "") -> None:
+    """Download the engine unless the deployment uses the user's own binaries. An instance then decides whether
+    they fit the version."""
     if not bindir_of(data_dir, engine):
-        fetch(engine)
+        fetch(engine, Software(version))
 
 
 def login_of(instances: Iterable[pb.Instance]) -> Login:
@@ -121,6 +132,12 @@ def login_of(instances: Iterable[pb.Instance]) -> Login:
     return next(
         (login_from(each.report.login) for each in instances if each.report.role == "writer"), Login()
     )
+
+
+def running_version(status: pb.ClusterStatus) -> str:
+    """Return the release that the writer runs, or else any instance; empty if none reports one."""
+    reports = sorted((each.report for each in status.instances), key=lambda it: it.role != "writer")
+    return next((each.engine_version for each in reports if each.engine_version), "")
 
 
 def connection_lines(engine: EngineName, address: str, login: Login, data_dir: DataDirectory) -> list[str]:

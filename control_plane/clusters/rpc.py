@@ -5,26 +5,32 @@ from collections.abc import Iterable
 from dataclasses import asdict, replace
 
 from clients.capacity import capacity_from
+from clients.instance import software_from
 from cluster.capacity import check_capacity
 from cluster.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from cluster.engine import EngineName, parse_engine_name
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, new_admin, validate_settings
 from cluster.passwords import SALT_BYTES
+from cluster.software import Software, check_software, parse_version
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.report import describe_all
+from control_plane.clusters.software import fetch_everywhere
 from control_plane.clusters.volume_rpc import bound_of, moment_of
 from control_plane.machines.operations import ClusterStartOptions, start_instance
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
+from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, put_custom
 from control_plane.state import cluster_specs, rules
 from control_plane.state.api_records import put_api_records
 from control_plane.state.model import ApiRecord, Instance
+from control_plane.state.software import request_software, requested_software
 from control_plane.state.state import State
 from proto import clusters_pb2 as pb
+from proto.instance_pb2 import FetchReply
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
 from runtime.uninterrupted import uninterrupted
@@ -69,10 +75,12 @@ class ClusterHandlers:
         if request.own_options:
             inherited = ClusterParameters(admin=inherited.admin)
         options = _initial_parameters(engine, inherited, request.options)
+        software = _initial_software(state, engine, request)
 
         def finish(state: State) -> State:
             state = rules.change_spec(state, name, port=request.port)
             state = cluster_specs.set_parameters(state, name, options)
+            state = request_software(state, name, software)
             state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
             state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
@@ -120,6 +128,8 @@ class ClusterHandlers:
                 state = rules.set_window(state, name, request.window_s)
             if request.HasField("port"):
                 state = self._with_port(state, name, request.port)
+            if request.HasField("software"):
+                state = request_software(state, name, software_from(request.software))
             return with_records(state, request.record)
 
         await uninterrupted(self._controller.change(name, rule))
@@ -209,6 +219,25 @@ class ClusterHandlers:
         return pb.GetEventsReply(event=[pb.Event(**asdict(each)) for each in found])
 
 
+class SoftwareHandlers:
+    """The RPC handler that downloads engine binaries."""
+
+    def __init__(self, metadata: Metadata, clusters: Clusters, rpc_clients: RpcClients) -> None:
+        self._metadata = metadata
+        self._clusters = clusters
+        self._rpc_clients = rpc_clients
+
+    async def fetch_software(self, request: pb.FetchSoftwareRequest) -> FetchReply:
+        name, software = request.cluster or MAIN_VOLUME, software_from(request.software)
+        state = await self._metadata.state()
+        cluster_specs.check_cluster(state, name)
+        cluster_specs.check_not_idle(state, name)
+        check_software(state.engine_of(name), software)
+        async with self._clusters.awake(name, "a download of binaries"):
+            download = await fetch_everywhere(self._rpc_clients, state.instances_of(name), software)
+        return FetchReply(**download._asdict())
+
+
 def with_records(state: State, records: Iterable[pb.Record]) -> State:
     return put_api_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
@@ -228,6 +257,16 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
             f"cannot copy {request.source}: a copy must have the engine of its source, which is {engine.label}"
         )
     return engine
+
+
+def _initial_software(state: State, engine: EngineName, request: pb.MakeClusterRequest) -> Software:
+    if not request.source:
+        return Software(request.engine_version and parse_version(engine, request.engine_version))
+    if request.engine_version:
+        raise InvalidRequest(f"cannot copy {request.source}: a copy has the version of its source")
+    # A source that has never had a writer has an empty volume, which names no version.
+    is_empty = not state.volume(request.source).first_opened_us
+    return requested_software(state, request.source) if is_empty else Software()
 
 
 def _initial_parameters(

@@ -5,8 +5,9 @@ from collections.abc import Mapping, Sequence
 
 from backup.envelope import wrap
 from backup.restore_plan import RestorePlan
-from clients.instance import INSTANCE
+from clients.instance import INSTANCE, software_message
 from clients.storage import StorageClient
+from cluster.software import Download, Software
 from control_plane.probes.reports import MembershipAck
 from control_plane.state.fork_points import Bound, CommitLookup
 from control_plane.state.model import (
@@ -185,6 +186,11 @@ class RpcClients:
         request = instance_pb2.TryStartRequest(start_files=files)
         reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.TryStartReply, timeout_s)
         return reply.problem
+
+    async def fetch(self, address: str, software: Software) -> Download:
+        request = instance_pb2.FetchRequest(software=software_message(software))
+        reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.FetchReply)
+        return Download(reply.done, reply.problem, reply.release)
 
     async def catch_up(self, address: str, volume: VolumeId, timeout_s: float) -> None:
         request = instance_pb2.CatchUpRequest(volume=volume)

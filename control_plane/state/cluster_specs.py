@@ -13,6 +13,7 @@ from cluster.parameters import ClusterParameters, Sibling
 from cluster.phase import STOPPED_PHASES, Phase, Transition
 from control_plane.state.model import Instance
 from control_plane.state.rules import change_spec, put_endpoints, put_nodes, transition
+from control_plane.state.software import requested_software
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -198,4 +199,5 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         siblings=tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         reached_at=(*endpoints, *(each.sql for each in instances), *named),
         capacity=state.spec(name).capacity,
+        software=requested_software(state, name),
     )

@@ -413,7 +413,9 @@ class EngineKind(NamedTuple, Generic[Programs]):
     name: str
     files: FileNames
     find_programs: Callable[[Path | None], Programs]
-    """Finds the programs in the directory that the user has named, or else those that come with Sixfold."""
+    """Finds the programs in the directory that the user has named, or else those that come with Sixfold. The
+    result has an attribute `release`, such as "17.10".
+    """
     check_settings: Callable[[Programs, Mapping[str, str]], None]
     try_start: Callable[[Programs, Mapping[str, str], Mapping[str, bytes], Path], Awaitable[None]] | None
     """Checks in a local directory that a writer would start with these `start_files`. None if the engine has no
@@ -424,3 +426,6 @@ class EngineKind(NamedTuple, Generic[Programs]):
         | None
     ) = None
     """The last argument is the member's name. None if the engine does not support multi-writer."""
+    data_version: Callable[[Callable[[str], Awaitable[bytes | None]]], Awaitable[str | None]] | None = None
+    """Returns the version of a volume's data, given `EngineEnvironment.read`: None for an empty volume, and an empty
+    string if the data does not tell. None if the engine has only one set of programs."""

@@ -4,7 +4,7 @@ from typing import Any
 
 from cluster.engine import EngineName
 from db_instance.engines.engine import EngineKind
-from db_instance.engines.postgres.binaries import check_settings, find_binaries
+from db_instance.engines.postgres.binaries import check_settings, data_version, find_binaries
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.engines.postgres.server import Postgres
 from db_instance.engines.postgres.trial_start import try_start
@@ -12,7 +12,9 @@ from db_instance.engines.postgres.trial_start import try_start
 
 def kind_of(engine: EngineName) -> EngineKind[Any]:
     if engine is EngineName.POSTGRES:
-        return EngineKind(engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres)
+        return EngineKind(
+            engine.label, FILE_NAMES, find_binaries, check_settings, try_start, Postgres, None, data_version
+        )
     # Imported only here, so that PostgreSQL clusters do not load MySQL's driver.
     from db_instance.engines.mysql import binaries, file_names, group, server
 
@@ -24,4 +26,5 @@ def kind_of(engine: EngineName) -> EngineKind[Any]:
         None,
         server.Mysql,
         group.MysqlMember,
+        binaries.data_version,
     )

@@ -1,9 +1,12 @@
 """Locates the engines' programs, and downloads them from conda-forge, which needs neither root nor a package
 manager.
 
-    python -P programs.py FOLDER    fetches them into this folder, unless they are there; --engine chooses which
-    python -P programs.py           fetches PostgreSQL into the folder `postgresql` of this Python's environment
+    python -P programs.py FOLDER    fetches them into this folder, unless they are there
+    python -P programs.py           fetches them into this Python's environment: by default PostgreSQL, as `postgresql`
     python -P programs.py --link    makes that folder a link to the programs that all clusters of the user share
+    python -P programs.py --newest  prints the newest release that is available
+
+--engine, --version and --with choose the package. Each version and set of extensions has its own folder.
 
 If conda-forge is unreachable, the environment's folder becomes a link to Debian's PostgreSQL. The shared folder
 never does, because one failed download would then determine the version of all later clusters.
@@ -19,8 +22,9 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 _OF_DEBIAN: Final = Path("/usr/lib/postgresql")
 _DATA_OF_ROOT: Final = Path("/usr/local/share")
@@ -48,22 +52,45 @@ class Package(NamedTuple):
     version: str
     server: str
     wanted: tuple[str, ...]
+    extensions: tuple[str, ...] = ()
+    is_default: bool = True
+    """True if no version was chosen. The environment's folder then counts whatever version it holds."""
+
+    @property
+    def label(self) -> str:
+        return " with ".join([f"{self.name} {self.version}", *self.extensions])
 
     def is_in(self, folder: Path) -> bool:
         return os.path.exists(folder / "bin" / self.server)
 
     @property
     def of_environment(self) -> Path:
-        return Path(sys.prefix, self.name.lower())
+        """The folder in this Python's environment, where an image or an offline installation has the package."""
+        default = Path(sys.prefix, self.name.lower())
+        is_same = not self.extensions and any(default.glob(f"conda-meta/{self.main}-{self.version}.*"))
+        return default if self.is_default or is_same else Path(sys.prefix, self.shared.name)
+
+    @property
+    def main(self) -> str:
+        """The name of the conda-forge package with the server."""
+        return self.wanted[0].split()[0]
 
     @property
     def shared(self) -> Path:
-        return _data_home() / "sixfold" / f"{self.name.lower()}-{self.version}"
+        return _data_home() / "sixfold" / "+".join([f"{self.name.lower()}-{self.version}", *self.extensions])
 
     @property
     def installed(self) -> Path:
         """The directory whose `bin` has the programs, or will have them after the first start."""
         return self.of_environment if self.is_in(self.of_environment) else self.shared
+
+    def fetch_command(self, *, only_newest: bool = False) -> list[str]:
+        """Return the command that downloads the package, or that prints its newest release."""
+        engine = next(name for name, each in PACKAGES.items() if each.name == self.name)
+        words = [sys.executable, "-P", __file__, "--engine", engine]
+        words += [] if self.is_default else ["--version", self.version]
+        words += [word for name in self.extensions for word in ("--with", name)]
+        return [*words, "--newest" if only_newest else str(self.installed)]
 
 
 POSTGRES: Final = Package("PostgreSQL", "17", "postgres", ("postgresql >=17.10,<18", "pgvector >=0.8,<1"))
@@ -73,6 +100,23 @@ PACKAGES: Final = {"postgres": POSTGRES, "mysql": MYSQL}
 
 ETCD: Final = Package("etcd", "3.4", "etcd", ("etcd >=3.4.16,<3.5",))
 """etcd is not an engine, but is downloaded like one. It holds the metadata of a deployment on three machines or more."""
+
+
+def package_of(engine: str, version: str = "", extensions: Sequence[str] = ()) -> Package:
+    """Return the package of a series or a release (cluster/software.py), with these extensions."""
+    default = PACKAGES[engine]
+    if not version and not extensions:
+        return default
+    version = version or default.version
+    if version == default.version:
+        wanted = default.wanted
+    elif default is MYSQL:
+        wanted = (f"mysql-server {version}.*", f"mysql-client {version}.*")
+    elif extensions and "." in version:  # they may have been built only for an earlier release
+        wanted = (f"postgresql {version.partition('.')[0]}.*,<={version}", "pgvector")
+    else:
+        wanted = (f"postgresql {version}.*", "pgvector")
+    return Package(default.name, version, default.server, (*wanted, *extensions), tuple(extensions), False)
 
 
 def _say(line: str) -> None:
@@ -98,7 +142,7 @@ def _fetch(package: Package, folder: Path) -> None:
             raise FileExistsError(f"{folder} has files but no bin/{package.server}: move it away")
         unfinished = folder.with_name(f".{folder.name}.unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
-        _say(f"downloading {package.name} {package.version} into {folder} (only once)")
+        _say(f"downloading {package.label} into {folder} (only once)")
         try:
             asyncio.run(asyncio.wait_for(_download(package, unfinished, folder), _FETCH_S_MAX))
         except Exception as error:  # the library's errors have no common class
@@ -106,14 +150,28 @@ def _fetch(package: Package, folder: Path) -> None:
         unfinished.rename(folder)
 
 
-async def _download(package: Package, unfinished: Path, folder: Path) -> None:
-    # Only this function needs the library, which is slow to load.
-    from rattler import Platform, VirtualPackage, install, solve
+async def _solve(package: Package) -> list[Any]:
+    # Only a download needs the library, which is slow to load.
+    from rattler import Platform, VirtualPackage, solve
 
     platforms = [Platform.current(), Platform("noarch")]
-    packages = await solve(
+    return await solve(
         ["conda-forge"], package.wanted, platforms=platforms, virtual_packages=VirtualPackage.detect()
     )
+
+
+def _newest(package: Package) -> str:
+    try:
+        packages = asyncio.run(asyncio.wait_for(_solve(package), _FETCH_S_MAX))
+    except Exception as error:  # the library's errors have no common class
+        raise NotFetched(str(error).partition("\n")[0] or type(error).__name__) from None
+    return next(str(each.version) for each in packages if each.name.normalized == package.main)
+
+
+async def _download(package: Package, unfinished: Path, folder: Path) -> None:
+    from rattler import install
+
+    packages = await _solve(package)
     _say(f"  {len(packages)} packages, {sum(each.size or 0 for each in packages) / 1e6:.0f} MB")
     # The programs embed the path of their final directory.
     await install(packages, unfinished, alternative_target_prefix=folder, show_progress=sys.stderr.isatty())
@@ -153,18 +211,25 @@ def main() -> int:
     where = parser.add_mutually_exclusive_group()
     where.add_argument("folder", nargs="?", type=Path)
     where.add_argument("--link", action="store_true")
+    where.add_argument("--newest", action="store_true")
     parser.add_argument("--engine", choices=[*PACKAGES, "etcd"], default="postgres")
+    parser.add_argument("--version", default="", help="a series or a release")
+    parser.add_argument("--with", dest="extensions", action="append", default=[], metavar="PACKAGE")
     arguments = parser.parse_args()
-    package = PACKAGES.get(arguments.engine, ETCD)
-    if package is not POSTGRES and arguments.folder is None:
-        parser.error(f"specify a directory for {package.name}")
+    package = ETCD
+    if arguments.engine in PACKAGES:
+        package = package_of(arguments.engine, arguments.version, sorted(arguments.extensions))
+    if arguments.link and package is not POSTGRES:
+        parser.error("--link is only for the default PostgreSQL")
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the next run cleans up
     os.umask(0o022)  # the engine may run as a user of its own
     try:
-        if arguments.folder is None:
+        if arguments.newest:
+            print(_newest(package), flush=True)
+        elif arguments.folder is None and package is POSTGRES:
             _add_to_environment(POSTGRES.shared if arguments.link else POSTGRES.of_environment)
         else:
-            _fetch(package, arguments.folder)
+            _fetch(package, arguments.folder or package.of_environment)
     except (NotFetched, OSError) as error:
         _say(f"cannot download {package.name}: {error}")
         return 1

@@ -78,7 +78,7 @@ class MemberWriter(Writer):
         env, membership = self.engine_environment(served, [config.sql]), (self.assignment, config.id)
         self._has_entered = False
         self.engine = self._member = context.kind.new_member(
-            env, context.programs, config.settings, context.clock, *membership
+            env, self.installation.programs, config.settings, context.clock, *membership
         )
         return self.engine
 

@@ -167,6 +167,7 @@ class Reader(InstanceRole):
             served = await stack.enter_async_context(self.mounted(overlay, write_back=True))
             self.context.lease.until_s = clock.monotonic() + READER_LEASE_S
             renewing = start(stack, self._renew(snapshot))
+            await self.choose_programs(served)
             engine = self.new_engine(served, (config.sql,))
             stack.callback(engine.kill)  # the local overlay is discarded anyway
             start(stack, _kill_after(served.mount.write_back_failed, engine))

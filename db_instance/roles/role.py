@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from clients.access import AccessClient
 from cluster.assignment import Assignment
+from cluster.software import DOWNLOADING
 from db_instance.assignment import Role
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
@@ -25,6 +26,7 @@ from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.parameter_applier import ParameterApplier
 from db_instance.served_files import NewMount, ServedFiles, served_files
+from db_instance.software import Installation, Installations
 from db_instance.start_pages import StartPages
 from db_instance.tasks import until_first_ends
 from db_instance.usage_counters import UsageCounters
@@ -52,7 +54,7 @@ class InstanceContext:
     clock: Clock
     rng: random.Random
     kind: EngineKind[Any]
-    programs: object
+    installations: Installations
     new_mount: NewMount
     lease: LeaseFile
     local_cache: LocalCache
@@ -124,10 +126,31 @@ class InstanceRole(ABC):
             write_back=write_back,
         )
 
+    async def choose_programs(self, served: ServedFiles) -> None:
+        """Choose the binaries that the mounted volume needs, and download them if necessary. Raises EngineError."""
+        installations, phase = self.context.installations, self.phase
+
+        def show_download(package: str) -> None:
+            self.phase = f"{DOWNLOADING}{package}"
+
+        chosen = await installations.choose(served.files.read_file, show_download)
+        if installations.current is not None and installations.current.programs is not chosen.programs:
+            self.context.parameter_applier.forget_checks()
+        installations.use(chosen)
+        self.phase = phase
+
+    @property
+    def installation(self) -> Installation:
+        """The result of the last `choose_programs`."""
+        assert self.context.installations.current is not None
+        return self.context.installations.current
+
     def new_engine(self, served: ServedFiles, addresses: Iterable[str]) -> Engine:
         """Create a new run of the engine, which will listen on these addresses."""
         context, env = self.context, self.engine_environment(served, addresses)
-        self.engine = context.kind.new(env, context.programs, context.config.settings, context.clock)
+        self.engine = context.kind.new(
+            env, self.installation.programs, context.config.settings, context.clock
+        )
         return self.engine
 
     def engine_environment(self, served: ServedFiles, addresses: Iterable[str]) -> EngineEnvironment:

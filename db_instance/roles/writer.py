@@ -14,11 +14,13 @@ from typing import Any, Final
 
 from cluster.assignment import Assignment
 from cluster.engine import EngineUpgrade, Login
+from cluster.software import DEFAULT_SOFTWARE
 from db_instance.assignment import Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
 from db_instance.roles.region import RegionReplication
 from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.served_files import ServedFiles
+from db_instance.software import record
 from db_instance.space_reclamation import empty_free_pages
 from db_instance.tasks import start, until_first_ends
 from db_instance.upgrading import snapshot_before
@@ -164,6 +166,8 @@ class Writer(InstanceRole):
             stack.push_async_callback(self.until_engine_ended)
             served = await stack.enter_async_context(self.mounted(volume))
             self.files = served.files
+            await self.choose_programs(served)
+            await self._record_software(served)
             follows = self.database.standing.follows  # then the cluster endpoint routes to the primary
             endpoint = "" if follows or self._has_gateway else config.endpoint
             engine = self.new_engine(served, filter(None, (config.sql, endpoint)))
@@ -181,6 +185,14 @@ class Writer(InstanceRole):
             await self.watch(
                 engine, (volume.fenced, served.flushing, renewing, emptying, steps_down, background, applying)
             )
+
+    async def _record_software(self, served: ServedFiles) -> None:
+        """Record the chosen binaries on the volume, before the engine writes anything that needs them."""
+        software = self.installation.software
+        if software != DEFAULT_SOFTWARE and software != await self.context.installations.recorded(
+            served.files.read_file
+        ):
+            await record(served.mount.folder, software)
 
     async def _try_start(self, engine: Engine, volume: Volume) -> bool:
         """Start the engine. Return False if the start has failed, but the next one may succeed."""

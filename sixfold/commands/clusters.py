@@ -12,6 +12,7 @@ from typing import Annotated
 import typer
 
 from cluster.engine import EngineName, parse_engine_name
+from cluster.software import parse_version, series_of
 from launcher.data_directory import DataDirectory
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import MakeClusterRequest
@@ -30,7 +31,7 @@ from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console, print_lines
-from sixfold.engines import fetch_for, parse_engine, writer_connection_lines
+from sixfold.engines import EngineVersion, fetch_for, parse_engine, running_version, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, wait_for_writer
 from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, connect
@@ -49,6 +50,7 @@ def create(
             metavar="NAME", parser=parse_engine, help="postgres or mysql. Default: the engine of `main`."
         ),
     ] = None,
+    engine_version: EngineVersion = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     gateway: Gateway = None,
@@ -57,15 +59,22 @@ def create(
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
 ) -> None:
-    """Create an empty cluster on the same storage nodes, with either engine."""
+    """Create an empty cluster on the same storage nodes, with either engine and any version."""
     started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     with connect(dir, control) as client:
         chosen = engine or parse_engine_name(client.status().engine)
+        version = "" if engine_version is None else parse_version(chosen, engine_version)
         if control is None:
-            fetch_for(DataDirectory(dir), chosen)
-        created = make_cluster(client, MakeClusterRequest(name=new, engine=chosen, capacity=spec))
+            fetch_for(DataDirectory(dir), chosen, version)
+        request = MakeClusterRequest(name=new, engine=chosen, engine_version=version, capacity=spec)
+        created = make_cluster(client, request)
         status = wait_for_new_cluster(client, created.instance, new, dir, control)
+    if version and series_of(chosen, running_version(status)) != series_of(chosen, version):
+        raise CommandFailed(
+            f"{new} was created with the default version, because an older release of Sixfold runs the control"
+            " plane or the instance: delete it, upgrade Sixfold on every machine, and try again"
+        )
     console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
     print_lines(writer_connection_lines(status, DataDirectory(dir)))
 

@@ -20,7 +20,7 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.engines import EngineOption
+from sixfold.engines import EngineOption, EngineVersion
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
 from sixfold.local.layout import parse_size
@@ -134,6 +134,7 @@ Zone = Annotated[
 def up(
     dir: Dir = DEFAULT_DIR,
     engine: EngineOption = None,
+    engine_version: EngineVersion = None,
     readers: Readers = 0,
     writers: Writers = None,
     detach: Detach = False,
@@ -170,6 +171,7 @@ def up(
     settings = replace(
         engine_options(set, postgres, mysql),
         engine=engine,
+        engine_version=engine_version,
         segment_size=segment_size,
         base_port=base_port,
         readers=readers,

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.processes import DesiredState
+from cluster.software import DOWNLOADING
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import WakeRequest
@@ -31,8 +32,8 @@ LOG_LINES_SHOWN: Final = 8
 
 
 class StartDeadline:
-    """A deadline for starting instances. It is suspended while an engine upgrades its data, which may take
-    hours.
+    """A deadline for starting instances. It is suspended while an instance downloads its engine, or while
+    the engine upgrades its data, which may take hours.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -41,8 +42,15 @@ class StartDeadline:
         self._announced: set[str] = set()
 
     def watch(self, instances: Iterable[pb.Instance]) -> None:
-        """Announce each upgrade once, and reset the deadline while one runs."""
+        """Announce each download and upgrade once, and reset the deadline while one runs."""
         for each in instances:
+            if each.state.startswith(DOWNLOADING):
+                self._at_s = time.monotonic() + self._seconds
+                if each.state not in self._announced:
+                    self._announced.add(each.state)
+                    print(
+                        f"{each.id} is downloading {each.state.removeprefix(DOWNLOADING)}.", file=sys.stderr
+                    )
             if not each.report.HasField("upgrade"):
                 continue
             self._at_s, upgrade = time.monotonic() + self._seconds, each.report.upgrade

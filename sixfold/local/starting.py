@@ -22,10 +22,10 @@ from sixfold.local.settings import (
     check_api,
     check_engines,
     check_ports,
-    engine_for,
     newer_mysql,
     prepare,
     saved_or_new_spec,
+    software_of_main,
 )
 from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
 from sixfold.local.stop import kill_moved, running, stop
@@ -92,7 +92,9 @@ def _start_with_lock(folder: DataDirectory, settings: Settings, wait: _Wait) -> 
 
 
 def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
-    engine_for(folder, settings)  # checked first, because `sixfold down` would not help with another engine
+    software_of_main(
+        folder, settings
+    )  # first, because `sixfold down` would not help with another engine or version
     before = saved_or_new_spec(folder, settings)
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
@@ -102,6 +104,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     if _is_running(folder) and not bootstraps:
         writers = settings.writers and writers_of(before)
         same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
+        same = replace(same, engine_version=settings.engine_version)
         if changes(before, replace(settings, readers=0)) if before.machine else settings != same:
             raise CommandFailed(
                 "the deployment is already running: to change its settings, run `sixfold down` first"

@@ -85,6 +85,7 @@ class SimEnvironment:
     mounts: dict[Path, SimulatedMount] = field(default_factory=dict)
     servers: dict[int, "LogServer"] = field(default_factory=dict)
     """The servers that accept connections, by port."""
+    release: str = "1"
 
     def mount(
         self, folder: Path, files: VolumeFiles, _clock: Clock, _cache_bytes: int, _write_back: bool

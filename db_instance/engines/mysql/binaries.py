@@ -9,7 +9,7 @@ downloaded programs.
 import re
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from cluster.mysql_settings import normal, refused
 from db_instance.config import setting_of
 from db_instance.engines.engine import EngineError
+from db_instance.engines.mysql.accounts import PASSWORD_FILE
 from db_instance.engines.mysql.settings import options, with_defaults
 from db_instance.engines.programs import MYSQL
 
@@ -49,6 +50,10 @@ class MysqlBinaries:
     folder: Path
     """The directory with `mysqld`."""
     version: MysqlVersion
+
+    @property
+    def release(self) -> str:
+        return str(self.version)
 
     @property
     def settings(self) -> dict[str, str]:
@@ -86,6 +91,15 @@ def find_binaries(folder: Path | None) -> MysqlBinaries:
             f"--mysql {server.parent}: this is MySQL {version.major}.{version.minor}; version 8.4 or newer is needed"
         )
     return MysqlBinaries(server.resolve().parent, version)
+
+
+async def data_version(read: Callable[[str], Awaitable[bytes | None]]) -> str | None:
+    """See `EngineKind.data_version`."""
+    if not await read(f"data/{PASSWORD_FILE}"):
+        return None
+    history = await read("data/mysql_upgrade_history") or b""
+    found = re.findall(rb'"version"\s*:\s*"(\d+\.\d+\.\d+)', history)
+    return found[-1].decode() if found else ""
 
 
 def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None:

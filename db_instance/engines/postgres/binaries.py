@@ -9,7 +9,7 @@ import mmap
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -31,6 +31,8 @@ class Binaries:
     major: int
     icu: str = ""
     """The version of the ICU collation library; empty if the programs were built without ICU."""
+    release: str = ""
+    """The full version, such as "17.10"."""
 
     def program(self, name: str) -> str:
         return str(self.folder / name)
@@ -64,16 +66,24 @@ def find_binaries(folder: Path | None) -> Binaries:
         answer = subprocess.run([server, "--version"], capture_output=True, text=True, timeout=_TIMEOUT_S)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise EngineError(f"--postgres {server.parent}: {server} does not run: {error}") from None
-    version = re.match(r"postgres \(PostgreSQL\) (\d+)", answer.stdout)
+    version = re.match(r"postgres \(PostgreSQL\) ((\d+)(\.\d+)?)", answer.stdout)
     if version is None:
         raise EngineError(f"--postgres {server.parent}: {server} is not PostgreSQL: {answer.stderr.strip()}")
-    major = int(version[1])
+    major = int(version[2])
     if major < _OLDEST_MAJOR:
         raise EngineError(
             f"--postgres {server.parent}: this is PostgreSQL {major}; version {_OLDEST_MAJOR} or newer is needed"
         )
     # `postgres` may be a link into another directory. The libraries are beside the real file.
-    return Binaries(server.resolve().parent, major, _icu_of(server))
+    return Binaries(server.resolve().parent, major, _icu_of(server), version[1])
+
+
+async def data_version(read: Callable[[str], Awaitable[bytes | None]]) -> str | None:
+    """See `EngineKind.data_version`."""
+    text = (await read("data/PG_VERSION") or b"").decode(errors="replace").strip()
+    if text and not re.fullmatch(r"[0-9]{1,3}", text):
+        raise EngineError("the volume's file PG_VERSION is corrupt: backtrack to an earlier time")
+    return text or None
 
 
 def _icu_of(server: Path) -> str:

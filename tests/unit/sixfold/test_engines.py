@@ -34,7 +34,7 @@ def test_names_as_users_write_them(engine: str, names: list[str]) -> None:
 
 @pytest.mark.parametrize(
     ("name", "message"),
-    [("mariadb", "postgres or mysql"), ("aurora", "postgres or mysql"), ("mysql5.7", "--mysql BINDIR")],
+    [("mariadb", "postgres or mysql"), ("aurora", "postgres or mysql"), ("pg16", "--engine-version 16")],
 )
 def test_other_names_are_refused(name: str, message: str) -> None:
     with pytest.raises(typer.BadParameter, match=message):

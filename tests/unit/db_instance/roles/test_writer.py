@@ -11,6 +11,7 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.parameter_applier import ParameterApplier
 from db_instance.roles.role import InstanceContext
 from db_instance.roles.writer import Writer
+from db_instance.software import Installations
 from db_instance.usage_counters import UsageCounters
 from tests.simulation.log_server import LogServer, SimEnvironment
 from tests.simulation.process import Process
@@ -46,7 +47,7 @@ def _start(world: World, tmp_path: Path, server: type[LogServer]) -> Process:
         SimClock(),
         world.rng,
         site.kind._replace(new=server),
-        site,
+        Installations(config, site.kind),
         site.mount,
         lease,
         LocalCache(SimCacheFiles(world.rng), 1 << 20),
