@@ -1,16 +1,14 @@
 """`sixfold audit`: prints the audit log of changes and denied requests."""
 
 import json
-from datetime import datetime
 from typing import Annotated
 
 import typer
 
 from clients.as_json import json_object
 from proto import rights_pb2 as pb
-from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, Control, Dir, connect
-from sixfold.parsing.times import format_time, parse_duration, parse_time
+from sixfold.parsing.times import format_time, parse_past_s
 
 
 def audit(
@@ -26,21 +24,13 @@ def audit(
     control: Control = None,
 ) -> None:
     """Show the audit log: the time, caller, source and result of each change and each denied request."""
-    request = pb.GetAuditRequest(since_s=_since_s(since) if since else 0)
+    request = pb.GetAuditRequest(since_s=parse_past_s(since) if since else 0)
     with connect(dir, control) as client:
         lines = client.ask(request, pb.GetAuditReply).line
     if as_json:
         print(json.dumps([json_object(each) for each in lines], indent=2))
     else:
         print("\n".join(map(_format_entry, lines)) or "The audit log has no matching entries.")
-
-
-def _since_s(text: str) -> float:
-    now = datetime.now().astimezone()
-    try:
-        return now.timestamp() - parse_duration(text).total_seconds()
-    except CommandFailed:
-        return parse_time(text, now).timestamp()
 
 
 def _format_entry(line: pb.Line) -> str:

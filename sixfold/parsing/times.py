@@ -71,6 +71,15 @@ def parse_time(text: str, now: datetime) -> datetime:
     return found[0]
 
 
+def parse_past_s(text: str) -> float:
+    """Parse a point in time, or a duration before now, into seconds since 1970. Raises CommandFailed."""
+    now = datetime.now().astimezone()
+    try:
+        return now.timestamp() - parse_duration(text).total_seconds()
+    except CommandFailed:
+        return parse_time(text, now).timestamp()
+
+
 def parse_duration(text: str) -> timedelta:
     """Parse a duration such as "3 days" or "1h30m". A month has 30 days, a year 365. Raises CommandFailed."""
     try:
