@@ -1,9 +1,11 @@
-"""Routes a signed request to the AWS service named in its signature, and all other requests to
-the console.
+"""Routes a signed request to the AWS service named in its signature or to the fallback, and all other
+requests to the console.
 """
 
 import asyncio
+import re
 import time
+import uuid
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
@@ -14,22 +16,26 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from api import cloudwatch, secrets
+from api import cloudwatch, secrets, sts
 from api.console.routes import BrowserConsole, host_of
 from api.control_client import Caller, ControlClient
+from api.current_request import REQUEST_ID, REQUEST_REGION
 from api.data.service import DataApi
 from api.errors import ApiError, from_control_error
+from api.fallback import Fallback
 from api.query import error_xml
 from api.rds import dispatch
 from cluster.roles import ROOT_KEY_PRINCIPAL, Principal, key_id_in
 from runtime import logs
-from runtime.aws_signature import AccessKey, BadSignature, SignatureScope, check_request
+from runtime.aws_signature import REGION, AccessKey, BadSignature, SignatureScope, check_request, service_in
 from volume.errors import VolumeError
 
 log = logs.get_logger("api")
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 BODY_S_MAX: Final = 30.0
+
+_REGION_NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 
 SignedService = Callable[[ControlClient, Request, bytes, SignatureScope], Awaitable[Response]]
 """A handler for requests with a valid signature. It must call `ControlClient.admit`, and may raise ApiError and
@@ -45,6 +51,7 @@ def make_app(control: ControlClient, keys: AccessKey) -> Starlette:
         "rds": dispatch.answer,
         "rds-data": DataApi().answer,
         "secretsmanager": secrets.answer,
+        "sts": sts.answer,
     }
     return Starlette(
         routes=console.routes(), middleware=[Middleware(_SignedRequests, control, keys, services)]
@@ -61,10 +68,14 @@ class _SignedRequests:
         self._control = control
         self._keys = keys
         self._services = services
+        self._fallback = Fallback(control.folder)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and _is_for_aws(request := Request(scope, receive)):
-            await (await self._answer(request))(scope, receive, send)
+            REQUEST_ID.set(str(uuid.uuid4()))
+            response = await self._answer(request)
+            response.headers.setdefault("x-amzn-RequestId", REQUEST_ID.get())
+            await response(scope, receive, send)
         else:
             await self._others(scope, receive, send)
 
@@ -72,11 +83,9 @@ class _SignedRequests:
         try:
             body = await read_body(request)
             who, signed = await self._check(request, body)
-            if signed.service not in self._services:
-                known = ", ".join(self._services)
-                raise ApiError("InvalidAction", f"Sixfold does not support {signed.service}, only {known}")
+            REQUEST_REGION.set(signed.region if _REGION_NAME.fullmatch(signed.region) else REGION)
             control = replace(self._control, caller=Caller(who, host_of(request), "api"))
-            return await self._services[signed.service](control, request, body, signed)
+            return await self._route(control, request, body, signed)
         except ApiError as error:
             return error_response(request, error)
         except VolumeError as error:
@@ -86,6 +95,15 @@ class _SignedRequests:
             return error_response(
                 request, ApiError("InternalFailure", "internal error: see api/log/api.log", 500)
             )
+
+    async def _route(
+        self, control: ControlClient, request: Request, body: bytes, signed: SignatureScope
+    ) -> Response:
+        if signed.service not in self._services:
+            return await self._fallback.forward(control, request, body, f"the service {signed.service[:64]}")
+        if signed.service == "monitoring" and (action := cloudwatch.foreign_action(request, body)):
+            return await self._fallback.forward(control, request, body, f"cloudwatch:{action}")
+        return await self._services[signed.service](control, request, body, signed)
 
     async def _check(self, request: Request, body: bytes) -> tuple[Principal, SignatureScope]:
         key_id = key_id_in(request.headers.get("authorization", ""))
@@ -98,6 +116,10 @@ class _SignedRequests:
             who, keys = (
                 await self._control.access.key_of(key_id) if key_id else (ROOT_KEY_PRINCIPAL, self._keys)
             )
+            if keys.is_weak and "origin" in request.headers:  # any web page could guess the key
+                raise BadSignature(
+                    "AccessDenied", "a browser may not use a weak access key: choose a random one"
+                )
             headers = request.headers.items()
             return who, check_request(keys, request.method, path, query, headers, body, time.time())
         except BadSignature as error:
@@ -132,8 +154,10 @@ async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
 
 
 def error_response(request: Request, error: ApiError) -> Response:
-    """Encode the error in the request's protocol: XML for a form, otherwise JSON."""
-    if request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded"):
-        return Response(error_xml(error), error.status, media_type="text/xml")
+    """Encode the error in the request's protocol: XML for a form and for S3, otherwise JSON."""
+    service = service_in(request.headers.get("authorization", ""))
+    is_form = request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded")
+    if is_form or service == "s3":
+        return Response(error_xml(error, service), error.status, media_type="text/xml")
     content = {"__type": error.code, "message": error.message}
     return JSONResponse(content, error.status, {"x-amzn-ErrorType": error.code})

@@ -1,8 +1,12 @@
-"""Names and ARNs. There is one account, and one store for all regions."""
+"""Names and ARNs. There is one account, and one store for all regions.
+
+The key of an API record is an ARN with the region REGION. Clients see the region that the resource was created in.
+"""
 
 import re
 from typing import Final
 
+from api.current_request import REQUEST_REGION
 from api.errors import invalid
 from runtime.aws_signature import REGION
 
@@ -12,11 +16,20 @@ _IDENTIFIER: Final = re.compile(r"[a-z](-?[a-z0-9])*")
 
 
 def arn(kind: str, name: str, service: str = "rds") -> str:
-    """Build an ARN.
+    """Build the ARN that is a resource's key.
 
     `kind` is "cluster", "db", "cluster-snapshot", "cluster-endpoint", "pg", "subgrp", etc.
     """
     return f"arn:aws:{service}:{'' if kind == 'global-cluster' else REGION}:{ACCOUNT}:{kind}:{name}"
+
+
+def in_region(key: str, region: str) -> str:
+    return key.replace(f":{REGION}:", f":{region or REGION}:", 1)
+
+
+def new_arn(kind: str, name: str, service: str = "rds") -> str:
+    """Build the ARN of a resource in the region of the current request."""
+    return in_region(arn(kind, name, service), REQUEST_REGION.get())
 
 
 def kind_and_name(text: str) -> tuple[str, str]:

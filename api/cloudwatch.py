@@ -40,6 +40,15 @@ _SHORT_PERIODS_S: Final = (1, 5, 10, 20, 30)
 """CloudWatch accepts these periods even for metrics with one value a minute."""
 
 
+def foreign_action(request: Request, body: bytes) -> str:
+    """Return the request's action if it belongs to the fallback, as those for alarms do; otherwise empty."""
+    in_form = re.search(rb"(?:^|&)Action=(\w+)", body)
+    in_path = request.scope["path"].partition("/operation/")[2]  # the CBOR protocol
+    action = request.headers.get("x-amz-target", "").rpartition(".")[2] or in_path
+    action = action or (in_form[1].decode() if in_form else "")
+    return action if action in _CODEC.model.operation_names and action not in _ACTIONS else ""
+
+
 async def answer(control: ControlClient, request: Request, body: bytes, signed: SignatureScope) -> Response:
     if "cbor" in request.headers.get("content-type", ""):
         raise ApiError(

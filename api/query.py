@@ -5,12 +5,12 @@ import re
 from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import parse_qsl
-from uuid import uuid4
 from xml.sax.saxutils import escape
 
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
+from api.current_request import REQUEST_ID
 from api.errors import ApiError, invalid
 from api.records import Fields
 
@@ -55,7 +55,7 @@ class QueryCodec:
         namespace = self.model.metadata.get("xmlNamespace", "")
         return (
             f'<{action}Response xmlns="{namespace}">{result}'
-            f"<ResponseMetadata><RequestId>{uuid4()}</RequestId></ResponseMetadata></{action}Response>"
+            f"<ResponseMetadata><RequestId>{REQUEST_ID.get()}</RequestId></ResponseMetadata></{action}Response>"
         ).encode()
 
     def status_of(self, error: ApiError) -> int:
@@ -63,11 +63,15 @@ class QueryCodec:
         return int(self._statuses.get(error.code, error.status))
 
 
-def error_xml(error: ApiError) -> bytes:
-    return (
-        f"<ErrorResponse><Error><Type>{'Sender' if error.status < 500 else 'Receiver'}</Type><Code>{error.code}</Code>"
-        f"<Message>{_text(error.message)}</Message></Error><RequestId>{uuid4()}</RequestId></ErrorResponse>"
-    ).encode()
+def error_xml(error: ApiError, service: str = "") -> bytes:
+    """Encode an error. EC2 and S3 each have their own envelope."""
+    side, id = "Sender" if error.status < 500 else "Receiver", REQUEST_ID.get()
+    inner = f"<Error><Type>{side}</Type><Code>{error.code}</Code><Message>{_text(error.message)}</Message></Error>"
+    if service == "ec2":
+        return f"<Response><Errors>{inner}</Errors><RequestID>{id}</RequestID></Response>".encode()
+    if service == "s3":
+        return inner.encode()
+    return f"<ErrorResponse>{inner}<RequestId>{id}</RequestId></ErrorResponse>".encode()
 
 
 def _tree(body: bytes) -> _Tree:

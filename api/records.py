@@ -8,7 +8,9 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from api.arns import in_region
 from api.control_client import ControlClient
+from api.current_request import REQUEST_REGION
 from cluster.protection import cluster_in_key, cluster_record
 from proto import clusters_pb2 as pb
 
@@ -20,6 +22,10 @@ INVOCATION_ID: Final = ContextVar("call", default="")
 
 CREATED_BY: Final = "madeBy"
 """The field in which a record stores the invocation ID of the call that created it."""
+
+HOME_REGION: Final = "region"
+"""The field in which a record stores the region of that call. It is missing or empty for the resources of the
+command line and of earlier releases, which have the default region and Sixfold's own zone names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +39,15 @@ class ApiRecord:
     version: int = 0
     """0 if the record is not stored yet."""
 
+    @property
+    def region(self) -> str:
+        return str(self.fields.get(HOME_REGION, "" if self.version else REQUEST_REGION.get()))
+
+    @property
+    def arn(self) -> str:
+        """The ARN that clients see."""
+        return in_region(self.key, self.region)
+
     def with_fields(self, changes: Fields) -> "ApiRecord":
         return replace(self, fields=self.fields | changes)
 
@@ -40,9 +55,8 @@ class ApiRecord:
         """Return the change that stores this record. Its request fails if the record has changed since it was
         read.
         """
-        return self._record(
-            json.dumps(self.fields if self.version else self.fields | {CREATED_BY: INVOCATION_ID.get()})
-        )
+        origin = {} if self.version else {CREATED_BY: INVOCATION_ID.get(), HOME_REGION: self.region}
+        return self._record(json.dumps(self.fields | origin))
 
     def removed(self) -> pb.Record:
         return self._record("")

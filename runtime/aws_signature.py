@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import parse_qsl, quote
+from urllib.parse import parse_qsl, quote, unquote
 
 from runtime.objects.opening import write_privately
 from runtime.user_files import read_text
@@ -26,6 +26,9 @@ KEY_FILE: Final = "credentials"
 
 REGION: Final = "us-west-2"
 """The suggested region; signatures may name any. In us-east-1, version 1 of the AWS CLI ignores AWS_ENDPOINT_URL."""
+
+STRONG_SECRET_LENGTH: Final = 20
+_STRONG_SECRET_SYMBOLS: Final = 8
 
 SKEW_S_MAX: Final = 300
 TOKEN_S_MAX: Final = 900
@@ -49,6 +52,12 @@ class AccessKey:
 
     id: str
     secret: str = field(repr=False)
+
+    @property
+    def is_weak(self) -> bool:
+        """Whether the secret is short or repetitive, or is an example from AWS's documentation."""
+        is_simple = len(self.secret) < STRONG_SECRET_LENGTH or len(set(self.secret)) < _STRONG_SECRET_SYMBOLS
+        return is_simple or self.secret == self.id or "EXAMPLEKEY" in self.secret
 
 
 class SignatureScope(NamedTuple):
@@ -78,9 +87,18 @@ def ensure_access_key(path: Path) -> None:
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         id, secret = "SIXF" + b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20)
-        write_privately(
-            path, f"[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n".encode()
-        )
+        write_access_key(path, AccessKey(id, secret))
+
+
+def write_access_key(path: Path, key: AccessKey) -> None:
+    text = f"[default]\naws_access_key_id = {key.id}\naws_secret_access_key = {key.secret}\n"
+    write_privately(path, text.encode())
+
+
+def service_in(authorization: str) -> str:
+    """Return the service that an Authorization header names, without verifying it; empty if it names none."""
+    found = re.search(r"/([\w-]+)/aws4_request", authorization)
+    return found[1] if found else ""
 
 
 def check_request(
@@ -104,6 +122,8 @@ def check_request(
         )
     credential, names, signature = match.groups()
     covered = {name: sent.get(name, "") for name in names.split(";")}
+    if service_in(credential) == "s3":  # only S3 signs a path that is encoded once, not twice
+        path = unquote(path)
     canonical = _canonical(method, path, parse_qsl(query, keep_blank_values=True), covered, body)
     signed = _check(keys, credential, sent.get("x-amz-date", ""), canonical, signature)
     _check_age(sent["x-amz-date"], SKEW_S_MAX, now_s)

@@ -46,7 +46,7 @@ async def create_branch(control: ControlClient, given: Fields) -> Fields:
     fields = {
         "BranchName": name,
         "Root": root.name,
-        "SourceArn": arn("cluster" if source is root else "branch", source.name),
+        "SourceArn": inventory.arn("cluster" if source is root else "branch", source.name),
         "TtlSeconds": ttl_s,
         "ScalingConfiguration": given.get("ScalingConfiguration"),
         "TagList": tags_in(given),
@@ -101,7 +101,7 @@ def _check_new(inventory: Inventory, root: pb.Cluster, name: str) -> None:
             f"invalid branch name {name!r}: use up to 63 letters, digits and hyphens, beginning with a letter"
         )
     for each in _branches(inventory):
-        if each["BranchArn"] == arn("branch", root.name):
+        if name_in(each["BranchArn"]) == root.name:
             raise ApiError(
                 "InvalidBranchSource",
                 f"{root.name} is a branch: give it as SourceBranchName of {each['Root']}",
@@ -170,7 +170,7 @@ def _branches(inventory: Inventory) -> list[Fields]:
             usual: Fields = {
                 "BranchName": each.name,
                 "Root": parent["Root"] if parent else each.source,
-                "SourceArn": arn("branch" if parent else "cluster", each.source),
+                "SourceArn": inventory.arn("branch" if parent else "cluster", each.source),
                 "TtlSeconds": round(each.expires_s - each.created_s),
                 "TagList": [],
             }
@@ -183,8 +183,8 @@ def _fields(inventory: Inventory, cluster: pb.Cluster, own: Fields) -> Fields:
     has_served = any(each.has_served for each in cluster.instance)
     has_failed = any(each.failure for each in cluster.instance)
     real = {
-        "BranchArn": arn("branch", cluster.name),
-        "RootArn": arn("cluster", own["Root"]),
+        "BranchArn": inventory.arn("branch", cluster.name),
+        "RootArn": inventory.arn("cluster", own["Root"]),
         "BranchResourceId": f"branch-{cluster.number}",
         "BranchCreateTime": cluster.created_s,
         "BranchExpiryTime": cluster.expires_s or None,

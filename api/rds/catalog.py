@@ -4,10 +4,11 @@ query.
 
 from typing import Final
 
-from api.arns import arn
+from api.arns import new_arn
 from api.control_client import ControlClient
+from api.current_request import REQUEST_REGION
 from api.errors import ApiError
-from api.rds.descriptions import CERTIFICATE, ZONES
+from api.rds.descriptions import CERTIFICATE, license_of, zones_of
 from api.rds.engines import ENGINES, engine_named, engine_version, family_of
 from api.rds.listing import filtered, paged
 from api.records import Fields
@@ -62,8 +63,8 @@ async def describe_db_major_engine_versions(control: ControlClient, given: Field
 async def describe_orderable_db_instance_options(control: ControlClient, given: Fields) -> Fields:
     engine = engine_named(given["Engine"])
     common = _version(engine) | {
-        "AvailabilityZones": [{"Name": zone} for zone in ZONES],
-        "LicenseModel": "general-public-license" if engine is EngineName.MYSQL else "postgresql-license",
+        "AvailabilityZones": [{"Name": zone} for zone in zones_of(REQUEST_REGION.get())],
+        "LicenseModel": license_of(engine),
         "StorageType": "aurora",
         "SupportedNetworkTypes": ["IPV4"],
         "SupportsClusters": True,
@@ -81,7 +82,7 @@ async def describe_certificates(control: ControlClient, given: Fields) -> Fields
         raise ApiError("CertificateNotFound", f"the only certificate is {name}")
     certificate = {
         "CertificateIdentifier": name,
-        "CertificateArn": arn("cert", name),
+        "CertificateArn": new_arn("cert", name),
         "CertificateType": "CA",
         "CustomerOverride": False,
         "ValidFrom": 0,

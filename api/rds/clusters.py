@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from api.arns import arn, kind_and_name, name_in, new_name
+from api.arns import kind_and_name, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
@@ -221,4 +221,4 @@ async def _set_http_endpoint(control: ControlClient, resource: str, enabled: boo
         raise ApiError("ResourceNotFoundFault", f"No cluster has the ARN {resource}.")
     change = {"HttpEndpointEnabled": enabled}
     await put_records(control, inventory.record("cluster", name).with_fields(change).saved())
-    return {"ResourceArn": arn("cluster", name)} | change
+    return {"ResourceArn": inventory.arn("cluster", name)} | change

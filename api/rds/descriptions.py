@@ -8,14 +8,13 @@ import time
 from base64 import b32encode
 from typing import Final
 
-from api.arns import arn
 from api.control_client import ControlClient
 from api.rds.engines import ENGINES, engine_version, family_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
 from api.records import Fields
 from api.resume import is_resuming
-from cluster.engine import Login
+from cluster.engine import EngineName, Login
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
@@ -34,10 +33,13 @@ _STATUSES: Final = {
 }
 
 _DEFAULTS: Final[Fields] = {
+    "ActivityStreamStatus": "stopped",
     "AllocatedStorage": 1,
     "AutoMinorVersionUpgrade": True,
     "CopyTagsToSnapshot": False,
+    "DatabaseInsightsMode": "standard",
     "DeletionProtection": False,
+    "DomainMemberships": [],
     "MonitoringInterval": 0,
     "NetworkType": "IPV4",
     "PerformanceInsightsEnabled": False,
@@ -47,13 +49,35 @@ _DEFAULTS: Final[Fields] = {
 }
 _CLUSTER_DEFAULTS: Final[Fields] = {
     "AssociatedRoles": [],
+    "CrossAccountClone": False,
     "DBSubnetGroup": "default",
+    "EngineLifecycleSupport": "open-source-rds-extended-support",
     "EngineMode": "provisioned",
+    "HostedZoneId": "Z00000000000000",
     "HttpEndpointEnabled": False,
+    "ReadReplicaIdentifiers": [],
     "StorageEncrypted": False,
     "VpcSecurityGroups": [],
 }
+_INSTANCE_DEFAULTS: Final[Fields] = {
+    "BackupTarget": "region",
+    "CustomerOwnedIpEnabled": False,
+    "DbInstancePort": 0,
+    "DBSecurityGroups": [],
+    "DedicatedLogVolume": False,
+    "OptionGroupMemberships": [],
+    "PendingModifiedValues": {},
+    "ReadReplicaDBInstanceIdentifiers": [],
+    "StorageThroughput": 0,
+}
 _FROM_CLUSTER: Final = (
+    *(
+        "ActivityStreamKinesisStreamName",
+        "ActivityStreamKmsKeyId",
+        "ActivityStreamMode",
+        "ActivityStreamStatus",
+    ),
+    *("EnabledCloudwatchLogsExports", "StorageEncryptionType"),
     *(
         "BackupRetentionPeriod",
         "DBClusterIdentifier",
@@ -80,13 +104,13 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
     host, port = host_and_port(cluster.endpoint) if cluster.endpoint else (None, None)
     days = kept.get("BackupRetentionPeriod") if window_s_of(kept) == cluster.window_s else None
     defaults = {
-        "AvailabilityZones": list(ZONES),
+        "AvailabilityZones": zones_of(inventory.region_of(cluster.name)),
         "DBClusterParameterGroup": default_group(cluster.engine),
         "EngineVersion": engine_version(cluster.engine),
     }
     real = {
         "DBClusterIdentifier": cluster.name,
-        "DBClusterArn": arn("cluster", cluster.name),
+        "DBClusterArn": inventory.arn("cluster", cluster.name),
         "DbClusterResourceId": resource_id("cluster", cluster.number),
         "CloneGroupId": _clone_group(inventory, cluster),
         "Engine": ENGINES[cluster.engine],
@@ -108,26 +132,35 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         SCALING: scaling_of(cluster.capacity, kept),
         "Capacity": 0 if cluster.paused else None,
     }
-    return _DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real | encryption_of(cluster)
+    return with_encryption(_DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real, cluster)
 
 
-def encryption_of(cluster: pb.Cluster) -> Fields:
+def with_encryption(fields: Fields, cluster: pb.Cluster) -> Fields:
     """Override StorageEncrypted only if the cluster is encrypted.
 
     An unencrypted cluster echoes the requested value, because Terraform would otherwise replace it on every
     run.
     """
-    return {"StorageEncrypted": True} if cluster.encrypted else {}
+    encrypted = cluster.encrypted or fields.get("StorageEncrypted", False)
+    kind = "none" if not encrypted else "sse-kms" if fields.get("KmsKeyId") else "sse-rds"
+    return fields | {"StorageEncrypted": encrypted, "StorageEncryptionType": kind}
+
+
+def zones_of(region: str) -> list[str]:
+    """Return a region's names for ZONES. Without a region, the zones keep their own names."""
+    return [region + letter for letter in "abc"] if region else list(ZONES)
 
 
 def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Instance) -> Fields:
     kept, of_cluster = inventory.record("db", instance.name).fields, cluster_fields(inventory, cluster)
     host, port = host_and_port(instance.sql)
+    zones = dict(zip(ZONES, zones_of(inventory.record("db", instance.name).region), strict=True))
     defaults = {
-        "AvailabilityZone": instance.az,
+        "AvailabilityZone": zones.get(instance.az, instance.az),
         "CACertificateIdentifier": CERTIFICATE["CAIdentifier"],
         "DBInstanceClass": "db.r6g.large",
         "InstanceCreateTime": cluster.created_s or None,
+        "LicenseModel": license_of(cluster.engine),
         "PubliclyAccessible": False,
     }
     group = kept.get("DBParameterGroupName", default_group(cluster.engine))
@@ -135,7 +168,7 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
     real = {
         **{name: of_cluster.get(name) for name in _FROM_CLUSTER},
         "DBInstanceIdentifier": instance.name,
-        "DBInstanceArn": arn("db", instance.name),
+        "DBInstanceArn": inventory.arn("db", instance.name),
         "DbiResourceId": resource_id("db", cluster.number, instance.name),
         "DBInstanceStatus": instance_status(cluster, instance),
         "StatusInfos": [problem] if instance.failure else None,
@@ -149,7 +182,7 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "StorageType": of_cluster.get("StorageType", "aurora"),
         "MultiAZ": False,
     }
-    return _DEFAULTS | defaults | kept | real
+    return _DEFAULTS | _INSTANCE_DEFAULTS | defaults | kept | real
 
 
 def cluster_status(cluster: pb.Cluster) -> str:
@@ -179,6 +212,10 @@ def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
     if instance.restarting or not (instance.serves or is_resuming(cluster)):
         return "rebooting"
     return "modifying" if instance.applying else "available"
+
+
+def license_of(engine: str) -> str:
+    return "general-public-license" if engine == EngineName.MYSQL else "postgresql-license"
 
 
 def default_group(engine: str) -> str:

@@ -15,8 +15,10 @@ from starlette.responses import Response
 
 from api.control_client import ControlClient
 from api.errors import ApiError
+from api.rds.empty_lists import empty_lists
 from api.rds.idempotency import Operation, created_earlier
 from api.rds.model import CODEC
+from api.rds.unsupported import check_supported
 from api.records import INVOCATION_ID, Fields
 from cluster.roles import Action
 from runtime import logs
@@ -31,7 +33,7 @@ _CONFLICTS_MAX: Final = 8
 
 def _operations() -> dict[str, Operation]:
     actions = {xform_name(action): action for action in CODEC.model.operation_names}
-    found = {}
+    found = empty_lists()
     for each in pkgutil.iter_modules([str(Path(__file__).parent)]):
         module = importlib.import_module(f"{__package__}.{each.name}")
         for name, function in inspect.getmembers(module, inspect.iscoroutinefunction):
@@ -70,6 +72,8 @@ def _needed_for(action: str) -> Action:
 
 
 async def _execute(control: ControlClient, action: str, given: Fields, call: str) -> Fields:
+    if _needed_for(action) is Action.OPERATE:
+        check_supported(given)
     may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
     if may_repeat and (made := await created_earlier(control, call, OPERATIONS)):
         return made

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from api.arns import arn, name_in, new_name
+from api.arns import arn, in_region, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.inventory import Inventory, read_inventory
@@ -51,7 +51,7 @@ async def delete_db_cluster_endpoint(control: ControlClient, given: Fields) -> F
     cluster, endpoint = _find(inventory, given["DBClusterEndpointIdentifier"])
     records = [inventory.record(_KIND, endpoint.name).removed()]
     await control.change(pb.DropEndpointRequest(cluster=cluster.name, name=endpoint.name, record=records))
-    return _fields(cluster, endpoint) | {"Status": "deleting"}
+    return _fields(inventory, cluster, endpoint) | {"Status": "deleting"}
 
 
 async def describe_db_cluster_endpoints(control: ControlClient, given: Fields) -> Fields:
@@ -59,7 +59,7 @@ async def describe_db_cluster_endpoints(control: ControlClient, given: Fields) -
     inventory = await read_inventory(control)
     found = [
         *(fields for each in inventory.clusters.values() for fields in _built_in(each)),
-        *(_fields(cluster, each) for cluster, each in _custom(inventory)),
+        *(_fields(inventory, cluster, each) for cluster, each in _custom(inventory)),
     ]
     for key in ("DBClusterIdentifier", "DBClusterEndpointIdentifier"):
         if given.get(key):
@@ -97,7 +97,8 @@ async def _put(
     control: ControlClient, cluster: pb.Cluster, endpoint: pb.CustomEndpoint, *records: pb.Record
 ) -> Fields:
     await control.change(pb.PutEndpointRequest(cluster=cluster.name, endpoint=endpoint, record=records))
-    return _fields(*_find(await read_inventory(control), endpoint.name))
+    inventory = await read_inventory(control)
+    return _fields(inventory, *_find(inventory, endpoint.name))
 
 
 def _custom(inventory: Inventory) -> list[tuple[pb.Cluster, pb.CustomEndpoint]]:
@@ -129,11 +130,13 @@ def _common(cluster: pb.Cluster, kind: str, address: str) -> Fields:
     }
 
 
-def _fields(cluster: pb.Cluster, endpoint: pb.CustomEndpoint) -> Fields:
+def _fields(inventory: Inventory, cluster: pb.Cluster, endpoint: pb.CustomEndpoint) -> Fields:
+    record = inventory.record(_KIND, endpoint.name)
+    region = record.region if record.version else inventory.region_of(cluster.name)
     return _common(cluster, "CUSTOM", endpoint.address) | {
         "DBClusterEndpointIdentifier": endpoint.name,
         "DBClusterEndpointResourceIdentifier": f"cluster-endpoint-{cluster.number}-{endpoint.name}",
-        "DBClusterEndpointArn": arn(_KIND, endpoint.name),
+        "DBClusterEndpointArn": in_region(record.key, region),
         "CustomEndpointType": "READER" if endpoint.spread == BalancingPolicy.READERS else "ANY",
         "StaticMembers": list(endpoint.only),
         "ExcludedMembers": list(endpoint.besides),

@@ -5,9 +5,10 @@ import time
 from collections import Counter
 from typing import Final
 
-from api.arns import arn, name_in
+from api.arns import name_in
 from api.control_client import ControlClient
 from api.errors import invalid, invalid_combination
+from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.records import Fields
 from proto import clusters_pb2 as pb
@@ -25,10 +26,10 @@ async def describe_events(control: ControlClient, given: Fields) -> Fields:
     if given.get("SourceIdentifier") and not given.get("SourceType"):
         raise invalid_combination("SourceIdentifier needs a SourceType, such as db-cluster")
     since_s, until_s = _span(given)
-    found, seen = [], Counter[float]()
+    inventory, found, seen = await read_inventory(control), [], Counter[float]()
     for each in (await control.ask(pb.GetEventsRequest(since_s=since_s), pb.GetEventsReply)).event:
         seen[each.time_s] += 1
-        fields = _fields(each) | {"Order": f"{each.time_s:018.6f}-{seen[each.time_s]:04}"}
+        fields = _fields(inventory, each) | {"Order": f"{each.time_s:018.6f}-{seen[each.time_s]:04}"}
         if each.time_s <= until_s and _is_wanted(given, fields):
             found.append(fields)
     return paged(given, "Events", found, "Order")
@@ -54,12 +55,12 @@ def _is_wanted(given: Fields, event: Fields) -> bool:
     )
 
 
-def _fields(event: pb.Event) -> Fields:
+def _fields(inventory: Inventory, event: pb.Event) -> Fields:
     source_type, kind = _SOURCES[event.kind]
     return {
         "SourceIdentifier": event.subject,
         "SourceType": source_type,
-        "SourceArn": arn(kind, event.subject),
+        "SourceArn": inventory.arn(kind, event.subject),
         "EventCategories": [event.category],
         "Message": event.message,
         "Date": event.time_s,

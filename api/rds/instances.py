@@ -8,7 +8,7 @@ from typing import Final
 from api.arns import name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
-from api.rds.descriptions import ZONES, instance_answer, instance_fields
+from api.rds.descriptions import ZONES, cluster_fields, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
@@ -52,6 +52,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         raise invalid_combination(f"{cluster.name} has the engine {ENGINES[cluster.engine]}")
     if cluster.stopped or not cluster.ready:
         raise invalid_cluster_state(f"{cluster.name} is not currently in the available state")
+    _check_shared(cluster_fields(inventory, cluster), given)
     record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
     record = _changed(inventory, record, given, cluster.engine).with_fields(
         {"InstanceCreateTime": time.time(), "TagList": tags_in(given)}
@@ -65,6 +66,25 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
     )
     await control.change(request)
     return await instance_answer(control, name)
+
+
+def _check_shared(cluster: Fields, given: Fields) -> None:
+    """Reject a value that differs from the one that the instance has from its cluster."""
+    groups = sorted(each["VpcSecurityGroupId"] for each in cluster["VpcSecurityGroups"])
+    shared = {
+        "DBSubnetGroupName": cluster["DBSubnetGroup"],
+        "MultiAZ": False,
+        "StorageType": cluster.get("StorageType") or "aurora",
+        "VpcSecurityGroupIds": groups,
+        **{name: cluster.get(name) for name in ("KmsKeyId", "PreferredBackupWindow", "StorageEncrypted")},
+    }
+    given = given | {
+        "DBSubnetGroupName": name_in(given.get("DBSubnetGroupName", "")),
+        "VpcSecurityGroupIds": sorted(given.get("VpcSecurityGroupIds", [])),
+    }
+    for name, value in shared.items():
+        if given.get(name) and given[name] != value:
+            raise invalid_combination(f"{name} belongs to the cluster, which has another value: omit it")
 
 
 def _zone(name: str) -> str:
@@ -101,6 +121,7 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
         raise invalid_combination("an instance cannot be renamed: add one with the new name")
+    _check_shared(cluster_fields(inventory, cluster), given)
     record = _changed(inventory, inventory.record("db", instance.name), given, cluster.engine)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]

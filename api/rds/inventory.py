@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from api.arns import arn, name_in
 from api.control_client import ControlClient
 from api.errors import ApiError
-from api.records import ApiRecord, get_records
+from api.records import HOME_REGION, ApiRecord, get_records
 from proto import clusters_pb2 as pb
 
 
@@ -48,8 +48,22 @@ class Inventory:
         if key in self.records:
             return self.records[key]
         if kind == "db" and name in self.instances:
-            return ApiRecord(key, cluster=self.instances[name][0].name, instance=name)
+            cluster = self.instances[name][0].name
+            return ApiRecord(key, {HOME_REGION: self.region_of(cluster)}, cluster, name)
+        if kind == "cluster-snapshot" and name in self.snapshots:
+            return ApiRecord(key, {HOME_REGION: self.region_of(self.snapshots[name].source)}, name)
+        if kind in ("cluster", "branch") and name in self.clusters:
+            return ApiRecord(key, {HOME_REGION: self.region_of(name)}, name)
         return ApiRecord(key, cluster=name if kind in ("cluster", "cluster-snapshot") else "")
+
+    def region_of(self, cluster: str) -> str:
+        """Return the region that the API has created the cluster in; otherwise empty."""
+        record = self.records.get(arn("cluster", cluster))
+        return record.region if record else ""
+
+    def arn(self, kind: str, name: str) -> str:
+        """Return the ARN that clients see."""
+        return self.record(kind, name).arn
 
     def records_of(self, kind: str) -> dict[str, ApiRecord]:
         """Return the records of one resource type, by name."""

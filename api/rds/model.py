@@ -13,6 +13,8 @@ _FIELD_OF: Final = {
     "EnableCloudwatchLogsExports": "EnabledCloudwatchLogsExports",
     "EnableGlobalWriteForwarding": "GlobalWriteForwardingRequested",
     "EnableHttpEndpoint": "HttpEndpointEnabled",
+    "EnableInternetAccessGateway": "InternetAccessGatewayEnabled",
+    "EnableVPCNetworking": "VPCNetworkingEnabled",
     "EnablePerformanceInsights": "PerformanceInsightsEnabled",
     "ScalingConfiguration": "ScalingConfigurationInfo",
     "Tags": "TagList",
@@ -40,5 +42,5 @@ def fields_to_store(given: Fields, shape: str, before: Fields) -> Fields:
     if "Domain" in given:
         domain = {"Domain": given["Domain"], "IAMRoleName": given.get("DomainIAMRoleName")}
         fields["DomainMemberships"] = [] if given["Domain"] == "none" else [domain]
-    fields.pop("DBSecurityGroups", None)  # its field has another type, and Aurora has no use for it
+    fields.pop("DBSecurityGroups", None)  # only an empty list gets here, and its field has another type
     return {name: value for name, value in fields.items() if name in members}

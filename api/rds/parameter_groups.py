@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from api.arns import arn, name_in
+from api.arns import name_in, new_arn
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
 from api.rds.descriptions import default_group
@@ -137,7 +137,7 @@ class _Groups:
     def _fields(self, name: str, family: str, description: str) -> Fields:
         return {
             f"{self.shape}Name": name,
-            f"{self.shape}Arn": arn(self.kind, name),
+            f"{self.shape}Arn": new_arn(self.kind, name),
             "DBParameterGroupFamily": family,
             "Description": description,
         }

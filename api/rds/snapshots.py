@@ -5,10 +5,11 @@ from typing import Final
 from api.arns import arn, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.rds.descriptions import cluster_fields, encryption_of
+from api.rds.descriptions import cluster_fields, license_of, with_encryption
 from api.rds.engines import ENGINES, engine_version
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
+from api.rds.subnet_groups import VPC_ID
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
 from proto import clusters_pb2 as pb
@@ -65,7 +66,7 @@ async def copy_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fie
     inventory.check_free(name, _EXISTS)
     old = _fields(inventory, source)
     fields = pick(old, *_OF_THE_CLUSTER) | {
-        "SourceDBClusterSnapshotArn": arn(_KIND, source.name),
+        "SourceDBClusterSnapshotArn": inventory.arn(_KIND, source.name),
         "TagList": tags_in(given) or (old["TagList"] if given.get("CopyTags") else []),
     }
     await _make(control, name, source, fields | pick(given, "KmsKeyId"))
@@ -133,21 +134,23 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
     usual = {
         "DBClusterIdentifier": snapshot.source,
         "EngineVersion": engine_version(snapshot.engine),
+        "LicenseModel": license_of(snapshot.engine),
         "TagList": [],
+        "VpcId": VPC_ID,
     }
     record = inventory.record(_KIND, snapshot.name).fields
     if source and "DBClusterIdentifier" not in record:  # created on the command line
         usual |= _fields_from_cluster(inventory, source, []) | {"TagList": []}
     real = {
         "DBClusterSnapshotIdentifier": snapshot.name,
-        "DBClusterSnapshotArn": arn(_KIND, snapshot.name),
+        "DBClusterSnapshotArn": inventory.arn(_KIND, snapshot.name),
         "SnapshotCreateTime": snapshot.created_s or None,
         "SnapshotType": "manual",
         "Engine": ENGINES[snapshot.engine],
         "Status": "available" if snapshot.ready else "creating",
         "PercentProgress": 100 if snapshot.ready else 0,
     }
-    return usual | record | encryption_of(snapshot) | real
+    return with_encryption(usual | record | real, snapshot)
 
 
 def _attributes(record: ApiRecord) -> Fields:

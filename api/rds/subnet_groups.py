@@ -3,14 +3,16 @@
 import re
 from typing import Final
 
-from api.arns import arn, name_in
+from api.arns import name_in
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from api.rds.descriptions import ZONES
+from api.rds.descriptions import zones_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, pick, put_records
+
+VPC_ID: Final = "vpc-00000000"
 
 _KIND: Final = "subgrp"
 _DEFAULT: Final = "default"
@@ -27,12 +29,12 @@ def subnet_group(inventory: Inventory, identifier: str) -> Fields:
 def _fields(name: str, record: ApiRecord) -> Fields:
     return {
         "DBSubnetGroupName": name,
-        "DBSubnetGroupArn": arn(_KIND, name),
+        "DBSubnetGroupArn": record.arn,
         "DBSubnetGroupDescription": _DEFAULT,
         "SubnetGroupStatus": "Complete",
         "SupportedNetworkTypes": ["IPV4"],
         "Subnets": [],
-        "VpcId": "vpc-00000000",
+        "VpcId": VPC_ID,
     } | record.fields
 
 
@@ -55,11 +57,12 @@ async def modify_db_subnet_group(control: ControlClient, given: Fields) -> Field
 
 
 async def _save(control: ControlClient, name: str, record: ApiRecord, given: Fields) -> Fields:
+    zones = zones_of(record.region)
     subnets = [
         {
             "SubnetIdentifier": id,
             "SubnetStatus": "Active",
-            "SubnetAvailabilityZone": {"Name": ZONES[at % len(ZONES)]},
+            "SubnetAvailabilityZone": {"Name": zones[at % len(zones)]},
         }
         for at, id in enumerate(given["SubnetIds"])
     ]

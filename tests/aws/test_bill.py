@@ -103,7 +103,7 @@ def test_cloudwatch_names_unsupported_requests(cloudwatch):
             cloudwatch.get_metric_data(MetricDataQueries=[asked], **lately())
     with refused("InvalidNextToken"):
         cloudwatch.get_metric_data(MetricDataQueries=[query("ReadIOPS")], NextToken="x", **lately())
-    with refused("UnsupportedOperation", "DescribeAlarms"):
+    with refused("InvalidAction", "--aws-fallback"):
         cloudwatch.describe_alarms()
 
 

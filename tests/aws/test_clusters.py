@@ -6,11 +6,9 @@ from contextlib import contextmanager
 
 import psycopg
 import pytest
-from botocore import xform_name
 
 from api.app import BODY_BYTES_MAX
 from api.arns import arn
-from api.rds.dispatch import OPERATIONS
 from runtime.addresses import host_and_port
 from runtime.aws_signature import read_access_key
 from tests.aws.aws_tools import key_file_of, refused, url_of, wait
@@ -219,40 +217,12 @@ def test_pages_have_every_item_once(rds):
         rds.delete_db_subnet_group(DBSubnetGroupName=name)
 
 
-def test_each_paginator_answers_or_says_that_the_operation_is_missing(rds):
-    group = "default.aurora-postgresql17"
-    values = {
-        "DBClusterIdentifier": "main",
-        "SourceDBClusterIdentifier": "main",
-        "DBInstanceIdentifier": described(rds, "main")["DBClusterMembers"][0]["DBInstanceIdentifier"],
-        "DBClusterParameterGroupName": group,
-        "DBParameterGroupName": group,
-        "DBParameterGroupFamily": "aurora-postgresql17",
-        "Engine": ENGINE,
-    }
-    logs = rds.describe_db_log_files(DBInstanceIdentifier=values["DBInstanceIdentifier"])[
-        "DescribeDBLogFiles"
-    ]
-    values["LogFileName"] = logs[0]["LogFileName"]
-    model = rds.meta.service_model
-    for action in (each for each in model.operation_names if rds.can_paginate(xform_name(each))):
-        shape = model.operation_model(action).input_shape
-        given = {name: values.get(name, "x" * 20) for name in shape.required_members}
-        pages = rds.get_paginator(xform_name(action)).paginate(**given)
-        if action in OPERATIONS:
-            assert list(pages), action
-        else:
-            with refused("UnsupportedOperation", action):
-                list(pages)
-
-
 def test_only_the_access_key_opens_the_api(aws):
     with refused("SignatureDoesNotMatch"):
         aws("rds", aws_secret_access_key="wrong").describe_db_clusters()
     with refused("InvalidClientTokenId", "sixfold up"):
         aws("rds", aws_access_key_id="WRONG").describe_db_clusters()
-    with refused("InvalidAction", "does not support sts"):
-        aws("sts").get_caller_identity()
+    assert aws("sts").get_caller_identity()["Account"] == "000000000000"
 
 
 @pytest.mark.parametrize(("length", "status"), [(0, 403), (BODY_BYTES_MAX + 1, 413)])

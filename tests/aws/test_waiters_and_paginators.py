@@ -1,12 +1,10 @@
-"""Each waiter and paginator that botocore has for RDS either works, or is told that Sixfold lacks its operation."""
+"""Each waiter and paginator that botocore has for RDS works."""
 
 import botocore.session
 import pytest
 from botocore import xform_name
-from botocore.exceptions import WaiterError
 
-from api.rds.dispatch import OPERATIONS
-from tests.aws.aws_tools import refused, wait
+from tests.aws.aws_tools import wait
 
 _SESSION = botocore.session.get_session()
 WAITERS = _SESSION.get_waiter_model("rds")
@@ -50,12 +48,12 @@ def existing(rds):
 @pytest.mark.parametrize("name", WAITERS.waiter_names)
 def test_waiter(rds, existing, name):
     operation = WAITERS.get_waiter(name).operation
-    if operation in OPERATIONS:
+    if operation in SUBJECTS:
         subject = SUBJECTS[operation]
         wait(rds, xform_name(name), **{subject: existing[subject] + ("-gone" if "Deleted" in name else "")})
-    else:
-        with pytest.raises(WaiterError, match="Sixfold does not support"):
-            wait(rds, xform_name(name), **required(rds, operation))
+    else:  # Sixfold has no such resources
+        found = getattr(rds, xform_name(operation))()
+        assert [value for key, value in found.items() if key != "ResponseMetadata"] == [[]]
 
 
 @pytest.mark.parametrize("operation", PAGINATED)
@@ -63,8 +61,4 @@ def test_paginator(rds, existing, operation):
     pages = rds.get_paginator(xform_name(operation)).paginate(
         **required(rds, operation), PaginationConfig={"PageSize": 20}
     )
-    if operation in OPERATIONS:
-        assert pages.build_full_result()
-    else:
-        with refused("UnsupportedOperation", f"Sixfold does not support {operation}"):
-            pages.build_full_result()
+    assert list(pages)
