@@ -27,7 +27,7 @@ class Action(Enum):
     """Join the deployment. The handler checks the secret that the request contains."""
     LOOK = auto()
     USE = auto()
-    """Access data: secrets, the engine's logs, the Data API, a login with an IAM token."""
+    """Access data: secrets, the engine's logs and statements, the Data API, a login with an IAM token."""
     OPERATE = auto()
     INSPECT = auto()
     """Read the list of tokens and the audit log."""
@@ -107,7 +107,7 @@ _BY_ACTION: Final = {
         "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
     },
-    Action.USE: {"Capacities": "Wake"},
+    Action.USE: {"Capacities": "Wake", "Load": "GetLoad"},
     Action.INSPECT: {"Rights": "ListTokens GetAudit"},
     Action.ADMINISTER: {
         "Control": "AddNode AcceptLoss Shutdown",

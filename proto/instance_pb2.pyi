@@ -1071,6 +1071,8 @@ class StatusReply(_message.Message):
     UPGRADE_FIELD_NUMBER: _builtins.int
     DISABLED_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
+    DB_LOAD_FIELD_NUMBER: _builtins.int
+    DB_LOAD_CPU_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     EXTENSIONS_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
@@ -1124,6 +1126,10 @@ class StatusReply(_message.Message):
     """what an auto-pause would interrupt, besides `connections`"""
     lacks_fast_path: _builtins.bool
     """its installation has no C extensions"""
+    db_load: _builtins.float
+    """the average number of active sessions in the last five seconds"""
+    db_load_cpu: _builtins.float
+    """of those: on the CPU"""
     engine_version: _builtins.str
     """the release of the engine's most recent run, such as "17.10" """
     @_builtins.property
@@ -1206,12 +1212,14 @@ class StatusReply(_message.Message):
         upgrade: Global___EngineUpgrade | None = ...,
         disabled: _abc.Iterable[Global___Disabled] | None = ...,
         lacks_fast_path: _builtins.bool = ...,
+        db_load: _builtins.float = ...,
+        db_load_cpu: _builtins.float = ...,
         engine_version: _builtins.str = ...,
         extensions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -245,6 +245,9 @@ class Series(_message.Message):
     ACUS_FIELD_NUMBER: _builtins.int
     MAX_ACUS_FIELD_NUMBER: _builtins.int
     LOAD_ACUS_FIELD_NUMBER: _builtins.int
+    DB_LOAD_FIELD_NUMBER: _builtins.int
+    DB_LOAD_CPU_FIELD_NUMBER: _builtins.int
+    DB_LOAD_WAITING_FIELD_NUMBER: _builtins.int
     TRANSACTIONS_FIELD_NUMBER: _builtins.int
     READS_FIELD_NUMBER: _builtins.int
     WRITES_FIELD_NUMBER: _builtins.int
@@ -292,6 +295,14 @@ class Series(_message.Message):
         """the CPU time that it has used, in ACUs"""
 
     @_builtins.property
+    def db_load(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """active sessions"""
+
+    @_builtins.property
+    def db_load_cpu(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def db_load_waiting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
     def transactions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Counts"""
 
@@ -320,6 +331,9 @@ class Series(_message.Message):
         acus: _abc.Iterable[_builtins.float] | None = ...,
         max_acus: _abc.Iterable[_builtins.float] | None = ...,
         load_acus: _abc.Iterable[_builtins.float] | None = ...,
+        db_load: _abc.Iterable[_builtins.float] | None = ...,
+        db_load_cpu: _abc.Iterable[_builtins.float] | None = ...,
+        db_load_waiting: _abc.Iterable[_builtins.float] | None = ...,
         transactions: _abc.Iterable[_builtins.float] | None = ...,
         reads: _abc.Iterable[_builtins.float] | None = ...,
         writes: _abc.Iterable[_builtins.float] | None = ...,
@@ -328,7 +342,7 @@ class Series(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "cluster", b"cluster", "connections", b"connections", "cpu_percent", b"cpu_percent", "engine", b"engine", "instance", b"instance", "is_writer", b"is_writer", "lag_ms", b"lag_ms", "load_acus", b"load_acus", "log_bytes", b"log_bytes", "max_acus", b"max_acus", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "time_s", b"time_s", "transactions", b"transactions", "uptime_s", b"uptime_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acus", b"acus", "cluster", b"cluster", "connections", b"connections", "cpu_percent", b"cpu_percent", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "db_load_waiting", b"db_load_waiting", "engine", b"engine", "instance", b"instance", "is_writer", b"is_writer", "lag_ms", b"lag_ms", "load_acus", b"load_acus", "log_bytes", b"log_bytes", "max_acus", b"max_acus", "reads", b"reads", "region_bytes", b"region_bytes", "seconds", b"seconds", "time_s", b"time_s", "transactions", b"transactions", "uptime_s", b"uptime_s", "used_bytes", b"used_bytes", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,7 +9,7 @@ STEP_S: Final = 5
 _FINE_MAX: Final = 15 * 60 // STEP_S
 _MINUTES_MAX: Final = 24 * 60
 _SERIES_MAX: Final = 200
-"""About 55 MB when all series are full. The least recently updated one is evicted."""
+"""About 65 MB when all series are full. The least recently updated one is evicted."""
 
 
 class Sample(NamedTuple):
@@ -26,6 +26,9 @@ class Sample(NamedTuple):
     acus: float = 0.0
     max_acus: float = 0.0
     load_acus: float = 0.0
+    db_load: float = 0.0
+    db_load_cpu: float = 0.0
+    db_load_waiting: float = 0.0
     transactions: float = 0.0
     reads: float = 0.0
     writes: float = 0.0

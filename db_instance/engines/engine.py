@@ -98,6 +98,8 @@ class Activity(NamedTuple):
     """Reader only: a counter of client sessions, with an arbitrary starting value."""
     forbids_skipping: bool = False
     """A writer's commits may wait for a reader, or a reader's replay is delayed on purpose. See load_skipping.py."""
+    is_active: bool = False
+    """True if a session runs a statement, or did so lately. Only then is the database load sampled."""
 
 
 class Upstream(NamedTuple):

@@ -7,6 +7,7 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 from cluster.engine import Login
+from cluster.load import ACTIVE_S
 from db_instance.engines.engine import Activity, EngineError
 from db_instance.engines.postgres.sessions import APPLICATION, IS_OPEN, MAINTENANCE, Sessions
 from runtime.clock import Clock
@@ -18,7 +19,13 @@ current_database() <> '{MAINTENANCE}' OR EXISTS (
    WHERE datname = current_database() AND mode IN ('ShareLock', 'AccessExclusiveLock')) AS must_leave
 """
 
+IS_LOAD: Final = f"""
+backend_type IN ('client backend', 'parallel worker', 'autovacuum worker') AND application_name <> '{APPLICATION}'"""
+"""A condition on pg_stat_activity that selects the sessions whose work counts as database load."""
+
 _COMMON: Final = f"""
+EXISTS (SELECT FROM pg_stat_get_activity(NULL)
+  WHERE (state = 'active' OR state_change > now() - interval '{ACTIVE_S} s') AND {IS_LOAD}) AS is_active,
 (SELECT count(*) FROM pg_stat_activity
   WHERE backend_type = 'client backend' AND application_name <> '{APPLICATION}') AS connections,
 coalesce((SELECT min(CASE backend_type WHEN 'walsender' THEN 'replication' ELSE 'autovacuum' END) FROM pg_stat_activity
@@ -70,6 +77,8 @@ class Monitor:
         """Reader only: True if it is streaming from the writer, or if its users block the replay."""
         self.receiver = 0
         """Reader only: the process id of its WAL receiver while that streams, else 0."""
+        self.load_queries = 0
+        """The number of queries for the database load. They do not count as the cluster's transactions."""
         self._sessions = sessions
         self._clock = clock
         self._session: psycopg.AsyncConnection | None = None
@@ -89,8 +98,9 @@ class Monitor:
             login=self._sessions.hint,
             refuses_readers=row.refuses_readers,
             forbids_skipping=row.forbids_skipping,
-            transactions=row.transactions,
+            transactions=row.transactions - self.load_queries,
             busy_with=row.busy_with,
+            is_active=row.is_active,
         )
 
     async def of_reader(self, writer_position: int) -> Activity:
@@ -112,8 +122,9 @@ class Monitor:
             position=row.position,
             login=self._sessions.hint,
             silent_s=now_s - self._heard_s,
-            transactions=row.transactions,
+            transactions=row.transactions - self.load_queries,
             busy_with=row.busy_with,
+            is_active=row.is_active,
             received_bytes=row.position,
             sessions=row.sessions,
             forbids_skipping=row.forbids_skipping,
