@@ -13,7 +13,7 @@ from volume.errors import InvalidRequest
 
 OFFERED: Final[Mapping[EngineName, tuple[str, ...]]] = {
     EngineName.POSTGRES: ("15", "16", "17", "18"),
-    EngineName.MYSQL: ("8.4", "9.6"),
+    EngineName.MYSQL: ("8.0", "8.4", "9.6"),
 }
 """The series that a new cluster may have, in ascending order."""
 

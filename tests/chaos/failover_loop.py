@@ -27,14 +27,14 @@ from tests.harness.chaos.network import CommandFailed, Undo
 from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.chaos.workloads import keys_are_new
 from tests.harness.checkers.history import Outcome
-from tests.harness.dialects import add_engine_option
+from tests.harness.dialects import add_engine_option, add_version_option
 
 _ROOT: Final = Path(__file__).parents[2]
 _LOAD_S: Final = (0.1, 1.0)
 _COMMITS: Final = 10
 _WAIT_S_MAX: Final = 300.0
 _ROUNDS_WITHOUT_CHECK: Final = 20
-_RESULTS: Final = {EngineName.POSTGRES: "failovers.jsonl", EngineName.MYSQL: "failovers-mysql.jsonl"}
+_RESULTS: Final = {EngineName.POSTGRES: "failovers", EngineName.MYSQL: "failovers-mysql"}
 
 
 def _kill(cluster: Cluster, names: Sequence[str]) -> list[Undo]:
@@ -139,11 +139,13 @@ def main() -> int:
         "--rounds", type=int, default=200, help="with those in the file (default %(default)s)"
     )
     add_engine_option(parser)
+    add_version_option(parser)
     parser.add_argument("--fault", choices=FAULTS, help="always this one")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    parser.add_argument("--results", type=Path, help="default: a file for each engine in build/")
+    parser.add_argument("--results", type=Path, help="default: a file for each engine and version in build/")
     found = parser.parse_args()
-    found.results = found.results or _ROOT / "build" / _RESULTS[found.engine]
+    name = "-".join(filter(None, (_RESULTS[found.engine], found.engine_version)))
+    found.results = found.results or _ROOT / "build" / f"{name}.jsonl"
     rounds = _read(found.results)
     print(f"seed {found.seed}, {len(rounds)} rounds were played before", flush=True)
 
@@ -165,9 +167,14 @@ def main() -> int:
                 break
         return 0
 
-    make = partial(Cluster, replace_after_s=RepairTimeouts().unreachable_s, engine=found.engine)
+    make = partial(
+        Cluster,
+        replace_after_s=RepairTimeouts().unreachable_s,
+        engine=found.engine,
+        version=found.engine_version,
+    )
     status = (
-        run_with_cluster(make, perform, found.results.parent / "logs", found.engine)
+        run_with_cluster(make, perform, found.results.parent / "logs", found.engine, found.engine_version)
         if len(rounds) < found.rounds
         else 0
     )

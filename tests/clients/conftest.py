@@ -38,11 +38,14 @@ def database(server: Database) -> Iterator[Database]:
 
 @pytest.fixture(scope="session")
 def mysql_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySqlDatabase]:
-    cluster = Cluster(tmp_path_factory.mktemp("mysql-clients"))
+    cluster = Cluster(tmp_path_factory.mktemp("mysql-clients"), engine="mysql")
     try:
         options = ("--engine", "MySQL", "--readers", "1", "--set", "max-connections=77", *_GATEWAY)
         yield MySqlDatabase(
-            cluster, cluster.must("up", "--detach", "--base-port", str(cluster.port), *options)
+            cluster,
+            cluster.must(
+                "up", "--detach", "--base-port", str(cluster.port), *cluster.version_options, *options
+            ),
         )
     finally:
         cluster.down()

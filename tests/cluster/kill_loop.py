@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from launcher import pids
-from tests.harness.dialects import DIALECTS, add_engine_option
+from tests.harness.dialects import DIALECTS, add_engine_option, add_version_option
 from tests.harness.ledger import Ledger, Verdict, run_clients
 from tests.harness.real_cluster import Cluster
 from tests.harness.schema_builder import SchemaBuilder
@@ -70,6 +70,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.kill_loop", description=__doc__)
     parser.add_argument("--rounds", type=int, default=50)
     add_engine_option(parser)
+    add_version_option(parser)
     processes = [kind for dialect in DIALECTS.values() for kind in dialect.PROCESSES]
     parser.add_argument(
         "--kill", choices=["all", "instance", *processes, "any"], default="all", help="default: %(default)s"
@@ -83,7 +84,7 @@ def main() -> int:
         parser.error(f"{found.engine.label} has no {found.kill}: choose the engine with --engine")
     print(f"seed {found.seed}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="sixfold-kill-loop-"))
-    cluster = Cluster(folder, _DEADLINE_S, found.engine)
+    cluster = Cluster(folder, _DEADLINE_S, found.engine, found.engine_version)
     try:
         cluster.up("--readers", str(dialect.READERS if found.readers is None else found.readers))
         status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))

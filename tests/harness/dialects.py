@@ -1,6 +1,7 @@
 """Lets one stress test run with either engine: chooses the dialect, and compares the contents of two servers."""
 
 import argparse
+import os
 import time
 from collections.abc import Callable, Mapping
 from types import ModuleType
@@ -41,6 +42,15 @@ def add_engine_option(parser: argparse.ArgumentParser) -> None:
         default=EngineName.POSTGRES,
         help="default: %(default)s",
     )
+
+
+def add_version_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--engine-version", default="", metavar="VERSION", help="such as 15 or 9.6")
+
+
+def version_under_test(engine: EngineName) -> str:
+    """The version that SIXFOLD_TEST_POSTGRES or SIXFOLD_TEST_MYSQL names; empty for the default."""
+    return os.environ.get(f"SIXFOLD_TEST_{engine.name}", "")
 
 
 class Contents(NamedTuple):

@@ -18,7 +18,15 @@ from runtime.addresses import host_and_port
 from sixfold.cluster_status import status_of
 from sixfold.commands.status import status_object
 from sixfold.local.layout import cluster_spec
-from tests.harness.dialects import DIALECTS, ERRORS, Connect, Connection, damage, unequal_readers
+from tests.harness.dialects import (
+    DIALECTS,
+    ERRORS,
+    Connect,
+    Connection,
+    damage,
+    unequal_readers,
+    version_under_test,
+)
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until
 from volume.ids import MAIN_VOLUME
@@ -38,9 +46,14 @@ class Cluster:
     """A deployment in its own data directory and port range, driven through the command line."""
 
     def __init__(
-        self, folder: Path, deadline_s: float = _DEADLINE_S, engine: EngineName = EngineName.POSTGRES
+        self,
+        folder: Path,
+        deadline_s: float = _DEADLINE_S,
+        engine: EngineName = EngineName.POSTGRES,
+        version: str = "",
     ) -> None:
         self.engine = EngineName(engine)
+        self.version = version or version_under_test(self.engine)
         self.dialect = DIALECTS[self.engine]
         self._deadline_s = deadline_s
         self.folder = DataDirectory(folder / ".sixfold")
@@ -71,13 +84,26 @@ class Cluster:
     def configure(self, *options: str, control: tuple[str, ...] = ()) -> None:
         """Before the first `up`: more words for the command lines of the db instance and the control plane."""
         spec = cluster_spec(self.port, _SEGMENT_BYTES, self.engine)
-        by_role = {"instance": options, "control": control}
+        by_role = {"instance": options, "control": (*control, *self.version_options)}
         processes = (replace(each, options=by_role.get(each.role, ())) for each in spec.processes)
         self.folder.make()
         self.folder.save(replace(spec, processes=tuple(processes)))
 
     def up(self, *options: str) -> None:
-        self.must("up", "--detach", "--base-port", str(self.port), "--engine", self.engine, *options)
+        self.must(
+            "up",
+            "--detach",
+            "--base-port",
+            str(self.port),
+            "--engine",
+            self.engine,
+            *self.version_options,
+            *options,
+        )
+
+    @property
+    def version_options(self) -> list[str]:
+        return [f"--engine-version={self.version}"] if self.version else []
 
     def down(self) -> None:
         self.run("down")

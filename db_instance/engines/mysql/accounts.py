@@ -38,13 +38,18 @@ _WRITING: Final = (
 # RELOAD is withheld, too: it allows RESET BINARY LOGS AND GTIDS, after which readers would skip new transactions.
 _ADMINISTERING: Final = (
     f"{_WRITING}, SELECT, EVENT, EXECUTE, LOCK TABLES, SHOW VIEW, SHOW DATABASES, SHOW_ROUTINE, PROCESS, CREATE TABLESPACE,"
-    " CREATE USER, CREATE ROLE, DROP ROLE, ROLE_ADMIN, APPLICATION_PASSWORD_ADMIN, SET_ANY_DEFINER,"
-    " ALLOW_NONEXISTENT_DEFINER, CONNECTION_ADMIN, XA_RECOVER_ADMIN, REPLICATION SLAVE, REPLICATION CLIENT,"
-    " FLUSH_TABLES, FLUSH_STATUS, FLUSH_PRIVILEGES, FLUSH_OPTIMIZER_COSTS, FLUSH_USER_RESOURCES"
+    " CREATE USER, CREATE ROLE, DROP ROLE, ROLE_ADMIN, APPLICATION_PASSWORD_ADMIN,"
+    " CONNECTION_ADMIN, XA_RECOVER_ADMIN, REPLICATION SLAVE, REPLICATION CLIENT,"
+    " FLUSH_TABLES, FLUSH_STATUS, FLUSH_OPTIMIZER_COSTS, FLUSH_USER_RESOURCES"
 )
+_SINCE_8_4: Final = "SET_ANY_DEFINER, ALLOW_NONEXISTENT_DEFINER, FLUSH_PRIVILEGES"
+_BEFORE_8_4: Final = "SET_USER_ID"
+"""In MySQL 8.0, only RELOAD allows FLUSH PRIVILEGES."""
+
+Series = tuple[int, int]
 
 
-def first_statements(password: str, replica_password: str) -> list[str]:
+def first_statements(password: str, replica_password: str, series: Series) -> list[str]:
     """Return the statements that initialise a database.
 
     `password` is the administrator's, for clients on other machines. Without it, only loopback is admitted.
@@ -61,25 +66,27 @@ def first_statements(password: str, replica_password: str) -> list[str]:
         f"ALTER USER {ROOT}@localhost PASSWORD EXPIRE NEVER",
     ]
     for account, identified in accounts.items():
-        statements += [f"CREATE USER {account} {identified}", *_grants(account)]
+        statements += [f"CREATE USER {account} {identified}", *_grants(account, series)]
     return statements
 
 
-def password_statements(password: str) -> list[str]:
+def password_statements(password: str, series: Series) -> list[str]:
     """Return idempotent statements that admit the administrator from other machines, with this password."""
     account, identified = f"{Login().user}@'%'", _identified_by(password)
     return [
         f"CREATE USER IF NOT EXISTS {account} {identified}",
         f"ALTER USER {account} {identified}",
-        *_grants(account),
+        *_grants(account, series),
     ]
 
 
-def admin_statements(admin: Admin, *, is_new: bool) -> list[str]:
+def admin_statements(admin: Admin, series: Series, *, is_new: bool) -> list[str]:
     """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names."""
     account = f"`{admin.user}`@'%'"
     identified = f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}"
-    statements = [f"CREATE USER IF NOT EXISTS {account} {identified}", *_grants(account)] if is_new else []
+    statements = (
+        [f"CREATE USER IF NOT EXISTS {account} {identified}", *_grants(account, series)] if is_new else []
+    )
     if is_new and admin.database:
         statements.append(f"CREATE DATABASE IF NOT EXISTS `{admin.database}`")
     return [
@@ -101,8 +108,9 @@ def _identified_by(password: str) -> str:
     return f"IDENTIFIED WITH caching_sha2_password AS {escape_str(verifier)} REQUIRE SSL"
 
 
-def _grants(account: str) -> list[str]:
+def _grants(account: str, series: Series) -> list[str]:
+    of_series = _SINCE_8_4 if series >= (8, 4) else _BEFORE_8_4
     return [
-        f"GRANT {_ADMINISTERING} ON *.* TO {account} WITH GRANT OPTION",
+        f"GRANT {_ADMINISTERING}, {of_series} ON *.* TO {account} WITH GRANT OPTION",
         f"REVOKE {_WRITING} ON mysql.* FROM {account}",
     ]

@@ -8,7 +8,7 @@ from typing import Final
 from cluster.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
 from db_instance.engines.local_directory import LocalDirectory
-from db_instance.engines.mysql.accounts import ADMIN_MARK, admin_statements
+from db_instance.engines.mysql.accounts import ADMIN_MARK, Series, admin_statements
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
 
@@ -21,11 +21,14 @@ _NO_ANSWER: Final = (0, 1040, 1053, 2003, 2006, 2013)
 class MysqlParameters:
     """Applies the cluster's parameters with SET GLOBAL. `chosen` are the settings of --set."""
 
-    def __init__(self, server: Mysqld, folder: LocalDirectory, chosen: Mapping[str, str]) -> None:
+    def __init__(
+        self, server: Mysqld, folder: LocalDirectory, chosen: Mapping[str, str], series: Series
+    ) -> None:
         self.in_effect: dict[str, str] = {}
         """The settings of the cluster's parameters that the server currently has."""
         self._server = server
         self._folder = folder
+        self._series = series
         self._chosen = frozenset(chosen)
 
     def prepare(self, desired: DesiredParameters) -> None:
@@ -50,7 +53,7 @@ class MysqlParameters:
                     else:
                         raise
             if parameters.admin and desired.awaits_accounts:
-                await _ensure_admin(session, parameters.admin, makes=desired.makes_accounts)
+                await _ensure_admin(session, parameters.admin, self._series, makes=desired.makes_accounts)
         return AppliedParameters(parameters.version, tuple(waiting), "; ".join(problems))
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
@@ -75,7 +78,7 @@ def _typed(text: str) -> int | float | str:
     return float(text) if re.fullmatch(r"[0-9]*\.[0-9]+", text) else text
 
 
-async def _ensure_admin(session: SqlSession, admin: Admin, *, makes: bool) -> None:
+async def _ensure_admin(session: SqlSession, admin: Admin, series: Series, *, makes: bool) -> None:
     mark = await session.value(ADMIN_MARK) or ""
     if mark == admin.mark:
         return
@@ -83,7 +86,7 @@ async def _ensure_admin(session: SqlSession, admin: Admin, *, makes: bool) -> No
         raise NotYet("the writer's accounts have not arrived yet")
     exists = await session.query("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
     try:
-        for statement in admin_statements(admin, is_new=not (exists and admin.was_created(mark))):
+        for statement in admin_statements(admin, series, is_new=not (exists and admin.was_created(mark))):
             await session.query(statement)
     except SqlError as error:
         if error.number == _READ_ONLY:

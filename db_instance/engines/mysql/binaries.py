@@ -37,7 +37,11 @@ class MysqlVersion(NamedTuple):
         return f"{self.major}.{self.minor}.{self.patch}"
 
 
-OLDEST: Final = MysqlVersion(8, 4, 0)
+_OLDEST: Final = MysqlVersion(8, 0, 30)
+"""Earlier releases lack settings that Sixfold needs, such as innodb_redo_log_capacity."""
+HISTORY: Final = "mysql_upgrade_history"
+INFO: Final = "mysql_upgrade_info"
+"""The files in which MySQL records the version of its data: the first since 8.4, the second in 8.0."""
 _TIMEOUT_S: Final = 30.0
 _PROBLEM: Final = re.compile(r"\[ERROR\] \[MY-\d+\] \[\w+\] (.*)|\[Warning\] \[MY-\d+\] \[\w+\] (option .*)")
 """This also matches warnings, because MySQL only warns about a value that it has adjusted."""
@@ -86,9 +90,9 @@ def find_binaries(folder: Path | None) -> MysqlBinaries:
         raise EngineError(
             f"--mysql {server.parent}: {server} is not MySQL: {(answer.stdout + answer.stderr).strip()}"
         )
-    if (version := MysqlVersion(*map(int, found.groups()))) < OLDEST:
+    if (version := MysqlVersion(*map(int, found.groups()))) < _OLDEST:
         raise EngineError(
-            f"--mysql {server.parent}: this is MySQL {version.major}.{version.minor}; version 8.4 or newer is needed"
+            f"--mysql {server.parent}: this is MySQL {version}; version {_OLDEST} or newer is needed"
         )
     return MysqlBinaries(server.resolve().parent, version)
 
@@ -97,9 +101,13 @@ async def data_version(read: Callable[[str], Awaitable[bytes | None]]) -> str | 
     """See `EngineKind.data_version`."""
     if not await read(f"data/{PASSWORD_FILE}"):
         return None
-    history = await read("data/mysql_upgrade_history") or b""
-    found = re.findall(rb'"version"\s*:\s*"(\d+\.\d+\.\d+)', history)
-    return found[-1].decode() if found else ""
+    return str(version_in(await read(f"data/{HISTORY}") or await read(f"data/{INFO}") or b"") or "")
+
+
+def version_in(content: bytes) -> MysqlVersion | None:
+    """Return the last version in the file HISTORY or INFO; None if a crash has emptied it."""
+    found = re.findall(rb'(?:^|"version"\s*:\s*")(\d+)\.(\d+)\.(\d+)', content)
+    return MysqlVersion(*map(int, found[-1])) if found else None
 
 
 def check_settings(binaries: MysqlBinaries, settings: Mapping[str, str]) -> None:

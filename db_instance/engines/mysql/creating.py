@@ -35,7 +35,10 @@ _FIXED_AT_CREATION: Final = ("character_set_server", "collation_server", "lower_
 async def create_database(env: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
     """Run `mysqld --initialize-insecure`, and move the result to the volume. After an interruption, call this again."""
     replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
-    statements = "".join(f"{each};\n" for each in first_statements(env.password, replica_password))
+    statements = "".join(
+        f"{each};\n"
+        for each in first_statements(env.password, replica_password, sandbox.binaries.version.series)
+    )
     script = sandbox.folder.write("new.sql", (statements + await _time_zones(sandbox.binaries)).encode())
     at_creation = {name: value for name, value in with_defaults(chosen).items() if name in _FIXED_AT_CREATION}
     server = [

@@ -87,7 +87,9 @@ class Mysql:
         self._server = Mysqld(env, self._sandbox, clock)
         self.ended = self._server.ended
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
-        self._parameters = MysqlParameters(self._server, self._sandbox.folder, self._chosen)
+        self._parameters = MysqlParameters(
+            self._server, self._sandbox.folder, self._chosen, binaries.version.series
+        )
         self.gateway_support: Final = MysqlGatewaySupport(
             root_session(self._sandbox.folder), self._data, TokenCheck(env.key_file, env.access_client)
         )
@@ -167,9 +169,9 @@ class Mysql:
         )
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
-        await self._server.open(
-            [FORGET_SOURCE, *refusal, *(password_statements(self._env.password) if resets_password else ())]
-        )
+        series = self._sandbox.binaries.version.series
+        passwords = password_statements(self._env.password, series) if resets_password else ()
+        await self._server.open([FORGET_SOURCE, *refusal, *passwords])
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         self._is_reader = True

@@ -3,28 +3,24 @@
 A newer server upgrades the data at its start, and no older release series can open the data afterwards.
 """
 
-import re
 from typing import Final
 
 from cluster.engine import EngineUpgrade
 from db_instance.engines.engine import EngineError
-from db_instance.engines.mysql.binaries import OLDEST, MysqlBinaries, MysqlVersion
+from db_instance.engines.mysql.binaries import HISTORY, INFO, MysqlBinaries, MysqlVersion, version_in
 from db_instance.engines.mysql.data import MysqlData
 
 _MARKER: Final = "upgrade"
 """A marker file. While an upgrade is unfinished, it has the target version and the snapshot's name."""
 
-
-def version_in(history: bytes) -> MysqlVersion:
-    """Return the last version in `mysql_upgrade_history`. If a crash has emptied the file, assume the oldest
-    supported one."""
-    found = re.findall(rb'"version"\s*:\s*"(\d+)\.(\d+)\.(\d+)', history)
-    return MysqlVersion(*map(int, found[-1])) if found else OLDEST
+_ASSUMED: Final = MysqlVersion(8, 4, 0)
+"""The version of data that does not tell, unless the binaries are older."""
 
 
 async def data_version(data: MysqlData, binaries: MysqlBinaries) -> MysqlVersion:
     """Return the version of the data. Raises EngineError if the binaries are too old for it."""
-    version = version_in(await data.read("mysql_upgrade_history"))
+    recorded = version_in(await data.read(HISTORY) or await data.read(INFO))
+    version = recorded or min(_ASSUMED, binaries.version)
     if version.series > binaries.version.series:
         raise EngineError(
             f"the volume holds a database of MySQL {version}, and {binaries.folder} is version {binaries.version}."
@@ -53,5 +49,5 @@ async def note_upgrade(data: MysqlData, upgrade: EngineUpgrade) -> None:
 async def forget_upgrade(data: MysqlData) -> None:
     """Record that the upgrade is complete. Call this once a server has started."""
     if await data.read_marker(_MARKER):
-        await data.run("sync mysql_upgrade_history")
+        await data.run(f"for file in {HISTORY} {INFO}; do [ ! -e $file ] || sync $file || exit; done")
         await data.write_marker(_MARKER, "")

@@ -43,9 +43,12 @@ class Cluster(Processes):
     SETTING = "Seven storage nodes in three zones, a control plane and three db instances, each in a network namespace of its own"
     TARGET = "chaos"
 
-    def __init__(self, prefix: str, undoing: ExitStack, replace_after_s: float, engine: EngineName) -> None:
+    def __init__(
+        self, prefix: str, undoing: ExitStack, replace_after_s: float, engine: EngineName, version: str = ""
+    ) -> None:
         """`replace_after_s`: a storage node that is silent for so long is taken to be gone."""
         self._replace_after_s = replace_after_s
+        self._version = version
         super().__init__(prefix, undoing, engine, ZONES, INSTANCES, COPY)
         for name in ZONES:
             _mount_disk(self.machines[name].folder, f"{prefix}-{name}", undoing)
@@ -70,6 +73,7 @@ class Cluster(Processes):
                 *self.members(ZONES, INSTANCES),
             ]
             words += ["--segment-size", str(_SEGMENT_BYTES), "--replace-after", str(self._replace_after_s)]
+            words += ["--engine", self.engine, "--engine-version", self._version]
         return [*words, "--metrics", self.at(name, METRICS_PORT)]
 
     def backtrack(self, time_us: int) -> bool:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
 from cluster.engine import EngineName
+from cluster.software import parse_version
 from db_instance.engines import programs
 from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.clients import Gate, Watchdog
@@ -40,7 +41,11 @@ _TOOLS: Final = ("ip", "tc", "mount", "umount")
 
 
 def run_with_cluster(
-    make: Callable[[str, ExitStack], C], perform: Callable[[C], int], logs: Path | None, engine: EngineName
+    make: Callable[[str, ExitStack], C],
+    perform: Callable[[C], int],
+    logs: Path | None,
+    engine: EngineName,
+    version: str = "",
 ) -> int:
     """Give a cluster to `perform`, and take it down afterwards. Returns the exit status of the program.
 
@@ -49,8 +54,12 @@ def run_with_cluster(
     if missing := _missing():
         print(f"chaos: {missing}", file=sys.stderr)
         return 2
-    fetch = [sys.executable, "-P", programs.__file__, "--engine", engine, programs.PACKAGES[engine].installed]
-    if subprocess.run(fetch).returncode != 0:
+    if (
+        subprocess.run(
+            programs.package_of(engine, version and parse_version(engine, version)).fetch_command()
+        ).returncode
+        != 0
+    ):
         return 2
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, _stop)
