@@ -57,6 +57,7 @@ class ClusterStatus(_message.Message):
     DEPLOYMENT_FIELD_NUMBER: _builtins.int
     FOREIGN_HOSTS_FIELD_NUMBER: _builtins.int
     CLAIMED_BY_FIELD_NUMBER: _builtins.int
+    API_ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     engine: _builtins.str
     """"postgres" or "mysql" """
@@ -82,6 +83,8 @@ class ClusterStatus(_message.Message):
     """auto-paused: its instances do not run until a client connects"""
     deployment: _builtins.str
     """the deployment ID; empty for processes without a data directory or certificates"""
+    api_engine_version: _builtins.str
+    """the EngineVersion that the RDS API reports, only if another series runs"""
     @_builtins.property
     def writer_group(self) -> Global___WriterGroupStatus:
         """only in a multi-writer cluster"""
@@ -173,10 +176,11 @@ class ClusterStatus(_message.Message):
         deployment: _builtins.str = ...,
         foreign_hosts: _abc.Iterable[_builtins.str] | None = ...,
         claimed_by: _abc.Iterable[_builtins.str] | None = ...,
+        api_engine_version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "api_engine_version", b"api_engine_version", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

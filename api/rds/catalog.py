@@ -2,6 +2,9 @@
 query.
 """
 
+import re
+from collections.abc import Callable, Iterable
+from itertools import groupby
 from typing import Final
 
 from api.arns import new_arn
@@ -9,10 +12,13 @@ from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from api.errors import ApiError
 from api.rds.descriptions import CERTIFICATE, license_of, zones_of
-from api.rds.engines import ENGINES, engine_named, engine_version, family_of
+from api.rds.engines import ENGINES, engine_named, family_of
 from api.rds.listing import filtered, paged
+from api.rds.versions import LISTED
 from api.records import Fields
+from cluster.aurora_versions import series_in
 from cluster.engine import EngineName
+from cluster.software import DEFAULT_SERIES, OFFERED
 
 _CLASSES: Final = (
     *("db.serverless", "db.t3.medium", "db.t4g.medium", "db.t4g.large"),
@@ -27,22 +33,51 @@ _VERSION_FILTERS: Final = {
 }
 
 
-def _version(engine: EngineName) -> Fields:
+def _version(engine: EngineName, version: str) -> Fields:
+    series = series_in(engine, version)
+    runs = series if series in OFFERED[engine] else DEFAULT_SERIES[engine]
     return {
         "Engine": ENGINES[engine],
-        "EngineVersion": engine_version(engine),
-        "MajorEngineVersion": engine_version(engine),
-        "DBParameterGroupFamily": family_of(engine),
+        "EngineVersion": version,
+        "MajorEngineVersion": series,
+        "DBParameterGroupFamily": family_of(engine, series),
         "DBEngineDescription": f"{engine.label} on Sixfold",
-        "DBEngineVersionDescription": f"{engine.label} {engine_version(engine)}",
+        "DBEngineVersionDescription": f"{engine.label} {runs}",
         "EngineMode": "provisioned",
         "Status": "available",
         "SupportedCACertificateIdentifiers": [CERTIFICATE["CAIdentifier"]],
         "SupportedEngineModes": ["provisioned"],
         "SupportsGlobalDatabases": True,
         "SupportsReadReplica": False,
-        "ValidUpgradeTarget": [],
+        "ValidUpgradeTarget": [
+            {
+                "Engine": ENGINES[engine],
+                "EngineVersion": each,
+                "AutoUpgrade": False,
+                "IsMajorVersionUpgrade": True,
+            }
+            for each in _upgrade_targets(engine, runs)
+        ],
     }
+
+
+def _upgrade_targets(engine: EngineName, series: str) -> tuple[str, ...]:
+    later = OFFERED[engine][OFFERED[engine].index(series) + 1 :]
+    return later[:1] if engine is EngineName.MYSQL else later  # MySQL cannot skip a long-term series
+
+
+def _versions(labels: Callable[[EngineName], Iterable[str]]) -> list[Fields]:
+    """Describe the real versions among each engine's labels."""
+    return [
+        _version(engine, it) for engine in EngineName for it in {*labels(engine)} if series_in(engine, it)
+    ]
+
+
+def _order(version: Fields) -> str:
+    """Sort an engine's default first, and then its versions from old to new."""
+    engine, label = engine_named(version["Engine"]), version["EngineVersion"]
+    padded = re.sub(r"\d+", lambda number: number[0].zfill(3), label)
+    return f"{version['Engine']} {'' if label == DEFAULT_SERIES[engine] else padded}"
 
 
 def _asked_for(given: Fields, items: list[Fields], *names: str) -> list[Fields]:
@@ -50,19 +85,29 @@ def _asked_for(given: Fields, items: list[Fields], *names: str) -> list[Fields]:
 
 
 async def describe_db_engine_versions(control: ControlClient, given: Fields) -> Fields:
-    versions = filtered(given, map(_version, EngineName), _VERSION_FILTERS)
-    found = _asked_for(given, versions, "Engine", "EngineVersion", "DBParameterGroupFamily")
-    return paged(given, "DBEngineVersions", found, "Engine")
+    """List the offered versions, and any other real version that the request names."""
+    named = [
+        it for each in given.get("Filters", []) if each["Name"] == "engine-version" for it in each["Values"]
+    ]
+    versions = _versions(lambda engine: (*LISTED[engine], *named, given.get("EngineVersion", "")))
+    versions = filtered(given, versions, _VERSION_FILTERS)
+    found = sorted(
+        _asked_for(given, versions, "Engine", "EngineVersion", "DBParameterGroupFamily"), key=_order
+    )
+    if given.get("DefaultOnly"):
+        found = [next(group) for _, group in groupby(found, lambda each: each["Engine"])]
+    return paged(given, "DBEngineVersions", found, _order)
 
 
 async def describe_db_major_engine_versions(control: ControlClient, given: Fields) -> Fields:
-    found = _asked_for(given, [*map(_version, EngineName)], "Engine", "MajorEngineVersion")
-    return paged(given, "DBMajorEngineVersions", found, "Engine")
+    found = _asked_for(given, _versions(OFFERED.__getitem__), "Engine", "MajorEngineVersion")
+    return paged(given, "DBMajorEngineVersions", found, _order)
 
 
 async def describe_orderable_db_instance_options(control: ControlClient, given: Fields) -> Fields:
     engine = engine_named(given["Engine"])
-    common = _version(engine) | {
+    version = given.get("EngineVersion", "")
+    common = _version(engine, version if series_in(engine, version) else DEFAULT_SERIES[engine]) | {
         "AvailabilityZones": [{"Name": zone} for zone in zones_of(REQUEST_REGION.get())],
         "LicenseModel": license_of(engine),
         "StorageType": "aurora",

@@ -6,7 +6,7 @@ from api.arns import kind_and_name, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
-from api.rds.engines import ENGINES, engine_named, fetch_programs
+from api.rds.engines import ENGINES, engine_named, version_for_new_cluster
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
@@ -17,7 +17,9 @@ from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import tags_in
+from api.rds.versions import checked_series, label_fields
 from api.records import ApiRecord, Fields, pick, put_records
+from cluster.aurora_versions import RUNS_AS
 from cluster.protection import check_unprotected
 from proto import clusters_pb2 as pb
 from proto import control_pb2
@@ -43,24 +45,29 @@ _UNSUPPORTED: Final = {
 
 
 async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
-    request = new_cluster(await read_inventory(control), given, None)
-    await fetch_programs(control, engine_named(given["Engine"]))
+    inventory, engine = await read_inventory(control), engine_named(given["Engine"])
+    series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
+    new_cluster(inventory, given, None)  # an invalid request starts no download
+    version = await version_for_new_cluster(control, engine, series)
+    request = new_cluster(inventory, given, None, version=version)
     await control.change(request)
     return await cluster_answer(control, request.name)
 
 
 def new_cluster(
-    inventory: Inventory, given: Fields, source: pb.Cluster | None, name: str = ""
+    inventory: Inventory, given: Fields, source: pb.Cluster | None, name: str = "", *, version: str = ""
 ) -> pb.MakeClusterRequest:
     """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
-    master user.
+    master user. `version` is the series of an empty cluster, unless that is the default.
     """
     name = name or new_name(given["DBClusterIdentifier"])
     inventory.check_free(name)
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
     if source is not None and engine != source.engine:
         raise invalid(f"{source.name} has the engine {ENGINES[source.engine]}, and so has each copy")
-    inherited = _inherited(inventory, source) if source else {}
+    inherited = _inherited(inventory, source) if source else {RUNS_AS: version} if version else {}
+    if source is not None:
+        inherited |= label_fields(source, given)
     record = _changed(inventory, inventory.record("cluster", name).with_fields(inherited), given)
     user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
     password, records = password_change(record, None, user, given)
@@ -74,7 +81,7 @@ def new_cluster(
     if "DBClusterParameterGroupName" in given:
         request.options.settings.update(_use_group(inventory, given, engine, request))
     if source is None:
-        request.engine = engine
+        request.engine, request.engine_version = engine, version
         request.options.admin.CopyFrom(_admin(given | {"MasterUserPassword": password}))
     else:
         request.source = source.name
@@ -86,7 +93,7 @@ def new_cluster(
 
 def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
     fields = inventory.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
-    return pick(fields, "EngineVersion", "KmsKeyId", "StorageEncrypted")
+    return pick(fields, "EngineVersion", RUNS_AS, "KmsKeyId", "StorageEncrypted")
 
 
 def _admin(given: Fields) -> pb.Admin:
@@ -143,7 +150,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
         raise invalid_combination("a cluster cannot be renamed: clone it under the new name")
-    record = _changed(inventory, inventory.record("cluster", cluster.name), given)
+    record = inventory.record("cluster", cluster.name).with_fields(label_fields(cluster, given))
+    record = _changed(inventory, record, given)
     secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
     request = pb.ChangeClusterRequest(

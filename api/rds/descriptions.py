@@ -9,11 +9,13 @@ from base64 import b32encode
 from typing import Final
 
 from api.control_client import ControlClient
-from api.rds.engines import ENGINES, engine_version, family_of
+from api.rds.engines import ENGINES, family_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
+from api.rds.versions import running_series, version_of
 from api.records import Fields
 from api.resume import is_resuming
+from cluster.aurora_versions import RUNS_AS
 from cluster.engine import EngineName, Login
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
 from proto import clusters_pb2 as pb
@@ -105,8 +107,7 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
     days = kept.get("BackupRetentionPeriod") if window_s_of(kept) == cluster.window_s else None
     defaults = {
         "AvailabilityZones": zones_of(inventory.region_of(cluster.name)),
-        "DBClusterParameterGroup": default_group(cluster.engine),
-        "EngineVersion": engine_version(cluster.engine),
+        "DBClusterParameterGroup": default_group(cluster.engine, running_series(cluster)),
     }
     real = {
         "DBClusterIdentifier": cluster.name,
@@ -114,6 +115,8 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "DbClusterResourceId": resource_id("cluster", cluster.number),
         "CloneGroupId": _clone_group(inventory, cluster),
         "Engine": ENGINES[cluster.engine],
+        "EngineVersion": version_of(cluster, kept),
+        RUNS_AS: running_series(cluster),
         "Status": cluster_status(cluster),
         "ClusterCreateTime": cluster.created_s or None,
         "Endpoint": host,
@@ -163,7 +166,7 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "LicenseModel": license_of(cluster.engine),
         "PubliclyAccessible": False,
     }
-    group = kept.get("DBParameterGroupName", default_group(cluster.engine))
+    group = kept.get("DBParameterGroupName", default_group(cluster.engine, running_series(cluster)))
     problem = {"StatusType": "engine", "Normal": False, "Status": "error", "Message": instance.failure}
     real = {
         **{name: of_cluster.get(name) for name in _FROM_CLUSTER},
@@ -218,8 +221,8 @@ def license_of(engine: str) -> str:
     return "general-public-license" if engine == EngineName.MYSQL else "postgresql-license"
 
 
-def default_group(engine: str) -> str:
-    return f"default.{family_of(engine)}"
+def default_group(engine: str, series: str) -> str:
+    return f"default.{family_of(engine, series)}"
 
 
 def window_s_of(fields: Fields) -> int:

@@ -8,14 +8,18 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from cluster.engine import EngineName
 from cluster.parameters import validate_settings
-from db_instance.engines.programs import PACKAGES
+from cluster.software import DEFAULT_SERIES, OFFERED
+from db_instance.engines.programs import Package, package_of
 from launcher.data_directory import DataDirectory
 from runtime.installation import module_name
+from runtime.logs import get_logger
+
+events = get_logger("api")
 
 ENGINES: Final[dict[str, str]] = {EngineName.POSTGRES: "aurora-postgresql", EngineName.MYSQL: "aurora-mysql"}
 
 _WAIT_S: Final = 20.0
-_fetches: Final[dict[EngineName, asyncio.Task[str]]] = {}
+_fetches: Final[dict[Package, asyncio.Task[str]]] = {}
 _subprocess_slots: Final = asyncio.Semaphore(2)
 
 
@@ -27,48 +31,81 @@ def engine_named(name: str) -> EngineName:
     raise invalid(f"Sixfold has no engine {name!r}: choose {' or '.join(ENGINES.values())}")
 
 
-def engine_version(engine: str) -> str:
-    return PACKAGES[engine].version
-
-
-def family_of(engine: str) -> str:
-    return ENGINES[engine] + engine_version(engine)
+def family_of(engine: str, series: str) -> str:
+    return ENGINES[engine] + series
 
 
 async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
-    """Download the engine on first use. A slow download continues in the background, and the client is told
-    to retry.
+    """Download the default version on first use. A slow download continues in the background, and the client is
+    told to retry.
     """
-    package = PACKAGES[engine]
-    if _bindir(control, engine) or package.is_in(package.installed):
+    if _bindir(control, engine):
         return
-    if engine not in _fetches:
-        fetch = _stderr_on_failure("db_instance.engines.programs", "--engine", engine, str(package.installed))
-        _fetches[engine] = asyncio.create_task(fetch)
-    task = _fetches[engine]
+    if (problem := await _fetch(package_of(engine))) is None:
+        raise ApiError("ServiceUnavailable", f"{engine.label} is still being downloaded: try again", 503)
+    if problem:
+        raise invalid(f"{engine.label} is missing: {problem}")
+
+
+async def version_for_new_cluster(control: ControlClient, engine: EngineName, series: str) -> str:
+    """Download the series, and return it. Return "" for the default binaries.
+
+    They also stand in for a series that Sixfold does not offer or cannot download, and the user's own binaries
+    always do. `sixfold status` reports the difference.
+    """
+    if series in OFFERED[engine] and series != DEFAULT_SERIES[engine] and not _bindir(control, engine):
+        if not (problem := await _fetch(package_of(engine, series))):
+            return series  # the first instance waits for a slow download
+        events.warning("engine.not_downloaded", engine=engine, series=series, reason=problem)
+    await fetch_programs(control, engine)
+    return ""
+
+
+async def _fetch(package: Package) -> str | None:
+    """Download a package unless it is installed. Return why that has failed, or None if it is still running."""
+    if package.is_in(package.installed):
+        return ""
+    if package not in _fetches:
+        _fetches[package] = asyncio.create_task(_stderr_on_failure(*package.fetch_command()))
+    task = _fetches[package]
     await asyncio.wait([task], timeout=_WAIT_S)
     if not task.done():
-        raise ApiError("ServiceUnavailable", f"{engine.label} is still being downloaded: try again", 503)
-    _fetches.pop(engine, None)
-    if stderr := task.result():
-        raise invalid(f"{engine.label} is missing: {stderr}")
+        return None
+    _fetches.pop(package, None)
+    return task.result()
 
 
-async def check_parameters(control: ControlClient, engine: EngineName, parameters: dict[str, str]) -> None:
-    """Raise an error if Sixfold or the engine rejects one of the parameters."""
+async def check_parameters(control: ControlClient, family: str, parameters: dict[str, str]) -> None:
+    """Raise an error if Sixfold or the engine rejects one of the parameters of a group of this family.
+
+    Another version than the default is downloaded only for parameters that the default does not accept.
+    """
+    engine = engine_named(family)
     arguments = [f"{name}={value}" for name, value in validate_settings(engine, parameters)]
-    await fetch_programs(control, engine)
+    series = family.lower().removeprefix(ENGINES[engine])
+    package = package_of(engine, series if series in OFFERED[engine] else "")
+    bindir, problem = _bindir(control, engine), ""
+    if bindir or not package.is_in(package.installed):
+        await fetch_programs(control, engine)
+        problem = await _refusal(engine, bindir, arguments)
+        if problem and not bindir and await _fetch(package) is None:
+            raise ApiError("ServiceUnavailable", f"{package.label} is still being downloaded: try again", 503)
+    if not bindir and package.is_in(package.installed):
+        problem = await _refusal(engine, str(package.installed / "bin"), arguments)
+    if problem:
+        raise invalid(f"{engine.label} rejected a parameter: {problem.removeprefix('--set: ')}")
+
+
+async def _refusal(engine: EngineName, bindir: str, settings: list[str]) -> str:
+    """Return why these binaries reject the settings; empty if they accept them."""
+    module = module_name(f"db_instance.engines.{engine}.binaries")
     try:
         async with asyncio.timeout(_WAIT_S), _subprocess_slots:
-            stderr = await _stderr_on_failure(
-                f"db_instance.engines.{engine}.binaries", _bindir(control, engine), *arguments
-            )
+            return await _stderr_on_failure(sys.executable, "-P", "-m", module, bindir, *settings)
     except TimeoutError:
         raise ApiError(
             "ServiceUnavailable", "checking the parameters took too long: try again", 503
         ) from None
-    if stderr:
-        raise invalid(f"{engine.label} rejected a parameter: {stderr.removeprefix('--set: ')}")
 
 
 def _bindir(control: ControlClient, engine: EngineName) -> str:
@@ -77,11 +114,9 @@ def _bindir(control: ControlClient, engine: EngineName) -> str:
     return folder.load().bindir(engine) if folder.exists() else ""
 
 
-async def _stderr_on_failure(module: str, *arguments: str) -> str:
-    """Run a Sixfold module as a subprocess. Return its stderr if it fails, and otherwise an empty string."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-m", module_name(module), *arguments, stderr=asyncio.subprocess.PIPE
-    )
+async def _stderr_on_failure(*command: str) -> str:
+    """Run a program. Return its stderr if it fails, and otherwise an empty string."""
+    process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)
     try:
         _, printed = await process.communicate()
     finally:

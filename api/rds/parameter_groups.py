@@ -13,6 +13,7 @@ from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, put_records
+from cluster.software import OFFERED
 from proto import clusters_pb2 as pb
 
 
@@ -75,7 +76,10 @@ class _Groups:
 
     async def describe(self, control: ControlClient, given: Fields) -> Fields:
         inventory, name = await read_inventory(control), given.get(f"{self.shape}Name")
-        names = [name] if name else [*map(default_group, ENGINES), *inventory.records_of(self.kind)]
+        defaults = (
+            default_group(engine, series) for engine, offered in OFFERED.items() for series in offered
+        )
+        names = [name] if name else [*defaults, *inventory.records_of(self.kind)]
         found = (self.find(inventory, each).fields for each in names)
         return paged(given, f"{self.shape}s", found, f"{self.shape}Name")
 
@@ -91,8 +95,7 @@ class _Groups:
         group = self._own(inventory, given)
         group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
         if self is CLUSTER_GROUPS:
-            engine = engine_named(group.fields["DBParameterGroupFamily"])
-            await check_parameters(control, engine, settings_in(group.fields))
+            await check_parameters(control, group.fields["DBParameterGroupFamily"], settings_in(group.fields))
         return await self._save(control, await read_inventory(control), group)
 
     async def reset(self, control: ControlClient, given: Fields) -> Fields:

@@ -6,12 +6,14 @@ from api.arns import arn, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.descriptions import cluster_fields, license_of, with_encryption
-from api.rds.engines import ENGINES, engine_version
+from api.rds.engines import ENGINES
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.subnet_groups import VPC_ID
 from api.rds.tags import tags_in
+from api.rds.versions import version_of
 from api.records import ApiRecord, Fields, pick, put_records
+from cluster.aurora_versions import RUNS_AS
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import DeleteClusterRequest
 
@@ -21,7 +23,7 @@ _OF_THE_CLUSTER: Final = (
     *("DBClusterIdentifier", "DbClusterResourceId", "ClusterCreateTime", "AvailabilityZones", "Port"),
     *("EngineMode", "EngineVersion", "MasterUsername", "DatabaseName", "IAMDatabaseAuthenticationEnabled"),
     *("StorageEncrypted", "KmsKeyId", "StorageType", "AllocatedStorage"),
-    *("BackupRetentionPeriod", "PreferredBackupWindow"),
+    *("BackupRetentionPeriod", "PreferredBackupWindow", RUNS_AS),
 )
 """The cluster's fields that a snapshot stores, because it may outlive the cluster."""
 
@@ -133,7 +135,6 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
     source = inventory.clusters.get(snapshot.source)
     usual = {
         "DBClusterIdentifier": snapshot.source,
-        "EngineVersion": engine_version(snapshot.engine),
         "LicenseModel": license_of(snapshot.engine),
         "TagList": [],
         "VpcId": VPC_ID,
@@ -147,6 +148,7 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
         "SnapshotCreateTime": snapshot.created_s or None,
         "SnapshotType": "manual",
         "Engine": ENGINES[snapshot.engine],
+        "EngineVersion": version_of(snapshot, usual | record),
         "Status": "available" if snapshot.ready else "creating",
         "PercentProgress": 100 if snapshot.ready else 0,
     }

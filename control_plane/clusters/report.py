@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from clients.capacity import capacity_message, scaling_message
+from clients.instance import software_message
 from cluster.endpoint import (
     BUILT_IN_ENDPOINTS,
     READER_ENDPOINT,
@@ -15,6 +16,7 @@ from cluster.parameters import ClusterParameters
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.model import Instance, InstanceReport, SegmentReport
 from control_plane.state.retention import forkable_from, time_of
+from control_plane.state.software import known_version, requested_software
 from control_plane.state.state import State, VolumeRecord
 from proto import clusters_pb2 as pb
 from volume.ids import VolumeId
@@ -34,6 +36,9 @@ def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) ->
         for each in state.instances_of(name):
             report = reports.get(each.id, InstanceReport())
             cluster.instance.append(_instance(state, each, report, serves=(name, each.id) in serving))
+        if state.is_multi_writer(name):  # its members' volumes have no record of their release
+            versions = (reports[it.id].engine_version for it in state.instances_of(name) if it.id in reports)
+            cluster.engine_version = next(filter(None, versions), cluster.engine_version)
         cluster.endpoint = cluster.endpoint or next((it.sql for it in cluster.instance if it.writes), "")
         reply.cluster.append(cluster)
     return reply
@@ -45,6 +50,8 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
     return pb.Cluster(
         name=volume.name,
         engine=volume.engine,
+        engine_version=known_version(state, volume.name),
+        requested=software_message(requested_software(state, volume.name)),
         number=record.number,
         is_snapshot=not state.is_cluster(volume.name),
         ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),

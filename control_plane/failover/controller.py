@@ -32,6 +32,7 @@ from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules
 from control_plane.state.cluster_specs import assignment_of, change_instance
 from control_plane.state.model import Instance, WriterTerm
+from control_plane.state.software import record_release
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import Clock, until_tick
@@ -81,6 +82,7 @@ class FailoverController:
         self._settled_in: State | None = None
         """The metadata of the last round, if that round has found a healthy, idle cluster and left nothing to do."""
         self._noted_history = VolumeId(0), 0
+        self._noted_release = VolumeId(0), ""
         self._sole_writer_term = 0
         """The newest term in which no other instance can still serve clients as a writer."""
         self.instance_watch: Final = InstanceWatch(rpc_clients, node_poller, clock, self._wakeup.set)
@@ -285,6 +287,7 @@ class FailoverController:
         if not self._instance_health.writes(newest.writer, newest.term):
             return
         await self._note_history(newest.writer, database.volume)
+        await self._note_release(newest.writer, database.volume)
         if newest.served_at_s is None:
             now_s = self._clock.now()
             await self._metadata.change(rules.record_served, self._cluster, newest.term, now_s)
@@ -297,6 +300,13 @@ class FailoverController:
         if history and (volume, history) != self._noted_history:
             await self._metadata.change(rules.record_history, volume, history)
             self._noted_history = volume, history
+
+    async def _note_release(self, writer: str, volume: VolumeId) -> None:
+        report = self.instance_watch.seen[writer].report
+        release = report.engine_version if report is not None else ""
+        if release and (volume, release) != self._noted_release:
+            await self._metadata.change(record_release, volume, release)
+            self._noted_release = volume, release
 
     async def _instances(self) -> tuple[Instance, ...]:
         state = await self._metadata.state()

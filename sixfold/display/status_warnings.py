@@ -41,8 +41,20 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *_restore_lines(status.restore),
         *(note for each in status.instances for note in _instance_notes(each)),
         *_short_history(status.volume),
+        *_other_version(status),
         *_without_fast_path(status),
     ]
+
+
+def _other_version(status: pb.ClusterStatus) -> Iterator[Text]:
+    if status.api_engine_version:
+        runs = next(
+            filter(None, (each.report.engine_version for each in status.instances)), "another version"
+        )
+        yield Text(
+            f"The RDS API reports the requested EngineVersion {status.api_engine_version}, but this cluster runs {runs}.",
+            style="yellow",
+        )
 
 
 def _failures(status: pb.ClusterStatus) -> list[str]:

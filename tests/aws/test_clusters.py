@@ -195,7 +195,7 @@ def test_a_bad_cluster_is_refused_and_leaves_nothing(rds, change, code, words):
         ("aurora-postgresql17", "work_memory", "1"),
         ("aurora-postgresql17", "work_mem", "much"),
         ("aurora-postgresql17", "fsync", "off"),
-        ("aurora-mysql8.0", "max_conections", "1"),
+        ("aurora-mysql8.4", "max_conections", "1"),
     ],
 )
 def test_a_bad_parameter_is_refused(rds, family, name, value):
