@@ -104,7 +104,10 @@ def _parser() -> argparse.ArgumentParser:
         help="(default %(default)s)",
     )
     parser.add_argument(
-        "--mysql", type=Path, metavar="BINDIR", help="directory of the MySQL binaries, version 8.4 or newer"
+        "--mysql",
+        type=Path,
+        metavar="BINDIR",
+        help="directory of the MySQL binaries, version 8.0.30 or newer",
     )
     parser.add_argument(
         "--postgres",

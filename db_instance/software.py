@@ -109,6 +109,19 @@ class Installations:
         self._kind.check_settings(self._found[folder], self._config.settings)
         self._checked.add(folder)
 
+    async def fetch(self, software: Software) -> Any:
+        """Like `programs`, for a request. Without a version, it asks for more extensions for the current binaries."""
+        if not software.version and self.current is not None:
+            chosen, series = self.current.software, series_of(self._engine, self.current.programs.release)
+            if self._is_own(chosen) and software.extensions:
+                raise EngineError(
+                    f"it runs your own binaries in {self._config.bindir}: install the extension there"
+                )
+            software = Software(
+                chosen.version or series, tuple(sorted({*chosen.extensions, *software.extensions}))
+            )
+        return await self.programs(software)
+
     def use(self, installation: Installation) -> None:
         """Make these the current binaries."""
         if self._kind.data_version is not None and installation != self.current:

@@ -23,6 +23,7 @@ COMMANDS: Final = {
         "top": ["top"],
         "console": ["console"],
         "sql": ["sql"],
+        "extensions": ["extensions"],
         "reindex": ["reindex"],
         "bill": ["bill"],
     },

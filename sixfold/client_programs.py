@@ -38,16 +38,14 @@ def program_command(package: Package, name: str, bindir: str) -> str:
 
 
 def _find(package: Package, name: str, bindir: str) -> Path | None:
-    """Find a client program: the bundled one, else the one beside the user's own server, else the one in
-    PATH.
+    """Find a client program: the one in `bindir`, else the default version's, else the one in PATH.
 
     PATH comes last, because an older client may refuse to connect to a newer server.
     """
-    ours = package.installed / "bin" / name
-    if ours.exists():
+    if ours := shutil.which(name, path=bindir) or shutil.which(name, path=package.installed / "bin"):
         link = Path(sys.executable).with_name(name)  # `make up` creates this link, which is shorter to type
-        return link if link.resolve() == ours.resolve() else ours
-    found = shutil.which(name, path=bindir) or shutil.which(name)
+        return link if link.resolve() == Path(ours).resolve() else Path(ours)
+    found = shutil.which(name)
     return Path(found) if found else None
 
 

@@ -4,6 +4,8 @@ import os
 import re
 import subprocess
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import product
 from typing import Annotated, Final, Protocol
 from urllib.parse import quote
 
@@ -11,7 +13,7 @@ import typer
 
 from clients.instance import login_from
 from cluster.engine import EngineName, Login, parse_engine_name
-from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software
+from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, OFFERED, Software, series_of
 from db_instance.engines import programs
 from launcher.data_directory import DataDirectory
 from proto import status_pb2 as pb
@@ -23,9 +25,7 @@ from sixfold.postgres import client as postgres
 
 
 class EngineClient(Protocol):
-    """The engine-specific part of the commands. `bindir` is the directory of the user's own binaries, or
-    empty.
-    """
+    """The engine-specific part of the commands. `bindir` is the result of `client_bindir`."""
 
     @property
     def URL_SCHEME(self) -> str: ...
@@ -108,6 +108,26 @@ def bindir_of(data_dir: DataDirectory, engine: EngineName) -> str:
     return data_dir.load().bindir(engine) if data_dir.exists() else ""
 
 
+def client_bindir(data_dir: DataDirectory, status: pb.ClusterStatus, *, downloads: bool = False) -> str:
+    """Return the directory with the client programs of the cluster's version; empty for the default ones.
+
+    pg_dump refuses a newer server, and writes statements that an older one does not know. If this machine lacks
+    the version, `downloads` fetches it.
+    """
+    engine, release = parse_engine_name(status.engine), running_version(status)
+    own, series = bindir_of(data_dir, engine), series_of(engine, release)
+    added = sorted({name for each in status.instances for name in each.report.extensions})
+    for version, extensions in product(filter(None, (release, series)), (added, ())):
+        package = programs.package_of(engine, version, extensions)
+        if package.is_in(package.installed):
+            return str(package.installed / "bin")
+    if own or not downloads or series == DEFAULT_SERIES[engine] or series not in OFFERED[engine]:
+        return own
+    with suppress(CommandFailed):  # the reason was printed, and another version's client may do
+        fetch(engine, Software(series))
+    return client_bindir(data_dir, status)
+
+
 def fetch(engine: EngineName, software: Software = DEFAULT_SOFTWARE) -> None:
     """Download the engine's binaries if they are missing, with progress on stderr. Raises CommandFailed."""
     package = programs.package_of(engine, software.version, software.extensions)
@@ -140,11 +160,11 @@ def running_version(status: pb.ClusterStatus) -> str:
     return next((each.engine_version for each in reports if each.engine_version), "")
 
 
-def connection_lines(engine: EngineName, address: str, login: Login, data_dir: DataDirectory) -> list[str]:
+def connection_lines(engine: EngineName, address: str, login: Login, bindir: str) -> list[str]:
     """A command that opens a prompt, and a URL for drivers."""
     client = CLIENTS[engine]
     return [
-        f"  {client.typed_command(address, login, bindir_of(data_dir, engine))}",
+        f"  {client.typed_command(address, login, bindir)}",
         f"  {client.URL_SCHEME}://{quote(login.user, safe='')}@{address}/{quote(login.database, safe='')}",
     ]
 
@@ -158,7 +178,7 @@ def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory)
     addresses = [
         address_at(each.host, port) for each in status.machines if each.state not in ("leaving", "lost")
     ]
-    lines = CLIENTS[engine].lines_for_machines(addresses, login, bindir_of(data_dir, engine))
+    lines = CLIENTS[engine].lines_for_machines(addresses, login, client_bindir(data_dir, status))
     file = data_dir.password_file
     where = file if file.exists() else "the file `password` in each machine's data directory"
     return [*lines, f"  The password is in {where}"]
@@ -181,5 +201,8 @@ def writer_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory) -
     if status.machines and status.endpoint:
         return _machine_connection_lines(status, data_dir)
     return connection_lines(
-        parse_engine_name(status.engine), status.endpoint, login_of(status.instances), data_dir
+        parse_engine_name(status.engine),
+        status.endpoint,
+        login_of(status.instances),
+        client_bindir(data_dir, status),
     )

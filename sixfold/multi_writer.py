@@ -91,7 +91,9 @@ def writer_summary(status: pb.ClusterStatus) -> str:
 
 
 def members_table(instances: Sequence[pb.Instance]) -> Table:
-    table = new_table("writer", "state", "SQL", "connections", "apply queue", "conflicts", "last left group")
+    table = new_table(
+        "writer", "state", "version", "SQL", "connections", "apply queue", "conflicts", "last left group"
+    )
     for each in instances:
         if not each.report.HasField("member"):
             table.add_row(each.id, Text(each.state, style="yellow"))
@@ -100,6 +102,7 @@ def members_table(instances: Sequence[pb.Instance]) -> Table:
         table.add_row(
             each.id,
             Text(member.state, style="green" if member.state == MemberState.ONLINE else "yellow"),
+            each.report.engine_version,
             each.report.sql_address,
             *map(str, (each.report.connections, member.queued, member.conflicts)),
             Text(member.left_because or "-"),

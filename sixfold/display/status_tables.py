@@ -49,15 +49,16 @@ def processes_table(processes: Sequence[pb.Process], nodes: Sequence[pb.Node]) -
 def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Table:
     log = "redo" if engine is EngineName.MYSQL else "WAL"
     sizes = ("local overlay", f"{log} since checkpoint", "local cache")
-    table = new_table("instance", "role", "tier", "SQL", "connections", "lag", *sizes)
+    table = new_table("instance", "role", "version", "tier", "SQL", "connections", "lag", *sizes)
     for each in instances:
         if not each.HasField("report"):
-            table.add_row(each.id, Text(each.state, style="yellow"), str(each.tier))
+            table.add_row(each.id, Text(each.state, style="yellow"), "", str(each.tier))
             continue
         reads = each.report.role == "reader"
         table.add_row(
             each.id,
             "secondary" if each.report.follows else each.report.role,
+            version_text(each.report),
             str(each.tier),
             each.report.sql_address,
             str(each.report.connections),
@@ -67,6 +68,11 @@ def instances_table(instances: Sequence[pb.Instance], engine: EngineName) -> Tab
             _local_cache(each.report),
         )
     return table
+
+
+def version_text(instance: InstanceReport) -> str:
+    """Return the release that an instance runs, with its added packages."""
+    return "+".join([instance.engine_version, *instance.extensions])
 
 
 def _local_cache(instance: InstanceReport) -> Text:

@@ -23,7 +23,7 @@ from sixfold.display.capacity_status import pause_lines
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import warnings
-from sixfold.engines import connection_lines, login_of, writer_connection_lines
+from sixfold.engines import client_bindir, connection_lines, login_of, writer_connection_lines
 from sixfold.local import machine_up
 from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.settings import Settings
@@ -81,7 +81,12 @@ def next_steps(
         *(
             writer_connection_lines(found, folder)
             if found and found.machines
-            else connection_lines(spec.engine, spec.endpoint, login, folder)
+            else connection_lines(
+                spec.engine,
+                spec.endpoint,
+                login,
+                client_bindir(folder, found or pb.ClusterStatus(engine=spec.engine)),
+            )
         ),
         f'  {shortest_invocation(Path(sys.argv[0]))} sql{where} "SELECT 1"',
         f"  {shortest_invocation(Path(sys.argv[0]))} status{where}",

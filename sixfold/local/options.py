@@ -27,7 +27,7 @@ Postgres = Annotated[
 ]
 MySql = Annotated[
     str | None,
-    engine_option(metavar="BINDIR", help="Directory with your own MySQL binaries, version 8.4 or newer."),
+    engine_option(metavar="BINDIR", help="Directory with your own MySQL binaries, version 8.0.30 or newer."),
 ]
 BasePort = Annotated[
     int | None,

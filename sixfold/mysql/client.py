@@ -5,6 +5,8 @@ import shlex
 import socket
 import subprocess
 import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
 
@@ -12,6 +14,7 @@ from cluster.engine import Login
 from db_instance.engines.programs import MYSQL
 from runtime.addresses import host_and_port, is_loopback
 from sixfold.client_programs import client_program, print_notice, program_command, run_script
+from sixfold.errors import CommandFailed
 from sixfold.mysql.dumps import adapted
 
 URL_SCHEME: Final = "mysql"
@@ -27,6 +30,8 @@ _NO_OPTION_FILES: Final = ("--no-defaults", "--no-login-paths")
 """A password in the option files is meant for another server, and an account without a password
 rejects it.
 """
+_NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}
+"""The client of MySQL 8.0 has no --no-login-paths, and needs this in its environment instead."""
 
 
 def setting_name(written: str) -> str:
@@ -35,10 +40,21 @@ def setting_name(written: str) -> str:
 
 def typed_command(address: str, login: Login, bindir: str) -> str:
     has_files = any(os.path.exists(os.path.expanduser(file)) for file in _OPTION_FILES)
-    args = [*(_NO_OPTION_FILES if has_files else ()), *_connection_args(address, login)]
+    options, environment = _without_option_files(bindir) if has_files else ((), {})
+    args = [*options, *_connection_args(address, login)]
     if sys.flags.utf8_mode:  # the shell has no working locale, and mysql would take latin1 or three-byte utf8
         args.append(_FULL_UNICODE)
-    return f"{program_command(MYSQL, 'mysql', bindir)} {shlex.join(args)}"
+    assignments = [f"{name}={value}" for name, value in environment.items()]
+    return " ".join([*assignments, program_command(MYSQL, "mysql", bindir), shlex.join(args)])
+
+
+def _without_option_files(bindir: str) -> tuple[Sequence[str], Mapping[str, str]]:
+    """Return the options and the environment with which this directory's client ignores the user's option files."""
+    with suppress(CommandFailed, OSError):
+        probe = [client_program(MYSQL, "mysql", bindir), "--no-defaults", "--version"]
+        if b"Ver 8.0." in subprocess.run(probe, capture_output=True).stdout:
+            return _NO_OPTION_FILES[:1], _NO_LOGIN_FILE
+    return _NO_OPTION_FILES, {}
 
 
 def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
@@ -96,7 +112,8 @@ def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
 
 
 def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
-    args = [client_program(MYSQL, "mysql", bindir), *_NO_OPTION_FILES, "--protocol=TCP", "--local-infile"]
+    os.environ.update(_NO_LOGIN_FILE)  # every version understands this
+    args = [client_program(MYSQL, "mysql", bindir), "--no-defaults", "--protocol=TCP", "--local-infile"]
     args += [_FULL_UNICODE, "--max-allowed-packet=1G"]
     _drop_refused_password(args, address, login)
     args += _connection_args(address, _present_login(args, address, login))

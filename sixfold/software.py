@@ -1,0 +1,55 @@
+"""Changes the binaries of a running cluster: downloads them on its machines, and restarts its instances."""
+
+import time
+from typing import Final
+
+from clients.instance import software_message
+from cluster.software import Software
+from proto import clusters_pb2 as pb
+from proto.instance_pb2 import FetchReply
+from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import POLL_S, READY_S_MAX, StartDeadline, status_with_retry
+from volume.errors import no_such_cluster
+
+_DOWNLOAD_S_MAX: Final = 2000.0
+"""Longer than an instance lets a download run."""
+
+
+def described(client: ControlClient, cluster: str) -> pb.Cluster:
+    """Return the cluster's spec and state. Raises CommandFailed."""
+    for each in client.describe():
+        if each.name == cluster:
+            return each
+    raise CommandFailed(no_such_cluster(cluster))
+
+
+def fetch_everywhere(client: ControlClient, cluster: str, software: Software) -> str:
+    """Return the release of these binaries, once every instance of the cluster has them. Raises CommandFailed."""
+    request = pb.FetchSoftwareRequest(cluster=cluster, software=software_message(software))
+    give_up_at = time.monotonic() + _DOWNLOAD_S_MAX
+    with console.status("downloading on each machine"):
+        while not (reply := client.ask(request, FetchReply, SLOW_S_MAX)).done:
+            if reply.problem or time.monotonic() > give_up_at:
+                raise CommandFailed(
+                    f"{cluster} is unchanged: {reply.problem or 'the download takes too long'}"
+                )
+    return reply.release
+
+
+def restart_instance(client: ControlClient, cluster: str, instance: str) -> None:
+    """Restart an instance's engine in the same role, and wait until it serves again. Raises CommandFailed."""
+    client.change(pb.ChangeInstanceRequest(name=instance, restart=True))
+    deadline = StartDeadline(READY_S_MAX)
+    with console.status(f"restarting {instance}"):
+        while any(
+            it.name == instance and (it.restarting or not it.serves)
+            for it in described(client, cluster).instance
+        ):
+            found = [each for each in status_with_retry(client, cluster).instances if each.id == instance]
+            deadline.watch(found)
+            if deadline.has_passed:
+                reason = "; ".join(each.failure or each.state for each in found)
+                raise CommandFailed(f"{instance} is not back after its restart: {reason}")
+            time.sleep(POLL_S)
