@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.engine import EngineUpgrade, Login, LoginRules
+from cluster.load import ACTIVE_S
 from cluster.mysql_settings import normal
 from db_instance.engines.engine import (
     Activity,
@@ -29,6 +30,7 @@ from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.gateways import MysqlGatewaySupport
 from db_instance.engines.mysql.group_requirements import incompatible_tables
+from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
@@ -59,6 +61,7 @@ _ALL_OTHERS: Final = """FROM performance_schema.processlist
 
 _ACTIVITY: Final = f"""
 SELECT (SELECT count(*) {_CLIENTS}) AS connections, {_REDO} AS redo,
+       EXISTS (SELECT 1 {_CLIENTS} AND (command IN ('Query', 'Execute') OR time < {ACTIVE_S})) AS is_active,
        (SELECT count(*) FROM performance_schema.threads WHERE name = 'thread/sql/event_worker') AS events,
        (SELECT count_star FROM performance_schema.events_transactions_summary_global_by_event_name) AS transactions,
        (SELECT sum_number_of_bytes_write FROM performance_schema.file_summary_by_event_name
@@ -86,6 +89,7 @@ class Mysql:
         self._sandbox = MysqlSandbox(binaries, env)
         self._server = Mysqld(env, self._sandbox, clock)
         self.ended = self._server.ended
+        self.load_source: Final = MysqlLoad(self._server.session)
         self.shipping: Final = BinlogShipping(self._data, self._server, self._executed_at_rest, clock)
         self._parameters = MysqlParameters(
             self._server, self._sandbox.folder, self._chosen, binaries.version.series
@@ -266,6 +270,7 @@ class Mysql:
             received_bytes=row["received"] or 0,
             sessions=int(row["sessions"] or 0),
             busy_with="an event" if row["events"] else "",
+            is_active=bool(row["is_active"]),
             disabled=self._disabled,
             conflict_disconnects=self._applier.disconnected if self._applier else 0,
         )
