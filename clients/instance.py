@@ -65,7 +65,7 @@ async def survey(
     transport: Transport, writer: str, database: Database, positions: Mapping[str, str], awaits: str
 ) -> Progress:
     request = pb.SurveyRequest(
-        volume=database.volume, serial=database.standing.serial, positions=positions, awaits=awaits
+        volume=database.volume, serial=database.region_state.serial, positions=positions, awaits=awaits
     )
     return progress_from(await INSTANCE.ask(transport, writer, request, regions_pb2.Progress))
 
@@ -106,7 +106,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
             owner=database.owner,
             timelines_used=database.histories_used,
             before=database.before,
-            standing=region_state_message(database.standing),
+            standing=region_state_message(database.region_state),
         ),
     )
 

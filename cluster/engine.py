@@ -39,7 +39,7 @@ class Database:
     """The highest history number that the cluster's engine has used on other volumes. On this one it needs a higher one."""
     before: tuple[str, ...] = ()
     """The cluster's previous volumes. Their writers may still answer clients, until a writer of this volume does."""
-    standing: RegionState = NO_REGION_STATE
+    region_state: RegionState = NO_REGION_STATE
 
 
 NO_DATABASE: Final = Database(VolumeId(0))

@@ -65,7 +65,7 @@ class GroupAssignment:
     """The run that may join now."""
 
     @property
-    def seats(self) -> tuple[str, tuple[Peer, ...]]:
+    def membership(self) -> tuple[str, tuple[Peer, ...]]:
         """The configuration that an engine needs at its start."""
         return self.identity, self.peers
 

@@ -270,7 +270,7 @@ class ControlServer:
     async def _sources(self, state: State, cluster: str) -> StatusSources:
         instances = state.instances
         others = {each.id for each in instances if each.cluster != cluster}
-        processes = [self._own, *self._machines.facts()]
+        processes = [self._own, *self._machines.statuses()]
         return StatusSources(
             cluster=self._cluster if cluster == MAIN_VOLUME else cluster,
             volumes=state.volumes(),
@@ -317,6 +317,6 @@ def clock_status(clock: DeploymentClock) -> ClockStatus:
     return status
 
 
-def own_facts(id: str, address: str) -> ProcessStatus:
+def own_status(id: str, address: str) -> ProcessStatus:
     """Describe the control plane itself as one of the processes in `status`."""
     return ProcessStatus(id, "control", "", address, DesiredState.RUNNING, pid=os.getpid())

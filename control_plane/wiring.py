@@ -13,7 +13,7 @@ from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
 from clients.pki import TRUST
 from clients.regions import REGIONS
-from clients.services import BACKUP, CLUSTERS, COUNCIL, MACHINES, METER, RESTORES
+from clients.services import BACKUP, CLUSTERS, ETCD_MEMBERSHIP, MACHINES, METER, RESTORES
 from cluster.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
@@ -43,7 +43,7 @@ from control_plane.probes.rpc_clients import RpcClients
 from control_plane.regions.controller import RegionController
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.rpc import RegionHandlers
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state.machine_model import SharedSettings
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
@@ -114,7 +114,7 @@ class Components:
         self._add_machines(leadership)
         self._add_pki()
         self.handlers |= ControlServer(
-            own_facts(_own_name(self._config, state), self._config.listen),
+            own_status(_own_name(self._config, state), self._config.listen),
             self._settings.name,
             self._metadata,
             self._volumes,
@@ -235,7 +235,7 @@ class Components:
             etcd_cluster = EtcdMembershipController(
                 metadata, leadership, machine_registry.heard, machine_registry.wake, clock
             )
-            self.handlers |= COUNCIL.handlers_of(etcd_cluster)
+            self.handlers |= ETCD_MEMBERSHIP.handlers_of(etcd_cluster)
             self.loops.extend(
                 (RebalanceController(metadata, machine_registry, self._clusters, clock).run, etcd_cluster.run)
             )

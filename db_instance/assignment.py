@@ -27,5 +27,5 @@ def desired_parameters(assignment: Assignment, instance: str) -> DesiredParamete
         assignment.siblings,
         assignment.reached_at,
         makes_accounts=account_creator == instance,
-        awaits_accounts=not assignment.database.standing.follows,
+        awaits_accounts=not assignment.database.region_state.follows,
     )

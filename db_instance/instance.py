@@ -102,7 +102,10 @@ class DbInstance:
     def serves(self) -> bool:
         """True if this instance serves clients from the volume that its latest assignment names."""
         role, wanted = self.current_role, self.assignment.database
-        if isinstance(role, Writer) and role.database.standing.restart_key != wanted.standing.restart_key:
+        if (
+            isinstance(role, Writer)
+            and role.database.region_state.restart_key != wanted.region_state.restart_key
+        ):
             return False
         if isinstance(role, MemberWriter) and role.assignment.generation != self.assignment.term:
             return False
@@ -110,7 +113,7 @@ class DbInstance:
 
     def take(self, assignment: Assignment) -> None:
         """Accept an assignment, unless it is unchanged, or has an older term or region state."""
-        if assignment.database.standing.serial < self.assignment.database.standing.serial:
+        if assignment.database.region_state.serial < self.assignment.database.region_state.serial:
             return
         if assignment.term >= self.assignment.term and assignment != self.assignment:
             self.assignment = assignment

@@ -83,13 +83,13 @@ class InstanceService:
             login=pb.Login(**role.activity.login._asdict()),
             position=role.activity.position,
             refuses_readers=role.activity.refuses_readers,
-            last_cut=role.database.standing.last_cut,
+            last_cut=role.database.region_state.last_cut,
             allows_skipping=not role.activity.forbids_skipping,
         )
 
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:
         role, meant = self._instance.current_role, (request.volume, request.serial)
-        if not isinstance(role, Writer) or (role.database.volume, role.region.standing.serial) != meant:
+        if not isinstance(role, Writer) or (role.database.volume, role.region.region_state.serial) != meant:
             raise VolumeBusy(f"{self._instance.config.id} is applying a new assignment")
         progress = role.region.halted or Progress(problem=role.state)
         if self._instance.serves and role.engine is not None:
@@ -164,8 +164,8 @@ class InstanceService:
 
     async def inspect_session(self, request: pb.InspectSessionRequest) -> pb.SessionFacts:
         with self._gateway_support() as support:
-            facts = await support.inspect_session(request.id, only_transaction=request.only_transaction)
-        return pb.SessionFacts(**facts._asdict())
+            details = await support.inspect_session(request.id, only_transaction=request.only_transaction)
+        return pb.SessionFacts(**details._asdict())
 
     async def get_token_verifier(self, request: pb.GetTokenVerifierRequest) -> pb.GetTokenVerifierReply:
         with self._gateway_support() as support:
@@ -230,7 +230,7 @@ class InstanceService:
             reply.private_bytes = role.private_bytes
             reply.is_large = role.is_large
         if isinstance(role, Writer) and (volume := role.volume) is not None:
-            reply.follows = role.database.standing.follows
+            reply.follows = role.database.region_state.follows
             reply.epoch = volume.epoch
             if upgrade := role.upgrade:
                 reply.upgrade.from_version, reply.upgrade.to_version, reply.upgrade.snapshot, _ = upgrade

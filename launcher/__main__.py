@@ -37,7 +37,7 @@ class ContainerAgent(Agent):
         if {it.id for it in self._processes.spec().instances} != {it.id for it in self._assignment.process}:
             await asyncio.sleep(RETRY_S)  # until the assignment is applied, each report is answered at once
         report = control_pb2.ReportMachineRequest(machine=args.id, az=args.az, host=args.host)
-        for each in self._processes.facts():
+        for each in self._processes.statuses():
             report.process.add(**{name: getattr(each, name) for name in names})
         reply = await CONTROL.ask(self._transport, args.control, report, control_pb2.ReportMachineReply)
         return pb.ReportReply(process=map(_as_process, reply.wanted))

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from clients.services import COUNCIL
+from clients.services import ETCD_MEMBERSHIP
 from launcher.command_lines import argument_parser
 from launcher.etcd_files import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
@@ -118,7 +118,7 @@ async def _request_membership(tls: Tls, control: str, number: int | None) -> Loc
     try:
         while True:
             with errors:
-                it = await COUNCIL.ask(transport, control, request, pb.TakeSeatReply)
+                it = await ETCD_MEMBERSHIP.ask(transport, control, request, pb.TakeSeatReply)
                 break
             await asyncio.sleep(_RETRY_S)
     finally:

@@ -97,7 +97,7 @@ class ProcessSupervisor:
             self._spec, self._spec_version = self.folder.load(), version
         return self._spec
 
-    def facts(self) -> list[ProcessStatus]:
+    def statuses(self) -> list[ProcessStatus]:
         """Return the current state of each process, and record which ones have exited since the last poll."""
         return [self._observe(process) for process in self._managed()]
 
@@ -116,7 +116,7 @@ class ProcessSupervisor:
     def step(self) -> None:
         if self.is_stopping or (self._fork_server is not None and not self._fork_server.is_ready()):
             return
-        for id, action in plan_processes(self.facts()).items():
+        for id, action in plan_processes(self.statuses()).items():
             if action is Action.START:
                 self._start(id)
             else:
@@ -228,7 +228,7 @@ class ProcessSupervisor:
         return [process for process in self.spec().processes if process.role != "control"]
 
     def _statuses_of(self, ids: Collection[str]) -> list[ProcessStatus]:
-        return [status for status in self.facts() if status.id in ids]
+        return [status for status in self.statuses() if status.id in ids]
 
     def _record_of(self, id: str) -> _ProcessRecord:
         return self._records.setdefault(id, _ProcessRecord())

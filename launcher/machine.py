@@ -72,7 +72,7 @@ class MachineAgent(Agent):
         report = pb.ReportRequest(
             machine=spec.machine.name,
             known_version=self._assignment.version,
-            process=running_of(self._processes.facts()),
+            process=running_of(self._processes.statuses()),
             fresh=self._is_fresh,
             master_key=master_id_in(self._folder.encryption_file),
         )

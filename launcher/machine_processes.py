@@ -50,7 +50,7 @@ class MachineProcesses(ProcessSupervisor):
             self._reset_back_off(process.id)
         self.change(assign)
         self.step()
-        await poll_until(lambda: not plan_processes(self.facts()), POLL_S, SETTLE_S_MAX / 10)
+        await poll_until(lambda: not plan_processes(self.statuses()), POLL_S, SETTLE_S_MAX / 10)
         self._notify_if_changed()
 
     async def stop_in_order(self, *, with_all_machines: bool) -> None:
@@ -66,7 +66,7 @@ class MachineProcesses(ProcessSupervisor):
         await self._terminate(managed)
 
     def _notify_if_changed(self) -> None:
-        before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in self.facts()]
+        before, self._seen = self._seen, [(each.id, each.pid, each.paused) for each in self.statuses()]
         if self._seen != before and self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 

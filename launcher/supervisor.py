@@ -50,7 +50,7 @@ class ControlPlaneProcess(ProcessSupervisor):
         if not self.folder.exists() or self.spec().machine:
             self._stopping.set()
             return
-        (control,) = self.facts()
+        (control,) = self.statuses()
         if control.pid is None and not any(pids.find(self.folder, id) for id in self.spec().ids):
             self._stopping.set()
         elif plan_processes([control]).get(control.id) is Action.START:

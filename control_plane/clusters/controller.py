@@ -102,7 +102,7 @@ class ClusterController:
                 f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"
                 f" remove-reader {id}`"
             )
-        if state.database(name).standing.others and len(state.instances_of(name)) == 1:
+        if state.database(name).region_state.others and len(state.instances_of(name)) == 1:
             raise InvalidRequest(
                 f"cannot remove {id}: a region of a global database needs an instance; run `sixfold"
                 " leave` first"

@@ -45,7 +45,7 @@ class InstanceHealth:
         known = (self._process_states.get(id) for id in self._instance_watch.seen)
         all_ran = all(status is not None and status.pid is not None and not status.paused for status in known)
         if not (all_answer and all_ran and self._process_states):
-            self._process_states = {status.id: status for status in self._machines.facts()}
+            self._process_states = {status.id: status for status in self._machines.statuses()}
 
     def are_all_idle(self) -> bool:
         """Has every instance just repeated its previous answer, as one without clients does?"""

@@ -75,8 +75,8 @@ class LoopbackMachine(MachineRegistry):
     def wake(self) -> None:
         self._supervisor.wake()
 
-    def facts(self) -> list[ProcessStatus]:
-        return self._supervisor.facts()
+    def statuses(self) -> list[ProcessStatus]:
+        return self._supervisor.statuses()
 
     def crashes(self) -> dict[str, int]:
         return self._supervisor.crashes()

@@ -110,7 +110,7 @@ class MachineRegistry:
         """Has the instance's machine been unreachable for so long that nothing should wait for it?"""
         return any(each.id == id and each.machine in self.gone() for each in self._metadata.known.instances)
 
-    def facts(self) -> list[ProcessStatus]:
+    def statuses(self) -> list[ProcessStatus]:
         """Return the observed state of the processes on reporting machines, except this control plane.
 
         All other processes are judged by their responses.
@@ -134,7 +134,7 @@ class MachineRegistry:
         )
 
     def crashes(self) -> dict[str, int]:
-        return {each.id: each.crashes for each in self.facts()}
+        return {each.id: each.crashes for each in self.statuses()}
 
     def may_engine_be_alive(self, id: str) -> bool:
         """Return True unless every process of the instance's engine has certainly exited."""
@@ -246,11 +246,13 @@ class MachineRegistry:
             raise VolumeBusy(f"{target}: the machine {min(machines.values())} is unreachable")
         ids = set(machines)
         if wanted is DesiredState.PAUSED and not (
-            ids := {it.id for it in self.facts() if it.id in ids and it.pid}
+            ids := {it.id for it in self.statuses() if it.id in ids and it.pid}
         ):
             raise InvalidRequest(f"cannot pause {target}: it is not running")
         await self._metadata.change(lambda state: hold(state, ids, wanted))
-        await self._until(lambda: not plan_processes(it for it in self.facts() if it.id in ids), SETTLE_S_MAX)
+        await self._until(
+            lambda: not plan_processes(it for it in self.statuses() if it.id in ids), SETTLE_S_MAX
+        )
         return sorted(ids)
 
     async def stop_all(self) -> None:

@@ -162,7 +162,7 @@ class RegionController:
                 database, writer = (await self._metadata.state()).database(MAIN_VOLUME), await self.writer()
                 positions = {name: each.position for name, each in self._seen.items()}
                 progress = await survey(self._transport, writer.address, database, positions, awaits)
-                if await self.writer() != writer or database.standing != self.region_state:
+                if await self.writer() != writer or database.region_state != self.region_state:
                     return _UNKNOWN
             except (PeerUnavailable, DeadlineExceeded):
                 progress = Progress(problem="its writer does not answer")

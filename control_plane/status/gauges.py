@@ -54,7 +54,7 @@ class Gauges:
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
         answering, reporting, etcd_members = poller.answering(), machines.heard(), state.council.seats
-        running = {each.id for each in machines.facts() if each.pid} if etcd_members else set()
+        running = {each.id for each in machines.statuses() if each.pid} if etcd_members else set()
         disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []
         self._values = {
             "address_conflict": dict.fromkeys(disputed, 1),

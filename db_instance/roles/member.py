@@ -60,7 +60,7 @@ class MemberWriter(Writer):
         if not super().accept(assignment) or assignment.group is None:
             return False
         is_next = assignment.group.generation != self.assignment.generation
-        if (is_next and self._has_entered) or assignment.group.seats != self.assignment.seats:
+        if (is_next and self._has_entered) or assignment.group.membership != self.assignment.membership:
             self._left = True
             return False
         self.outdated &= not is_next

@@ -79,7 +79,7 @@ class Reader(InstanceRole):
     def accept(self, assignment: Assignment) -> bool:
         if assignment.writer == self.context.config.id or assignment.database.volume != self.database.volume:
             return False
-        if assignment.database.standing.last_cut != self.database.standing.last_cut:
+        if assignment.database.region_state.last_cut != self.database.region_state.last_cut:
             return False
         self._assignment = assignment
         self._upstream = self._upstream._replace(address=assignment.writer_sql)
@@ -213,7 +213,7 @@ class Reader(InstanceRole):
         writer = await ask_writer(
             self.context.transport, self._assignment.writer_address, self.database.volume
         )
-        if writer.last_cut != self.database.standing.last_cut:
+        if writer.last_cut != self.database.region_state.last_cut:
             raise VolumeBusy("another region was promoted, and the writer does not follow it yet")
         self._writer_rate.observe(self.context.clock.monotonic(), writer.point.lsn)
         self._writer_allows_skipping = writer.allows_skipping

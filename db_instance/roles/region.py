@@ -23,7 +23,7 @@ class RegionReplication:
     """Prepares the writer's engine for its region's role, reports its progress, and enforces the limit on replica lag."""
 
     def __init__(self, region_state: RegionState, clock: Clock) -> None:
-        self.standing = region_state
+        self.region_state = region_state
         self.halted: Progress | None = None
         """If set, the reason why the engine must not start until the instance restarts its role."""
         self._clock = clock
@@ -31,18 +31,18 @@ class RegionReplication:
         self._changed = asyncio.Event()
 
     def accept(self, region_state: RegionState) -> None:
-        self.standing = region_state
+        self.region_state = region_state
         self._changed.set()
 
     async def prepare(self, shipping: LogShipping) -> None:
         """Call this before the engine starts. It may set `halted`."""
-        topology = self.standing.charter
+        topology = self.region_state.charter
         assert topology is not None
         primary = topology.primary_term.primary
-        if self.standing.pause:
+        if self.region_state.pause:
             end = await shipping.final_position()
             self.halted = Progress(position=end, paused=True, problem="handing over to another region")
-        elif not self.standing.follows:
+        elif not self.region_state.follows:
             primary_term = topology.primary_term
             await shipping.set_mark(
                 topology.mark, diverges=not primary_term.begun, loses_commits=primary_term.is_undecided
@@ -62,7 +62,9 @@ class RegionReplication:
 
     async def survey(self, shipping: LogShipping, positions: Mapping[str, str], awaits: str) -> Progress:
         """Retain the log that the other regions need, and return this region's progress. Raises EngineError."""
-        await shipping.keep_log({each.name: positions.get(each.name, "") for each in self.standing.others})
+        await shipping.keep_log(
+            {each.name: positions.get(each.name, "") for each in self.region_state.others}
+        )
         return (await shipping.progress(awaits))._replace(holds_commits=bool(self._holds_for))
 
     async def limit_lag(self, engine: Engine) -> None:
@@ -85,15 +87,15 @@ class RegionReplication:
                 await self._changed.wait()
 
     async def _is_within_lag_limit(self, shipping: LogShipping, recent: deque[tuple[float, str]]) -> bool:
-        assert self.standing.charter is not None
+        assert self.region_state.charter is not None
         now_s = self._clock.monotonic()
         recent.append((now_s, (await shipping.progress("")).position))
-        while recent[0][0] < now_s - self.standing.charter.max_lag_s:
+        while recent[0][0] < now_s - self.region_state.charter.max_lag_s:
             recent.popleft()
         return await shipping.is_delivered(recent[0][1])
 
     def _lag_limited_regions(self) -> tuple[str, ...]:
         """Return the regions of which one must stay within the lag limit; empty if there is no limit."""
-        region_state = self.standing
+        region_state = self.region_state
         is_limited = region_state.charter and region_state.charter.max_lag_s and not region_state.follows
         return tuple(each.name for each in region_state.others) if is_limited else ()

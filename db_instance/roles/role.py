@@ -235,7 +235,7 @@ class InstanceRole(ABC):
             self.check_activity(asked_s)
 
     def _count_activity(self, engine: Engine) -> None:
-        follows = self.role is Role.WRITER and self.database.standing.follows
+        follows = self.role is Role.WRITER and self.database.region_state.follows
         self.context.usage_counters.take(
             engine, self.activity, follows=follows, acus=self.context.capacity_controller.acus
         )

@@ -63,7 +63,7 @@ class Writer(InstanceRole):
         self.files: VolumeFiles | None = None
         self.upgrade: EngineUpgrade | None = None
         """Set while the engine upgrades the data."""
-        self.region: Final = RegionReplication(assignment.database.standing, context.clock)
+        self.region: Final = RegionReplication(assignment.database.region_state, context.clock)
         self._handed_over = self._has_gateway = False
         self._left = False
         """The cluster uses another volume now, or another region has become the primary."""
@@ -78,8 +78,8 @@ class Writer(InstanceRole):
         self._left = assignment.database.volume != self.database.volume
         if self._left:
             return False
-        region_state = assignment.database.standing
-        if region_state.restart_key != self.database.standing.restart_key:
+        region_state = assignment.database.region_state
+        if region_state.restart_key != self.database.region_state.restart_key:
             self._left = not region_state.pause
             return False
         self.region.accept(region_state)
@@ -168,7 +168,7 @@ class Writer(InstanceRole):
             self.files = served.files
             await self.choose_programs(served)
             await self._record_software(served)
-            follows = self.database.standing.follows  # then the cluster endpoint routes to the primary
+            follows = self.database.region_state.follows  # then the cluster endpoint routes to the primary
             endpoint = "" if follows or self._has_gateway else config.endpoint
             engine = self.new_engine(served, filter(None, (config.sql, endpoint)))
             stack.push_async_callback(self._stop_engine, engine, volume, served)
@@ -220,7 +220,7 @@ class Writer(InstanceRole):
             return
         database, name = self.database, self.context.kind.name
         upgrade = await engine.pending_upgrade(
-            database.owner, database.histories_used, follows=database.standing.follows
+            database.owner, database.histories_used, follows=database.region_state.follows
         )
         if upgrade is None:
             return
@@ -241,7 +241,7 @@ class Writer(InstanceRole):
         await self.region.limit_lag(engine)
 
     async def _start(self, engine: Engine, volume: Volume) -> None:
-        region_state, left = self.region.standing, partial(self._until_left, volume)
+        region_state, left = self.region.region_state, partial(self._until_left, volume)
         if topology := region_state.charter:
             if region_state.follows or region_state.pause or not topology.primary_term.begun:
                 await left()

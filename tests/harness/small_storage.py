@@ -14,7 +14,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
 from control_plane.state.model import Node, NodeId
 from control_plane.volumes.controller import Volumes
@@ -116,7 +116,7 @@ class SmallStorage:
         rpc_clients = RpcClients(host)
         self._poller = NodePoller(rpc_clients, self._metadata, self.clock)
         self._volumes = Volumes(self._metadata, rpc_clients, self._poller, self.clock)
-        own = own_facts("control", _CONTROL)
+        own = own_status("control", _CONTROL)
         forks = Forks(self._metadata, rpc_clients, self._volumes)
         clusters = Clusters(rpc_clients, self._metadata, self._poller, forks, no_machines(), self.clock)
         server = ControlServer(

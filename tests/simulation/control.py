@@ -17,7 +17,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
 from control_plane.state.model import Group, Instance, Node, NodeId
 from control_plane.status.gauges import Gauges
@@ -97,7 +97,7 @@ class Control:
             rpc_clients, metadata, node_poller, Forks(metadata, rpc_clients, volumes), no_machines(), clock
         )
         self.process.spawn(clusters.run if self.instances else clusters.delete_unfinished)
-        own = own_facts("control", ADDRESS)
+        own = own_status("control", ADDRESS)
         server = ControlServer(
             own,
             "simulated",

@@ -204,11 +204,11 @@ class Backend:
         try:
             if not self.statements.can_move:
                 raise CannotMove("a prepared statement that is in use, or too long")
-            facts = await state.inspect(server, self._transport)
+            details = await state.inspect(server, self._transport)
             self.has_lost_diagnostics = True
             context, self._counts = await state.context_of(server)
             self.statements.set_context(context)
-            found = await state.capture(server, facts, self.statements)
+            found = await state.capture(server, details, self.statements)
         except (CannotMove, Refused, VolumeError, ValueError) as error:
             if self._proxy.holds:
                 events.info("gateway.pinned", cluster=self._proxy.cluster, reason=str(error))

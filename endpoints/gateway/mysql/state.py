@@ -63,14 +63,14 @@ async def inspect(
 ) -> SessionDetails:
     """Have the instance inspect the session, without using the session's connection. Raises CannotMove."""
     id = server.greeting.connection_id
-    facts = await inspect_session(transport, server.target.address, id, only_transaction=only_transaction)
-    if facts.obstacle:
-        raise CannotMove(facts.obstacle)
-    return facts
+    details = await inspect_session(transport, server.target.address, id, only_transaction=only_transaction)
+    if details.obstacle:
+        raise CannotMove(details.obstacle)
+    return details
 
 
 async def capture(
-    server: ServerConnection, facts: SessionDetails, statements: PreparedStatements
+    server: ServerConnection, details: SessionDetails, statements: PreparedStatements
 ) -> MysqlState:
     """Capture all but the next transaction's characteristics. Only the last statement's diagnostics are lost.
 
@@ -83,14 +83,14 @@ async def capture(
     if counters.get(b"Com_ha_open", 1) > counters.get(b"Com_ha_close", 0):
         raise CannotMove("a HANDLER")
     has_seen_all = counters.get(b"Com_prepare_sql") == server.statements_named
-    if not statements.keep_named(facts.statement) or (facts.statement and not has_seen_all):
+    if not statements.keep_named(details.statement) or (details.statement and not has_seen_all):
         raise CannotMove("a statement of a PREPARE that the gateway has not seen")
-    assignments = [await _user_variable(server, name) for name in facts.user_variable]
+    assignments = [await _user_variable(server, name) for name in details.user_variable]
     later, last_id, *identity = await server.values(b"@@timestamp", b"LAST_INSERT_ID()", *_IDENTITY)
     assignments.append(b"last_insert_id = %b" % last_id)
     if later == clock:  # the session has fixed its time with SET timestamp
         assignments.append(b"timestamp = %b" % clock)
-    return MysqlState(tuple(identity), sys.intern(facts.variables), tuple(assignments), b"")
+    return MysqlState(tuple(identity), sys.intern(details.variables), tuple(assignments), b"")
 
 
 async def with_next_transaction(

@@ -13,7 +13,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
 from control_plane.state.model import Instance, Node, NodeId, Reason
 from control_plane.volumes.controller import Volumes
@@ -70,7 +70,7 @@ async def control(tmp_path: Path) -> AsyncIterator[Control]:
     volumes = Volumes(metadata, rpc_clients, node_poller, RealClock())
     await node_poller.poll(1.0)
     await volumes.create_main(1 << 20)
-    own = own_facts("control", "127.0.0.1:0")
+    own = own_status("control", "127.0.0.1:0")
     clusters = Clusters(
         rpc_clients, metadata, node_poller, Forks(metadata, rpc_clients, volumes), no_machines(), RealClock()
     )

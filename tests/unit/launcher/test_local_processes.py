@@ -20,7 +20,7 @@ from control_plane.machines.loopback import LoopbackMachine
 from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import NodeHealth
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state.model import NodeId
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
@@ -70,7 +70,7 @@ class World:
         return [*words, "--id", process.id, "--dir", str(folder.data_dir(process.id))]
 
     def facts(self, id: str) -> ProcessStatus:
-        return next(facts for facts in self.local.facts() if facts.id == id)
+        return next(facts for facts in self.local.statuses() if facts.id == id)
 
     def pid(self, id: str) -> int:
         pid = self.facts(id).pid
@@ -88,12 +88,12 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     for each in SPEC.processes:
         if (alive := pids.search(world.folder, each.id)) is not None:
             os.kill(alive.pid, signal.SIGKILL)
-    await world.until(lambda: all(facts.pid is None for facts in world.local.facts()))
+    await world.until(lambda: all(facts.pid is None for facts in world.local.statuses()))
 
 
 async def test_a_missing_process_is_started_in_its_own_session(world: World) -> None:
     world.local.step()
-    assert [facts.id for facts in world.local.facts() if facts.pid] == ["s1", "s2", "w1"]
+    assert [facts.id for facts in world.local.statuses() if facts.pid] == ["s1", "s2", "w1"]
     assert os.getsid(world.pid("s1")) == world.pid("s1")
     before = world.pid("s1")
     world.local.step()
@@ -102,10 +102,10 @@ async def test_a_missing_process_is_started_in_its_own_session(world: World) -> 
 
 async def test_running_processes_are_adopted_after_a_restart(world: World) -> None:
     world.local.step()
-    before = {facts.id: facts.pid for facts in world.local.facts()}
+    before = {facts.id: facts.pid for facts in world.local.statuses()}
     world.local = world.control_plane()
     world.local.step()
-    assert {facts.id: facts.pid for facts in world.local.facts()} == before
+    assert {facts.id: facts.pid for facts in world.local.statuses()} == before
 
 
 async def test_a_process_whose_pid_file_was_never_written_is_found(world: World) -> None:
@@ -151,7 +151,7 @@ async def test_a_crashed_process_is_restarted_at_once(world: World, adopted: boo
     await world.until(lambda: world.local.step() or world.facts("s1").pid is not None)
     assert world.pid("s1") != before
     if adopted:
-        children.facts()
+        children.statuses()
 
 
 async def test_a_process_that_cannot_start_is_counted_and_says_how_it_ended(world: World) -> None:
@@ -163,7 +163,7 @@ async def test_a_process_that_cannot_start_is_counted_and_says_how_it_ended(worl
 async def test_a_process_that_cannot_be_started_holds_up_no_other(world: World) -> None:
     world.folder.data_dir("s1").write_text("where its folder should be")
     await world.until(lambda: world.local.step() or world.facts("s1").crashes >= 2)
-    assert [facts.id for facts in world.local.facts() if facts.pid] == ["s2", "w1"]
+    assert [facts.id for facts in world.local.statuses() if facts.pid] == ["s2", "w1"]
     assert world.facts("s1").last_exit.startswith("not started: [Errno 20]")
     assert world.facts("s1").restart_in_s > 0, "it is not tried ten times a second"
     world.folder.data_dir("s1").unlink()
@@ -229,9 +229,9 @@ async def test_a_zone_is_paused_and_continues(world: World) -> None:
     world.local.step()
     before = world.pid("s1")
     assert await world.local.set_wanted("az1", DesiredState.PAUSED) == ["s1", "w1"]
-    assert [facts.id for facts in world.local.facts() if facts.paused] == ["s1", "w1"]
+    assert [facts.id for facts in world.local.statuses() if facts.paused] == ["s1", "w1"]
     await world.local.set_wanted("az1", DesiredState.RUNNING)
-    assert not any(facts.paused for facts in world.local.facts())
+    assert not any(facts.paused for facts in world.local.statuses())
     assert world.pid("s1") == before
 
 
@@ -264,9 +264,9 @@ async def test_a_shutdown_stops_instances_first_and_restarts_nothing(world: Worl
     world.local.step()
     await world.local.set_wanted("s2", DesiredState.PAUSED)
     await world.local.stop_all()
-    assert all(facts.pid is None for facts in world.local.facts())
+    assert all(facts.pid is None for facts in world.local.statuses())
     world.local.step()
-    assert all(facts.pid is None for facts in world.local.facts())
+    assert all(facts.pid is None for facts in world.local.statuses())
 
 
 async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_started_meanwhile(
@@ -277,7 +277,7 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
     await world.until(lambda: world.folder.stderr_file("w1").read_text() == "deaf\n")
     nothing, on_exit = cast(Any, None), asyncio.Event()
     edge = ControlServer(
-        own_facts("control", ""),
+        own_status("control", ""),
         "main",
         nothing,
         nothing,
@@ -294,7 +294,7 @@ async def test_a_shutdown_whose_client_goes_away_continues_and_nothing_is_starte
     asked.cancel()
     os.kill(world.pid("w1"), signal.SIGKILL)
     await world.until(on_exit.is_set)
-    assert all(facts.pid is None for facts in world.local.facts())
+    assert all(facts.pid is None for facts in world.local.statuses())
 
 
 async def test_a_process_that_ignores_sigterm_is_killed(
@@ -305,7 +305,7 @@ async def test_a_process_that_ignores_sigterm_is_killed(
     world.local.step()
     await world.until(lambda: world.folder.stderr_file("s1").read_text() == "deaf\n")
     await world.local.stop_all()
-    assert all(facts.pid is None for facts in world.local.facts())
+    assert all(facts.pid is None for facts in world.local.statuses())
 
 
 async def test_a_cluster_file_that_vanished_changes_nothing(world: World) -> None:
@@ -384,7 +384,7 @@ async def test_a_storage_node_is_removed_permanently(world: World) -> None:
     for id in ("s99", "s1", "s1"):
         await world.local.remove(id)
     world.local.step()
-    assert [facts.id for facts in world.local.facts()] == ["s2", "w1"]
+    assert [facts.id for facts in world.local.statuses()] == ["s2", "w1"]
     assert world.pid("w1")
     assert not world.folder.data_dir("s1").exists()
     with pytest.raises(ProcessLookupError):

@@ -16,7 +16,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
 from control_plane.state.model import Group, Node, NodeId, Reason, SlotHolder
 from control_plane.volumes.controller import Volumes
@@ -72,7 +72,7 @@ class World:
         node_poller = self.node_poller = NodePoller(self.rpc_clients, self.metadata, SimClock())
         self.volumes = Volumes(self.metadata, self.rpc_clients, node_poller, SimClock())
         self.forks = Forks(self.metadata, self.rpc_clients, self.volumes)
-        own = own_facts("control", CONTROL)
+        own = own_status("control", CONTROL)
         machines = ContainerMachines(self.metadata, SimClock())
         self.clusters = Clusters(
             self.rpc_clients, self.metadata, node_poller, self.forks, machines, SimClock()

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 import pytest
 
-from clients.services import COUNCIL
+from clients.services import ETCD_MEMBERSHIP
 from cluster.ports import CONTROL_PORT
 from control_plane.election.controller import EtcdMembershipController
 from control_plane.election.leadership import Leadership
@@ -73,7 +73,10 @@ class Machines:
                 metadata, leadership, lambda: self.all.keys() - self.down, list, RealClock()
             )
             leadership.free_address()
-            server, self.metadata = await transport.serve(address, COUNCIL.handlers_of(keeper)), metadata
+            server, self.metadata = (
+                await transport.serve(address, ETCD_MEMBERSHIP.handlers_of(keeper)),
+                metadata,
+            )
             await keeper.run()
         finally:
             await leadership.close()

@@ -34,14 +34,14 @@ async def test_instances_spread_over_the_zones_of_machines_that_answer(tmp_path)
         "dev-db1",
         "dev-db3",
     ]
-    first = machines.facts()[0]
+    first = machines.statuses()[0]
     assert (first.pid, first.paused, first.age_s, first.crashes, first.last_exit) == (7, True, 2, 3, "ended")
 
     await metadata.change(change_instance, "dev-db1", leaving=True)
     assert [it.instance for it in (await machines.report_machine(reports[0])).wanted] == ["dev-db3"]
 
     clock.monotonic = lambda: 10.0
-    assert not machines.facts() and machines.may_engine_be_alive("dev-db1")
+    assert not machines.statuses() and machines.may_engine_be_alive("dev-db1")
     with pytest.raises(VolumeBusy, match="no machine is reachable"):
         machines.place(spec, [])
     await metadata.close()

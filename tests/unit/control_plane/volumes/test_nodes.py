@@ -14,7 +14,7 @@ from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.probes.health import Health, NodeHealth
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
-from control_plane.rpc import ControlServer, own_facts
+from control_plane.rpc import ControlServer, own_status
 from control_plane.state import rules
 from control_plane.state.model import Node, NodeId, SlotHolder
 from control_plane.storage_controller import StorageController
@@ -89,7 +89,7 @@ async def store(tmp_path: Path) -> AsyncIterator[Metadata]:
 def server(store: Metadata, rpc_clients: Any, local: Any = None) -> ControlServer:
     nothing = cast(Any, None)
     return ControlServer(
-        own_facts("control", ""),
+        own_status("control", ""),
         "main",
         store,
         nothing,
