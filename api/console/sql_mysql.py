@@ -7,9 +7,9 @@ from typing import Any, Final
 import aiomysql
 
 from api.console.sql_output import ROLLED_BACK, SqlOutput
-from api.data.mysql import unverified_tls
 from cluster.engine import Login
 from runtime.addresses import host_and_port
+from runtime.tls.unverified import unverified_tls
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200

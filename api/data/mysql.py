@@ -6,7 +6,6 @@ so this module reads its result objects directly.
 """
 
 import asyncio
-import ssl
 import uuid
 from contextlib import suppress
 from typing import Any, Final
@@ -20,6 +19,7 @@ from api.data.placeholders import for_mysql
 from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
 from api.errors import database_error
+from runtime.tls.unverified import unverified_tls
 
 _CANCEL_S: Final = 2
 _ROWS_AT_ONCE: Final = 200
@@ -79,13 +79,6 @@ async def _log_in(account: Account, first_statement: str | None = None) -> _Conn
         connection.close()
         raise
     return connection
-
-
-def unverified_tls() -> ssl.SSLContext:
-    """Return a TLS context that verifies nothing, because an instance's certificate may be self-signed."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    return context
 
 
 class MysqlSession:
