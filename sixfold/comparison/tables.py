@@ -1,0 +1,81 @@
+"""Tables and rows as the comparison sees them, and the interface through which it reads them."""
+
+from collections.abc import Collection, Generator, Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
+
+BUCKETS: Final = 16_384
+"""The hash of a row's key assigns the row to one of this many buckets. It is a power of two."""
+
+Value = str | None
+"""A value in the text form that its engine reads back without loss. None is NULL."""
+
+
+class TableName(NamedTuple):
+    """A table's qualified name. In MySQL, the schema is the database."""
+
+    schema: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{self.name}"
+
+
+class Column(NamedTuple):
+    """A column of a table."""
+
+    name: str
+    type: str
+    generated: bool = False
+    """Whether the engine computes the value, so that no statement may assign it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A table that stores rows. A partitioned table includes its partitions."""
+
+    name: TableName
+    columns: tuple[Column, ...]
+    key: tuple[str, ...] = ()
+    """The primary key, or else a unique index on columns that are NOT NULL. Empty if there is neither."""
+    partitioned: bool = False
+    unlogged: bool = False
+    transcoded: bool = False
+    """Whether checksums must not depend on the database's encoding, which makes them slower."""
+
+    @property
+    def names(self) -> list[str]:
+        return [each.name for each in self.columns]
+
+    def columns_named(self, names: Collection[str]) -> list[Column]:
+        by_name = {each.name: each for each in self.columns}
+        return [by_name[name] for name in names]
+
+
+class Row(NamedTuple):
+    """A row, with the hashes that the server computed."""
+
+    key_hash: int
+    """The hash of the key, or of the whole row in a table without a key."""
+    checksum: int
+    values: tuple[Value, ...]
+
+
+class TableReader(Protocol):
+    """A consistent, read-only snapshot of one database. It runs one query at a time."""
+
+    @property
+    def encoding(self) -> str: ...
+
+    def tables(self) -> dict[TableName, Table]: ...
+
+    def count(self, table: Table) -> int: ...
+
+    def checksums(self, table: Table) -> Mapping[int, tuple[int, int]]:
+        """Return the number of rows and the sum of their checksums, for each bucket that has rows."""
+
+    def rows(self, table: Table, buckets: Collection[int]) -> Generator[Row]:
+        """Yield the rows of these buckets, in the order of their key hashes."""
+
+    def cancel(self) -> None:
+        """Make the query that another thread is running fail."""
