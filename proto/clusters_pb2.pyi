@@ -552,6 +552,7 @@ class ChangeClusterRequest(_message.Message):
     RECORD_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    NEW_NAME_FIELD_NUMBER: _builtins.int
     SOFTWARE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     password: _builtins.str
@@ -564,6 +565,8 @@ class ChangeClusterRequest(_message.Message):
     """a change restarts its instances"""
     user: _builtins.str
     """with `password`: the admin to create, if the cluster has none yet"""
+    new_name: _builtins.str
+    """restarts its instances; it goes with no other change than `record`"""
     @_builtins.property
     def settings(self) -> Global___ChangeClusterRequest.Settings: ...
     @_builtins.property
@@ -588,11 +591,12 @@ class ChangeClusterRequest(_message.Message):
         record: _abc.Iterable[Global___Record] | None = ...,
         user: _builtins.str = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
+        new_name: _builtins.str = ...,
         software: _instance_pb2.Software | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "password", b"password", "port", b"port", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "name", b"name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "name", b"name", "new_name", b"new_name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__password: _TypeAlias = _typing.Literal["password"]  # noqa: Y015
     _WhichOneofArgType__password: _TypeAlias = _typing.Literal["_password", b"_password"]  # noqa: Y015
@@ -691,10 +695,13 @@ class ChangeInstanceRequest(_message.Message):
     TIER_FIELD_NUMBER: _builtins.int
     RESTART_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
+    NEW_NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     tier: _builtins.int
     restart: _builtins.bool
     """without a failover"""
+    new_name: _builtins.str
+    """restarts all instances of its cluster; it goes with no other change than `record`"""
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
     def __init__(
@@ -704,10 +711,11 @@ class ChangeInstanceRequest(_message.Message):
         tier: _builtins.int | None = ...,
         restart: _builtins.bool = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
+        new_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "tier", b"tier"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "name", b"name", "record", b"record", "restart", b"restart", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "name", b"name", "new_name", b"new_name", "record", b"record", "restart", b"restart", "tier", b"tier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__tier: _TypeAlias = _typing.Literal["tier"]  # noqa: Y015
     _WhichOneofArgType__tier: _TypeAlias = _typing.Literal["_tier", b"_tier"]  # noqa: Y015

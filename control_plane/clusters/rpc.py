@@ -15,6 +15,7 @@ from cluster.software import Software, check_software, parse_version
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
+from control_plane.clusters.renaming import Renamer
 from control_plane.clusters.report import describe_all
 from control_plane.clusters.software import fetch_everywhere
 from control_plane.clusters.volume_rpc import bound_of, moment_of
@@ -28,7 +29,7 @@ from control_plane.state import cluster_specs, rules
 from control_plane.state.api_records import put_api_records
 from control_plane.state.model import ApiRecord, Instance
 from control_plane.state.software import request_software, requested_software
-from control_plane.state.state import State
+from control_plane.state.state import Rule, State
 from proto import clusters_pb2 as pb
 from proto.instance_pb2 import FetchReply
 from runtime.addresses import host_and_port
@@ -57,6 +58,7 @@ class ClusterHandlers:
         self._controller = controller
         self._machines = machines
         self._clock = clock
+        self._renamer = Renamer(metadata, clusters, controller, machines)
 
     async def describe(self, request: pb.DescribeRequest) -> pb.DescribeReply:
         found = describe_all(
@@ -108,6 +110,8 @@ class ClusterHandlers:
         return pb.MakeClusterReply(landed=moment_of(restore_point))
 
     async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:
+        if request.new_name:
+            return await uninterrupted(self._renamer.rename_cluster(*_renaming(request)))
         name = request.name
 
         def rule(state: State) -> State:
@@ -167,6 +171,8 @@ class ClusterHandlers:
         return added
 
     async def change_instance(self, request: pb.ChangeInstanceRequest) -> None:
+        if request.new_name:
+            return await uninterrupted(self._renamer.rename_instance(*_renaming(request)))
         id = request.name
         cluster_specs.check_tier(request.tier)
 
@@ -242,6 +248,15 @@ def with_records(state: State, records: Iterable[pb.Record]) -> State:
     return put_api_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )
+
+
+def _renaming(request: pb.ChangeClusterRequest | pb.ChangeInstanceRequest) -> tuple[str, str, Rule]:
+    """Return the old name, the new name, and the rule that applies the request's records."""
+    if {field.name for field, _ in request.ListFields()} - {"name", "new_name", "record"}:
+        raise InvalidRequest(
+            f"cannot rename {request.name} together with other changes: make them separately"
+        )
+    return request.name, request.new_name, lambda state: with_records(state, request.record)
 
 
 def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:

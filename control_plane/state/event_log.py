@@ -4,7 +4,7 @@ Events are derived from each change of the state, and stored in the same transac
 whoever made the change.
 """
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -38,8 +38,13 @@ def _dated(record: VolumeRecord, now_s: float) -> VolumeRecord:
 
 def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
     before, after = old.named(), new.named()
+    renamed = _renamed({it: before[it].volume.id for it in before}, {it: after[it].volume.id for it in after})
+    yield from (
+        Event(now_s, "cluster", it, "notification", f"The cluster was renamed from {was}")
+        for was, it in renamed.items()
+    )
     for name in before | after:
-        if before.get(name) is not after.get(name):
+        if before.get(name) is not after.get(name) and name not in (*renamed, *renamed.values()):
             kind = "cluster" if old.is_cluster(name) or new.is_cluster(name) else "snapshot"
             if name not in before:
                 texts = _of_creation(kind, new.source_of(name))
@@ -51,15 +56,31 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
             if new.is_multi_writer(name):
                 texts = (each for each in texts if each[0] != "failover")
             yield from (Event(now_s, kind, name, *each) for each in texts)
-    earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
-    for id in earlier | later:
-        yield from (
-            Event(now_s, "instance", id, *each) for each in _of_instance(earlier.get(id), later.get(id))
-        )
+    yield from _instance_events(old, new, now_s)
     known = {each.name: each for each in old.machines}
     for machine in new.machines:  # AWS's events have no machines, so these belong to `main`
         if message := _of_machine(known.get(machine.name), machine):
             yield Event(now_s, "cluster", MAIN_VOLUME, _CHANGE, f"The machine {machine.name} {message}")
+
+
+def _instance_events(old: State, new: State, now_s: float) -> Iterator[Event]:
+    earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
+    renamed = _renamed(
+        *({id: (it.cluster, it.address) for id, it in each.items()} for each in (earlier, later))
+    )
+    for id in earlier | later:
+        if id in renamed:
+            yield Event(now_s, "instance", renamed[id], "notification", f"The instance was renamed from {id}")
+        elif id not in renamed.values():
+            yield from (
+                Event(now_s, "instance", id, *each) for each in _of_instance(earlier.get(id), later.get(id))
+            )
+
+
+def _renamed(before: Mapping[str, Hashable], after: Mapping[str, Hashable]) -> dict[str, str]:
+    """Map old names to new ones. The arguments map each name to what identifies its resource."""
+    added = {after[name]: name for name in after.keys() - before.keys()}
+    return {name: added[before[name]] for name in before.keys() - after.keys() if before[name] in added}
 
 
 def _of_machine(old: Machine | None, new: Machine) -> str:

@@ -1,0 +1,89 @@
+"""Rules for renaming a cluster or an instance whose processes have stopped. Pure.
+
+Addresses stay the same. Each rule returns the next state, or raises InvalidRequest.
+"""
+
+from dataclasses import replace
+
+from cluster import volume_names
+from control_plane.state import rules
+from control_plane.state.backups import backup_of
+from control_plane.state.cluster_specs import check_cluster, check_instance_name
+from control_plane.state.retention import is_pending
+from control_plane.state.state import State
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+
+def rename_cluster(state: State, old: str, new: str) -> State:
+    _check_cluster_rename(state, old, new)
+    for past in state.retired_volumes():
+        if past.cluster == old:
+            record = state.record(past.volume)
+            state = replace(
+                state, records={**state.records, record.volume.id: replace(record, left=(new, past.until_s))}
+            )
+            state = rules.rename(state, past.volume, volume_names.retired(new, past.until_s))
+    state = rules.rename(state, old, new)
+    return replace(
+        state,
+        instances=tuple(replace(it, cluster=new) if it.cluster == old else it for it in state.instances),
+        endpoints=tuple(replace(it, cluster=new) if it.cluster == old else it for it in state.endpoints),
+        backups=tuple(replace(it, cluster=new) if it.cluster == old else it for it in state.backups),
+        memos={key: replace(it, cluster=new) if it.cluster == old else it for key, it in state.memos.items()},
+    )
+
+
+def _check_cluster_rename(state: State, old: str, new: str) -> None:
+    action = f"cannot rename {old}"
+    _check_restartable(state, old, action)
+    rules.check_name(new, action)
+    for taken in (new, volume_names.creating(new), volume_names.restoring(new)):
+        rules.check_name_unused(state, taken, action)
+    if MAIN_VOLUME in (old, new):
+        raise InvalidRequest(f"{action}: the first cluster is always called {MAIN_VOLUME}")
+    if (backup := backup_of(state, old)) and backup.on:
+        raise InvalidRequest(
+            f"{action} while it is being backed up: turn its backup off, and on again afterwards"
+        )
+    sources = [state.volume(each) for each in (old, *state.earlier_volumes(old))]
+    if any(is_pending(copy, source) for copy in state.volumes() for source in sources):
+        raise InvalidRequest(f"{action}: a copy is still being created from it; try again")
+
+
+def rename_instance(state: State, old: str, new: str) -> State:
+    instance = state.instance(old)
+    _check_restartable(state, instance.cluster, f"cannot rename {old}")
+    check_instance_name(state, new)
+
+    def renamed(id: str) -> str:
+        return new if id == old else id
+
+    record = state.record(instance.cluster)
+    record = replace(
+        record,
+        volume=replace(record.volume, writer=renamed(record.volume.writer)),
+        appointments=tuple(replace(each, writer=renamed(each.writer)) for each in record.appointments),
+    )
+    state = replace(
+        state,
+        records={**state.records, record.volume.id: record},
+        instances=tuple(each for each in state.instances if each.id != old),
+        endpoints=tuple(
+            replace(each, only=tuple(map(renamed, each.only)), besides=tuple(map(renamed, each.besides)))
+            for each in state.endpoints
+        ),
+        holds=tuple(each for each in state.holds if each.process != old),
+        memos={key: replace(each, instance=renamed(each.instance)) for key, each in state.memos.items()},
+    )
+    return rules.put_nodes(state, (), [replace(instance, id=new)])
+
+
+def _check_restartable(state: State, cluster: str, action: str) -> None:
+    check_cluster(state, cluster)
+    if state.is_multi_writer(cluster):
+        raise InvalidRequest(f"{action}: the volumes of a multi-writer cluster are named after its instances")
+    for each in state.instances_of(cluster):
+        if each.leaving or not each.machine:
+            why = "is being removed; try again" if each.leaving else "is managed externally"
+            raise InvalidRequest(f"{action}: {each.id} {why}")
