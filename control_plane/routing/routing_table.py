@@ -15,6 +15,7 @@ from cluster.endpoint import (
 )
 from cluster.phase import PAUSED_PHASES
 from cluster.ports import GATEWAY_PORT
+from cluster.proxy_routes import PROXY_ROUTE_PREFIX, parse_proxy_route
 from cluster.regions import GlobalTopology
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
@@ -74,6 +75,7 @@ class RoutingTable:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
             else:
                 found += self._to_writer(state, replace(each, spread=BalancingPolicy.WRITER))
+        found += _proxy_endpoints(state, found)
         return [
             it if it.cluster == PRIMARY_REGION else replace(it, engine=state.engine_of(it.cluster))
             for it in found
@@ -120,3 +122,19 @@ class RoutingTable:
     def note_change(self) -> None:
         self.version += 1
         self.changed.set()
+
+
+def _proxy_endpoints(state: State, others: Sequence[Endpoint]) -> list[Endpoint]:
+    """Return the endpoints of RDS Proxies, for the clusters that the gateway serves on one machine."""
+    served = {each.cluster for each in others if each.name == GATEWAY_ENDPOINT and not state.machines}
+    ports = {it.cluster: host_and_port(it.address)[1] for it in state.endpoints if it.name == WRITER_ENDPOINT}
+    found = []
+    for key, record in state.memos.items():
+        if key.startswith(PROXY_ROUTE_PREFIX) and record.cluster in served:
+            route = parse_proxy_route(record.json)
+            for host in (*route.writer_hosts, *route.reader_hosts):
+                writes = host in route.writer_hosts
+                policy = BalancingPolicy.WRITER if writes else BalancingPolicy.READERS
+                name, address = f"~proxy-{host.rpartition('.')[2]}", address_at(host, ports[record.cluster])
+                found.append(Endpoint(name, address, cluster=record.cluster, spread=policy, gateway=writes))
+    return found
