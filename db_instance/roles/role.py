@@ -6,10 +6,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from clients.access import AccessClient
 from cluster.assignment import Assignment
+from cluster.load import ClientSession
 from cluster.software import DOWNLOADING
 from db_instance.assignment import Role
 from db_instance.capacity.controller import CapacityController
@@ -24,6 +26,8 @@ from db_instance.engines.engine import (
 )
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
+from db_instance.engines.load_source import ActiveSessions, HasLoadSource, LoadSource
+from db_instance.load.sampler import LoadSampler
 from db_instance.parameter_applier import ParameterApplier
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.software import Installation, Installations
@@ -64,6 +68,7 @@ class InstanceContext:
     parameter_applier: ParameterApplier
     identity: Identity | None = None
     capacity_controller: CapacityController = field(default_factory=CapacityController)
+    load_sampler: LoadSampler | None = None
 
 
 class InstanceRole(ABC):
@@ -197,7 +202,21 @@ class InstanceRole(ABC):
         scaling = context.capacity_controller.adjust_capacity(
             lambda: self.serves and context.lease.until_s > context.clock.monotonic(), context.clock
         )
-        await until_first_ends(self._watch(engine, others), scaling)
+        sampling = []
+        if context.load_sampler and isinstance(engine, HasLoadSource):
+            sampling.append(context.load_sampler.run(partial(self._sample, engine.load_source)))
+        await until_first_ends(self._watch(engine, others), scaling, *sampling)
+
+    async def _sample(self, source: LoadSource) -> list[ActiveSessions]:
+        async with self._asking, asyncio.timeout(_ACTIVITY_S):
+            return await source.active_sessions()
+
+    async def client_sessions(self) -> list[ClientSession]:
+        """List the engine's current sessions. Raises EngineError or TimeoutError."""
+        if not self.serves or not isinstance(engine := self.engine, HasLoadSource):
+            return []
+        async with asyncio.timeout(_ACTIVITY_S), self._asking:
+            return await engine.load_source.client_sessions()
 
     async def _watch(self, engine: Engine, others: Iterable[asyncio.Future[Any]]) -> None:
         watched: list[asyncio.Future[Any]] = [engine.ended, *others]
@@ -247,6 +266,8 @@ class InstanceRole(ABC):
                 self.activity = await engine.activity()
         except (EngineError, TimeoutError):
             return False
+        if self.context.load_sampler:
+            self.context.load_sampler.set_active(self.activity.is_active)
         return True
 
     def check_activity(self, asked_s: float) -> None:  # noqa: B027
