@@ -32,6 +32,12 @@ class _InstanceCollector:
                 "1 while a cgroup enforces the capacity",
                 value=bool(capacity_controller.limited),
             )
+        if installation := self._instance.installations.current:
+            info = GaugeMetricFamily(
+                "sixfold_engine_info", "1, with the release that runs as a label", labels=["version"]
+            )
+            info.add_metric([installation.programs.release], 1)
+            yield info
         if (role := self._instance.current_role) is None:
             return
         activity = role.activity

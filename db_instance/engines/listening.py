@@ -7,7 +7,7 @@ import os
 import socket
 import struct
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +19,15 @@ _PEER: Final = struct.Struct("3i")
 _ADDRESS_S: Final = 10.0
 """How long another program may hold an address. An old writer on the same machine holds it until its lease expires."""
 _POLL_S: Final = 0.02
+
+
+def proxy_host() -> str:
+    """Return the loopback address from which a container's proxy forwards outside clients; empty without one.
+
+    The engines must not trust it like the rest of loopback.
+    """
+    host = os.environ.get("SIXFOLD_PROXY_HOST")
+    return str(IPv4Address(host)) if host else ""
 
 
 def ip_addresses_of(hosts: tuple[str, ...]) -> tuple[str, ...]:

@@ -80,6 +80,14 @@ def password_statements(password: str, series: Series) -> list[str]:
     ]
 
 
+def proxy_statements(proxy_host: str) -> list[str]:
+    """Return idempotent statements that keep a proxy's clients from the administrator's account for loopback.
+
+    MySQL prefers an account with the client's own address to one with a range.
+    """
+    return [f"CREATE USER IF NOT EXISTS {Login().user}@'{proxy_host}' ACCOUNT LOCK"] if proxy_host else []
+
+
 def admin_statements(admin: Admin, series: Series, *, is_new: bool) -> list[str]:
     """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names."""
     account = f"`{admin.user}`@'%'"

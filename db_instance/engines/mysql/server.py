@@ -21,8 +21,9 @@ from db_instance.engines.engine import (
     Upstream,
 )
 from db_instance.engines.identity import AUTHORITY
+from db_instance.engines.listening import proxy_host
 from db_instance.engines.mysql import copies, upgrading
-from db_instance.engines.mysql.accounts import password_statements
+from db_instance.engines.mysql.accounts import password_statements, proxy_statements
 from db_instance.engines.mysql.applying import MysqlParameters
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.conflicts import ApplierWatch
@@ -175,7 +176,7 @@ class Mysql:
         self._refuses_replicas = self._has_new_history and bool(refusal)
         series = self._sandbox.binaries.version.series
         passwords = password_statements(self._env.password, series) if resets_password else ()
-        await self._server.open([FORGET_SOURCE, *refusal, *passwords])
+        await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
         self._is_reader = True

@@ -46,8 +46,9 @@ class HbaRules(NamedTuple):
         return bool(self.admin or self.bind_port or self.needs_tls)
 
 
-def usual_rules(*, remote: bool) -> str:
-    return _LOCAL + _REMOTE * remote
+def usual_rules(*, remote: bool, proxy_host: str = "") -> str:
+    of_proxy = f"host    all,replication all {proxy_host}/32  scram-sha-256\n" if proxy_host else ""
+    return of_proxy + _LOCAL + _REMOTE * remote
 
 
 def tightened(rules: str, access: HbaRules) -> str:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from cluster.postgres_settings import FILES
 from db_instance.engines.engine import buffer_mib
+from db_instance.engines.listening import proxy_host
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import DATA, LOCAL
@@ -64,7 +65,7 @@ class PostgresLocalDirectory(LocalDirectory):
         if remote or any(name.lower() == "ssl" for name in chosen):
             self.make_certificate()
         copied = {name: self.copy(name, value) if name in FILES else value for name, value in chosen.items()}
-        self._rules = "pg_hba.conf", usual_rules(remote=remote)
+        self._rules = "pg_hba.conf", usual_rules(remote=remote, proxy_host=proxy_host())
         if "hba_file" in chosen:
             self._rules = "hba_file", (self.path / "hba_file").read_text(errors="surrogateescape")
         self._write_rules()
