@@ -8,7 +8,7 @@ from clients.as_json import json_object
 from clients.capacity import capacity_from, capacity_message
 from clients.regions import progress_from, region_state_from, region_state_message
 from clients.service import Service
-from cluster.assignment import Assignment
+from cluster.assignment import Assignment, UpgradeAssignment
 from cluster.engine import Database, Login, LoginRules
 from cluster.parameters import Admin, ClusterParameters, Sibling
 from cluster.regions import Progress
@@ -100,6 +100,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
         reached_at=assignment.reached_at,
         capacity=capacity_message(assignment.capacity),
+        upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
             volume=database.volume,
@@ -128,6 +129,7 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         tuple(request.reached_at),
         capacity_from(request.capacity),
         software=software_from(request.software),
+        upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
     )
 
 

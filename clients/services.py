@@ -3,7 +3,7 @@
 from typing import Final
 
 from clients.service import Service
-from proto import archive_pb2, clusters_pb2, council_pb2, machines_pb2, meter_pb2, restore_pb2
+from proto import archive_pb2, clusters_pb2, council_pb2, machines_pb2, meter_pb2, restore_pb2, upgrades_pb2
 
 BACKUP: Final = Service(archive_pb2.DESCRIPTOR)
 CLUSTERS: Final = Service(clusters_pb2.DESCRIPTOR)
@@ -12,3 +12,4 @@ ETCD_MEMBERSHIP: Final = Service(council_pb2.DESCRIPTOR)
 MACHINES: Final = Service(machines_pb2.DESCRIPTOR)
 METER: Final = Service(meter_pb2.DESCRIPTOR)
 RESTORES: Final = Service(restore_pb2.DESCRIPTOR)
+UPGRADES: Final = Service(upgrades_pb2.DESCRIPTOR)

@@ -10,6 +10,16 @@ from cluster.writer_group import GroupAssignment
 
 
 @dataclass(frozen=True, slots=True)
+class UpgradeAssignment:
+    """The work that a writer does during a major upgrade, instead of serving clients."""
+
+    version: str
+    epoch: int = 0
+    fork: str = ""
+    """The volume to upgrade, which was forked after `epoch` had fenced the cluster's. Empty until it exists."""
+
+
+@dataclass(frozen=True, slots=True)
 class Assignment:
     """The desired state of an instance. It names the cluster's writer; every other instance is a reader."""
 
@@ -39,3 +49,4 @@ class Assignment:
     """The writer serves clients, so readers must receive its changes."""
     software: Software = DEFAULT_SOFTWARE
     """What was requested for the cluster. `cluster.software.needed_by` says when it applies."""
+    upgrade: UpgradeAssignment | None = None

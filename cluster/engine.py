@@ -88,6 +88,14 @@ class EngineUpgrade(NamedTuple):
     needs_snapshot: bool = False
 
 
+class UpgradeCheck(NamedTuple):
+    """What a writer has found out about an upgrade, before anything stops."""
+
+    obstacles: tuple[str, ...] = ()
+    """Each one says what prevents the upgrade, and what to do."""
+    changes_collation: bool = False
+
+
 class SessionDetails(NamedTuple):
     """The state of a client's idle session that only an administrator of the engine can see."""
 

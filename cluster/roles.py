@@ -98,6 +98,7 @@ _BY_ACTION: Final = {
         "Clusters": "Describe GetRecords GetEvents",
         "Meter": "GetUsage GetSeries",
         "Regions": "CatchUp",
+        "Upgrades": "GetUpgrade",
     },
     Action.OPERATE: {
         "Control": "ForkVolume SetWindow CreateCluster DeleteCluster Backtrack AddInstance RemoveInstance Failover"
@@ -106,6 +107,7 @@ _BY_ACTION: Final = {
         " DropEndpoint PutRecords FetchSoftware",
         "Capacities": "SetCapacity SetScaling",
         "Regions": "Switchover LimitLag Promote Leave",
+        "Upgrades": "StartUpgrade CancelUpgrade",
     },
     Action.USE: {"Capacities": "Wake", "Load": "GetLoad"},
     Action.INSPECT: {"Rights": "ListTokens GetAudit"},

@@ -3,6 +3,7 @@
 NAME              the volume of a cluster or snapshot
 NAME@ID           the volume of a member of a multi-writer cluster
 NAME+ or NAME+T   a fork that is being created, and that will take over the name
+NAME+upgrade-E    a temporary fork for a major upgrade, after the epoch E; its result is NAME+upgrade-E-result
 NAME (restoring)  a volume that a restore is preparing
 NAME~T            the volume that NAME used until it was backtracked at Unix time T
 ~ID               a deleted volume
@@ -15,6 +16,7 @@ USER_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 """A valid name of a cluster or snapshot. No name with a mark matches."""
 
 _RESTORING: Final = " (restoring)"
+_UPGRADE: Final = "+upgrade-"
 
 
 def of_member(cluster: str, instance: str) -> str:
@@ -37,6 +39,16 @@ def creating(name: str, suffix: str = "") -> str:
 
 def is_creating(name: str) -> bool:
     return "+" in name
+
+
+def upgrading(name: str, epoch: int, *, is_result: bool = False) -> str:
+    return f"{name}{_UPGRADE}{epoch}{'-result' if is_result else ''}"
+
+
+def upgraded_cluster(name: str) -> str:
+    """Return the cluster of an upgrade's temporary fork; empty for any other volume."""
+    cluster, mark, _ = name.partition(_UPGRADE)
+    return cluster if mark else ""
 
 
 def restoring(name: str) -> str:

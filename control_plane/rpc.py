@@ -34,6 +34,7 @@ from control_plane.state.model import Node, NodeId, PlacedVolume, segments_by_no
 from control_plane.state.state import State
 from control_plane.status.cluster_status import StatusSources, describe
 from control_plane.status.machine_status import add_machines, add_metadata
+from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
 from proto import control_pb2 as pb
 from proto.status_pb2 import ClockStatus
@@ -67,6 +68,7 @@ class ControlServer:
         capacity: CapacityHandlers | None = None,
         deployment: str = "",
         conflicts: AddressConflicts | None = None,
+        upgrades: UpgradeHandlers | None = None,
     ) -> None:
         """`end` stops the control plane."""
         self._own = own
@@ -83,6 +85,7 @@ class ControlServer:
         self._capacity = capacity
         self._deployment = deployment
         self._conflicts = conflicts
+        self._upgrades = upgrades
 
     def handlers(self, controller: ClusterController) -> Handlers:
         shared = self._metadata, self._poller, self._clusters
@@ -247,6 +250,8 @@ class ControlServer:
         if why := idle_reason(state, cluster):
             status.idle, status.trouble = True, why
             status.ClearField("writer")
+        if self._upgrades and (upgrade := self._upgrades.status_of(state, cluster)):
+            status.upgrade.CopyFrom(upgrade)
         if self._capacity:
             self._capacity.add_to(status, state, cluster)
         reports = (seen.report for seen in sources.node_reports.values())

@@ -13,7 +13,7 @@ from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
 from clients.pki import TRUST
 from clients.regions import REGIONS
-from clients.services import BACKUP, CLUSTERS, ETCD_MEMBERSHIP, MACHINES, METER, RESTORES
+from clients.services import BACKUP, CLUSTERS, ETCD_MEMBERSHIP, MACHINES, METER, RESTORES, UPGRADES
 from cluster.ports import CONTROL_PORT
 from control_plane.backup.controller import BackupController
 from control_plane.backup.restore_controller import RestoreController
@@ -48,6 +48,9 @@ from control_plane.state.machine_model import SharedSettings
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
 from control_plane.storage_controller import StorageController
+from control_plane.upgrades.context import UpgradeContext
+from control_plane.upgrades.controller import UpgradeController
+from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.forks import Forks
 from control_plane.volumes.repair_controller import RepairController
@@ -108,6 +111,7 @@ class Components:
         self._add_storage_controller()
         self._add_clusters()
         capacity = self._add_capacity()
+        upgrades = self._add_upgrades()
         self._add_restores()
         backup = self._add_backups()
         self._add_meter()
@@ -128,6 +132,7 @@ class Components:
             capacity=capacity,
             deployment=_deployment_id(self._config),
             conflicts=self._conflicts,
+            upgrades=upgrades,
         ).handlers(self._controller)
 
     async def _add_regions(self) -> RegionHandlers:
@@ -175,6 +180,17 @@ class Components:
         self.handlers |= CAPACITIES.handlers_of(handlers)
         self.registry.register(handlers)
         self.loops.extend((scaler.run, pauses.run))
+        return handlers
+
+    def _add_upgrades(self) -> UpgradeHandlers:
+        context = UpgradeContext(
+            self._metadata, self._rpc_clients, self._poller, self._clusters, self._controller, self._clock
+        )
+        controller = UpgradeController(context, self._rng)
+        handlers = UpgradeHandlers(context, controller)
+        self.handlers |= UPGRADES.handlers_of(handlers)
+        self.registry.register(handlers)
+        self.loops.append(controller.run)
         return handlers
 
     def _add_restores(self) -> None:

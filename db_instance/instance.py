@@ -1,9 +1,10 @@
 """A db instance: runs the engine on a volume, in the role that the control plane assigns.
 
-The instance waits for its first assignment, and then runs one of three roles:
+The instance waits for its first assignment, and then runs one of four roles:
 
 - writer (roles/writer.py): opens the volume; clients may read and write.
 - reader (roles/reader.py): replicates the writer; clients may read.
+- upgrader (roles/upgrader.py): the writer during a major upgrade; it serves no clients.
 - member (roles/member.py): a writer in a multi-writer cluster, with a volume of its own.
 
 If a new assignment names another role or another volume, the current role stops, and the next one starts in the
@@ -13,20 +14,25 @@ same process.
 import asyncio
 import random
 from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from cluster.assignment import Assignment
+from cluster.engine import UpgradeCheck
+from cluster.software import series_of
 from db_instance.assignment import Role, desired_parameters
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
-from db_instance.engines.engine import EngineError, EngineKind
+from db_instance.engines.engine import EngineError, EngineKind, UpgradesMajorVersion
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.mount.mounting import CannotMount
-from db_instance.parameter_applier import ParameterApplier
+from db_instance.parameter_applier import ParameterApplier, split_valid
 from db_instance.roles.member import MemberWriter
 from db_instance.roles.reader import Reader
 from db_instance.roles.role import InstanceContext, InstanceRole, events
+from db_instance.roles.upgrader import Upgrader
 from db_instance.roles.writer import Writer
 from db_instance.served_files import NewMount
 from db_instance.software import Installations
@@ -151,6 +157,23 @@ class DbInstance:
             installation = self.installations.current or await self.installations.choose(read, lambda _: None)
             await try_start(installation.programs, self.config.settings, files, self.config.dir)
 
+    async def check_upgrade(self, version: str) -> UpgradeCheck:
+        """Check the writer's database and parameters before an upgrade. Raises EngineError if it cannot tell."""
+        role, engine = self.current_role, self.config.engine
+        if not (isinstance(role, Writer) and role.serves and isinstance(role.engine, UpgradesMajorVersion)):
+            raise EngineError(f"{self.config.id} is not the writer now")
+        old = role.installation
+        new = await self.installations.programs(replace(old.software, version=version))
+        is_major = series_of(engine, version) != series_of(engine, old.programs.release)
+        found = await role.engine.check_upgrade(new, is_major=is_major)
+        check = partial(self._context.kind.check_settings, new)
+        settings = self.assignment.parameters.settings if is_major else ()
+        _, refusals = await asyncio.to_thread(split_valid, check, settings)
+        refused = (
+            f"remove a cluster parameter first, because in version {version}, {each}" for each in refusals
+        )
+        return found._replace(obstacles=(*found.obstacles, *refused))
+
     async def _run_roles(self) -> None:
         """Run one role after another, as assigned."""
         await self._assigned.wait()
@@ -171,7 +194,9 @@ class DbInstance:
     def _role_in(self, assignment: Assignment) -> type[Writer | Reader]:
         if assignment.group is not None:
             return MemberWriter
-        return Writer if assignment.writer == self.config.id else Reader
+        if assignment.writer != self.config.id:
+            return Reader
+        return Upgrader if assignment.upgrade else Writer
 
     async def _until_role_changes(self, role: InstanceRole) -> None:
         """Pass new assignments to the role. Return when one of them requires a new role."""

@@ -7,7 +7,7 @@ from typing import Final
 
 from clients.instance import INSTANCE, assignment_from, software_from
 from cluster.regions import Progress
-from cluster.software import check_software
+from cluster.software import Software, check_software
 from cluster.writer_group import MemberState
 from db_instance.engines.engine import (
     AdmitsGateways,
@@ -21,6 +21,7 @@ from db_instance.log_files import list_logs, read_log
 from db_instance.mount.native_commit import HAS_FAST_PATH
 from db_instance.roles.member import MemberWriter
 from db_instance.roles.reader import Reader
+from db_instance.roles.upgrader import Upgrader
 from db_instance.roles.writer import Writer
 from proto import instance_pb2 as pb
 from proto import regions_pb2
@@ -153,6 +154,11 @@ class InstanceService:
         with _engine_errors_as_busy():
             return pb.CheckTablesReply(problem=await role.engine.incompatible_tables())
 
+    async def check_upgrade(self, request: pb.CheckUpgradeRequest) -> pb.CheckUpgradeReply:
+        check_software(self._instance.config.engine, Software(request.version))
+        with _engine_errors_as_busy():
+            return pb.CheckUpgradeReply(**(await self._instance.check_upgrade(request.version))._asdict())
+
     async def list_logs(self, request: pb.ListLogsRequest) -> pb.ListLogsReply:
         files = await asyncio.to_thread(list_logs, self._instance.config.dir)
         return pb.ListLogsReply(file=[pb.ListLogsReply.File(**each._asdict()) for each in files])
@@ -224,6 +230,8 @@ class InstanceService:
             reply.disabled.extend(pb.Disabled(**each._asdict()) for each in role.activity.disabled)
         if isinstance(role, MemberWriter):
             reply.member.CopyFrom(_member_status(role))
+        if isinstance(role, Upgrader):
+            reply.upgrade_progress.CopyFrom(pb.UpgradeProgress(**role.progress._asdict()))
         if isinstance(role, Reader):
             reply.stands_by = role.stands_by
             reply.fell_behind = role.fell_behind

@@ -10,6 +10,7 @@ from google.protobuf.internal import containers as _containers
 from proto import capacity_pb2 as _capacity_pb2
 from proto import control_pb2 as _control_pb2
 from proto import instance_pb2 as _instance_pb2
+from proto import upgrades_pb2 as _upgrades_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -183,6 +184,7 @@ class Cluster(_message.Message):
     PAUSED_S_FIELD_NUMBER: _builtins.int
     WOKEN_S_FIELD_NUMBER: _builtins.int
     WOKEN_BY_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
     REQUESTED_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -230,6 +232,10 @@ class Cluster(_message.Message):
         """not set: off"""
 
     @_builtins.property
+    def upgrade(self) -> _upgrades_pb2.Upgrade:
+        """the running upgrade of the engine, or else the last one"""
+
+    @_builtins.property
     def requested(self) -> _instance_pb2.Software: ...
     def __init__(
         self,
@@ -260,12 +266,13 @@ class Cluster(_message.Message):
         paused_s: _builtins.float = ...,
         woken_s: _builtins.float = ...,
         woken_by: _builtins.str = ...,
+        upgrade: _upgrades_pb2.Upgrade | None = ...,
         requested: _instance_pb2.Software | None = ...,
         engine_version: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "requested", b"requested", "scaling", b"scaling"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -949,7 +956,7 @@ class Event(_message.Message):
     """of the subject: "cluster", "instance" or "snapshot" """
     subject: _builtins.str
     category: _builtins.str
-    """"creation", "deletion", "failover", "availability", "backtrack", "configuration change" """
+    """"creation", "deletion", "failover", "availability", "backtrack", "maintenance", "configuration change" """
     message: _builtins.str
     def __init__(
         self,

@@ -125,6 +125,7 @@ class AttendRequest(_message.Message):
     SIBLING_FIELD_NUMBER: _builtins.int
     REACHED_AT_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
     SOFTWARE_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """the writer term: an assignment with an older one is ignored"""
@@ -166,6 +167,10 @@ class AttendRequest(_message.Message):
     @_builtins.property
     def capacity(self) -> _capacity_pb2.Capacity: ...
     @_builtins.property
+    def upgrade(self) -> Global___UpgradeAssignment:
+        """only during the downtime of a major upgrade"""
+
+    @_builtins.property
     def software(self) -> Global___Software: ...
     def __init__(
         self,
@@ -187,11 +192,12 @@ class AttendRequest(_message.Message):
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
         reached_at: _abc.Iterable[_builtins.str] | None = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
+        upgrade: Global___UpgradeAssignment | None = ...,
         software: Global___Software | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options", "software", b"software"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options", "software", b"software", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1070,6 +1076,7 @@ class StatusReply(_message.Message):
     BUSY_WITH_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     DISABLED_FIELD_NUMBER: _builtins.int
+    UPGRADE_PROGRESS_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
     DB_LOAD_FIELD_NUMBER: _builtins.int
     DB_LOAD_CPU_FIELD_NUMBER: _builtins.int
@@ -1167,6 +1174,10 @@ class StatusReply(_message.Message):
         """of a writer: what the last clone, restore, backtrack or promotion disabled"""
 
     @_builtins.property
+    def upgrade_progress(self) -> Global___UpgradeProgress:
+        """only while a writer has an UpgradeAssignment"""
+
+    @_builtins.property
     def extensions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the packages that were added to those binaries"""
 
@@ -1211,15 +1222,16 @@ class StatusReply(_message.Message):
         busy_with: _builtins.str = ...,
         upgrade: Global___EngineUpgrade | None = ...,
         disabled: _abc.Iterable[Global___Disabled] | None = ...,
+        upgrade_progress: Global___UpgradeProgress | None = ...,
         lacks_fast_path: _builtins.bool = ...,
         db_load: _builtins.float = ...,
         db_load_cpu: _builtins.float = ...,
         engine_version: _builtins.str = ...,
         extensions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1251,6 +1263,107 @@ class EngineUpgrade(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___EngineUpgrade: _TypeAlias = EngineUpgrade  # noqa: Y015
+
+@_typing.final
+class UpgradeAssignment(_message.Message):
+    """UpgradeAssignment in cluster/assignment.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    FORK_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    epoch: _builtins.int
+    fork: _builtins.str
+    def __init__(
+        self,
+        *,
+        version: _builtins.str = ...,
+        epoch: _builtins.int = ...,
+        fork: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "fork", b"fork", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpgradeAssignment: _TypeAlias = UpgradeAssignment  # noqa: Y015
+
+@_typing.final
+class UpgradeProgress(_message.Message):
+    """UpgradeProgress in db_instance/roles/upgrader.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    IS_DONE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    volume: _builtins.int
+    epoch: _builtins.int
+    is_done: _builtins.bool
+    problem: _builtins.str
+    def __init__(
+        self,
+        *,
+        volume: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        is_done: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "is_done", b"is_done", "problem", b"problem", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpgradeProgress: _TypeAlias = UpgradeProgress  # noqa: Y015
+
+@_typing.final
+class CheckUpgradeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    def __init__(
+        self,
+        *,
+        version: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckUpgradeRequest: _TypeAlias = CheckUpgradeRequest  # noqa: Y015
+
+@_typing.final
+class CheckUpgradeReply(_message.Message):
+    """UpgradeCheck in cluster/engine.py explains these fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OBSTACLES_FIELD_NUMBER: _builtins.int
+    CHANGES_COLLATION_FIELD_NUMBER: _builtins.int
+    changes_collation: _builtins.bool
+    @_builtins.property
+    def obstacles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        obstacles: _abc.Iterable[_builtins.str] | None = ...,
+        changes_collation: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes_collation", b"changes_collation", "obstacles", b"obstacles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckUpgradeReply: _TypeAlias = CheckUpgradeReply  # noqa: Y015
 
 @_typing.final
 class CheckTablesRequest(_message.Message):

@@ -37,6 +37,7 @@ COMMANDS: Final = {
         "cluster_list": ["clusters"],
         "stop_cluster": ["stop-cluster", "start-cluster"],
         "restore": ["restore"],
+        "upgrade": ["upgrade"],
     },
     "Machines": {"join": ["invite", "join"], "leave": ["leave"], "take_over": ["take-over"]},
     "Backup": {"backup": ["backup"]},

@@ -12,6 +12,7 @@ from control_plane.state.cluster_specs import change_instance
 from control_plane.state.model import InstanceReport
 from control_plane.state.rules import change_spec, transition
 from control_plane.state.state import State
+from control_plane.state.upgrades import is_upgrading
 from volume.errors import InvalidRequest
 
 _WHO_MAX: Final = 200
@@ -79,6 +80,8 @@ def pause_blocker(
     """Return why the cluster cannot auto-pause now, or "". `reports` are those of the reachable instances."""
     if gateways.in_use:
         return "clients are using it"
+    if is_upgrading(state, name):
+        return "it is being upgraded"
     if not (instances := state.instances_of(name)):
         return "it has no instance"
     for each in instances:

@@ -304,7 +304,7 @@ class Clusters:
     async def delete_unfinished(self) -> None:
         """Delete the forks of clones, snapshots and backtracks that were interrupted when a control plane stopped."""
         for record in (await self._metadata.state()).records.values():
-            if record.phase is Phase.CREATING:
+            if record.phase is Phase.CREATING and not volume_names.upgraded_cluster(record.volume.name):
                 await self._metadata.change(rules.delete_volume, record.volume.name)
 
     async def _delete_expired_volumes(self) -> None:

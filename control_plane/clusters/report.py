@@ -18,6 +18,7 @@ from control_plane.state.model import Instance, InstanceReport, SegmentReport
 from control_plane.state.retention import forkable_from, time_of
 from control_plane.state.software import known_version, requested_software
 from control_plane.state.state import State, VolumeRecord
+from control_plane.status.upgrade_status import upgrade_status
 from proto import clusters_pb2 as pb
 from volume.ids import VolumeId
 from volume.quorum import WRITE_QUORUM
@@ -66,6 +67,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         paused_s=spec.paused_s,
         woken_s=spec.woken_s,
         woken_by=spec.woken_by,
+        upgrade=upgrade_status(state, volume.name),
         capacity=capacity_message(spec.capacity),
         scaling=scaling_message(spec.scaling) if spec.scaling else None,
         window_s=volume.window_s,

@@ -29,7 +29,7 @@ from control_plane.probes.instance_watch import InstanceWatch
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
-from control_plane.state import rules
+from control_plane.state import rules, upgrades
 from control_plane.state.cluster_specs import assignment_of, change_instance
 from control_plane.state.model import Instance, WriterTerm
 from control_plane.state.software import record_release
@@ -153,6 +153,8 @@ class FailoverController:
         This uses the newest metadata, which may have changed during this round.
         """
         state = self._metadata.known
+        if upgrades.writer_assignment(state, self._cluster):
+            return False
         for newest in state.writer_terms(self._cluster)[:1]:
             report = self._instance_health.report_of(newest.writer)
             ordered = next((each.restarts for each in state.instances if each.id == newest.writer), 0)
@@ -211,7 +213,10 @@ class FailoverController:
 
     async def switch_over(self, to: str, reason: str = "an operator asked for it") -> WriterTerm:
         """Switch over to another instance. Raises InvalidRequest, VolumeBusy or StaleEpoch."""
-        history = (await self._metadata.state()).writer_terms(self._cluster)
+        state = await self._metadata.state()
+        if (upgrade := upgrades.upgrade_of(state, self._cluster)) and upgrade.is_offline:
+            raise VolumeBusy("cannot fail over: the writer is upgrading the data; see `sixfold status`")
+        history = state.writer_terms(self._cluster)
         writer = history[0].writer if history else ""
         await self._successor(writer, to)  # rejects an invalid request before the checkpoint, not after it
         addresses = {each.id: each.address for each in await self._instances()}
@@ -283,7 +288,11 @@ class FailoverController:
         serves = self._instance_health.commits(newest.writer, newest.term)
         assignment = assignment_of(state, self._cluster, writer, newest.term)
         assignment = replace(assignment, alone=alone, renews=renews, database=database, writer_serves=serves)
-        self.instance_watch.assign_each(dict.fromkeys(instances, assignment))
+        of_readers = replace(database, volume=upgrades.volume_of_readers(state, self._cluster))
+        self.instance_watch.assign_each(
+            dict.fromkeys(instances, replace(assignment, database=of_readers))
+            | {writer: replace(assignment, upgrade=upgrades.writer_assignment(state, self._cluster))}
+        )
         if not self._instance_health.writes(newest.writer, newest.term):
             return
         await self._note_history(newest.writer, database.volume)

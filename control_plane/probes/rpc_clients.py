@@ -7,6 +7,7 @@ from backup.envelope import wrap
 from backup.restore_plan import RestorePlan
 from clients.instance import INSTANCE, software_message
 from clients.storage import StorageClient
+from cluster.engine import UpgradeCheck
 from cluster.software import Download, Software
 from control_plane.probes.reports import MembershipAck
 from control_plane.state.fork_points import Bound, CommitLookup
@@ -191,6 +192,13 @@ class RpcClients:
         request = instance_pb2.FetchRequest(software=software_message(software))
         reply = await INSTANCE.ask(self._transport, address, request, instance_pb2.FetchReply)
         return Download(reply.done, reply.problem, reply.release)
+
+    async def check_upgrade(self, address: str, version: str, timeout_s: float) -> UpgradeCheck:
+        request = instance_pb2.CheckUpgradeRequest(version=version)
+        reply = await INSTANCE.ask(
+            self._transport, address, request, instance_pb2.CheckUpgradeReply, timeout_s
+        )
+        return UpgradeCheck(tuple(reply.obstacles), reply.changes_collation)
 
     async def catch_up(self, address: str, volume: VolumeId, timeout_s: float) -> None:
         request = instance_pb2.CatchUpRequest(volume=volume)

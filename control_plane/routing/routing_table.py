@@ -21,6 +21,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
 from control_plane.state.cluster_specs import idle_reason
 from control_plane.state.state import State
+from control_plane.state.upgrades import lineage_of
 from runtime.addresses import address_at, host_and_port
 from runtime.clock import RealClock
 from runtime.loops import Signal
@@ -102,7 +103,7 @@ class RoutingTable:
                 *self.gateways.hold_of(name),
                 may_pause=record.profile.capacity.pauses,
                 stopped=bool(idle_reason(state, name)),
-                volume=record.volume.id,
+                volume=lineage_of(state, name),
             )
             for name, record in state.named().items()
             if state.is_cluster(name)

@@ -11,6 +11,8 @@ from typing import Final
 from control_plane.state.machine_model import LOOPBACK, Machine
 from control_plane.state.model import Event, Instance
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.upgrade_model import Step, Upgrade
+from control_plane.state.upgrades import TERM_REASON
 from volume.ids import MAIN_VOLUME
 
 EVENTS_KEPT: Final = 1000
@@ -64,6 +66,10 @@ def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
 
 
 def _instance_events(old: State, new: State, now_s: float) -> Iterator[Event]:
+    steps = {(each.cluster, each.started_s): each.step for each in old.upgrades}
+    for upgrade in new.upgrades:
+        if message := _of_upgrade(steps.get((upgrade.cluster, upgrade.started_s)), upgrade):
+            yield Event(now_s, "cluster", upgrade.cluster, "maintenance", message)
     earlier, later = ({each.id: each for each in state.instances} for state in (old, new))
     renamed = _renamed(
         *({id: (it.cluster, it.address) for id, it in each.items()} for each in (earlier, later))
@@ -81,6 +87,15 @@ def _renamed(before: Mapping[str, Hashable], after: Mapping[str, Hashable]) -> d
     """Map old names to new ones. The arguments map each name to what identifies its resource."""
     added = {after[name]: name for name in after.keys() - before.keys()}
     return {name: added[before[name]] for name in before.keys() - after.keys() if before[name] in added}
+
+
+def _of_upgrade(before: Step | None, now: Upgrade) -> str:
+    what = f"{'a dry run of ' if now.dry_run else ''}the upgrade from {now.from_version} to {now.to_version}"
+    if before is None:
+        return f"Started {what}"
+    if before is now.step or now.is_running:
+        return ""
+    return f"Completed {what}" if now.step is Step.DONE else f"Aborted {what}: {now.problem}"
 
 
 def _of_machine(old: Machine | None, new: Machine) -> str:
@@ -132,6 +147,8 @@ def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _EventText:
     if not (old.appointments and new.appointments) or new.appointments[0].term == 1:
         return
     was, now = old.appointments[0], new.appointments[0]
+    if now.reason.startswith(f"{TERM_REASON} ") and was.writer == now.writer:
+        return
     if now.reason.startswith("backtrack"):
         if was.term != now.term:
             yield "backtrack", f"Started a {now.reason}"

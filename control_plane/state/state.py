@@ -29,6 +29,7 @@ from control_plane.state.model import (
 )
 from control_plane.state.pki_model import Pki, RegionToken
 from control_plane.state.retention import VdlSample
+from control_plane.state.upgrade_model import Upgrade
 from control_plane.state.usage_model import MeterState
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME, VolumeId
@@ -97,6 +98,8 @@ class State:
     holds: tuple[ProcessOverride, ...] = ()
     council: EtcdCluster = field(default_factory=EtcdCluster)
     shared: SharedSettings = field(default_factory=SharedSettings)
+    upgrades: tuple[Upgrade, ...] = ()
+    """At most one for each cluster. The key exists only after the first upgrade, because older releases reject it."""
 
     def machine(self, name: str) -> Machine:
         for each in self.machines:

@@ -7,10 +7,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from clients.access import AccessClient
-from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex
+from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex, UpgradeCheck
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.regions import Progress
 from cluster.writer_group import GroupAssignment, MemberState
@@ -359,6 +359,20 @@ class UpgradesData(Protocol):
 
     async def note_upgrade(self, upgrade: EngineUpgrade) -> None:
         """Record on the volume that the upgrade begins. From then on it needs no further snapshot."""
+
+
+@runtime_checkable
+class UpgradesMajorVersion(Protocol):
+    """An engine whose data can move to a later series. `old` and `new` are results of `EngineKind.find_programs`."""
+
+    async def check_upgrade(self, new: Any, *, is_major: bool) -> UpgradeCheck:
+        """Check the running writer's database before an upgrade. Raises EngineError."""
+
+    async def upgrade_from(self, old: Any, desired: DesiredParameters) -> None:
+        """Upgrade the data to this engine's version, without admitting clients, and shut down cleanly.
+
+        Call this instead of all other methods. After an EngineError or an interruption, discard the volume.
+        """
 
 
 @runtime_checkable

@@ -86,9 +86,9 @@ class Sandbox:
         self._lease = lease
         self._device = device
 
-    async def run(self, script: str) -> None:
+    async def run(self, script: str, more_folders: Mapping[str, Path] | None = None) -> None:
         """Run a shell script and wait for it to exit. Raises EngineError."""
-        process = await self.launch(script, {})
+        process = await self.launch(script, more_folders or {})
         try:
             status = await asyncio.shield(process.ended)
         finally:

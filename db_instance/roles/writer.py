@@ -35,6 +35,9 @@ _OPEN_RETRY_S: Final = (0.1, 2.0)
 _STOP_S: Final = 6.0
 """How long the engine may take to shut down cleanly. Then it is killed, and the next start runs crash recovery."""
 
+_UPGRADE_STOP_S: Final = 30.0
+"""The same before a major upgrade, where a crash would also empty unlogged tables."""
+
 _DISCONNECT_S: Final = 0.5
 """How long the engine may take to close all sessions when the cluster switches to another volume."""
 
@@ -65,6 +68,7 @@ class Writer(InstanceRole):
         """Set while the engine upgrades the data."""
         self.region: Final = RegionReplication(assignment.database.region_state, context.clock)
         self._handed_over = self._has_gateway = False
+        self._stop_s = _STOP_S
         self._left = False
         """The cluster uses another volume now, or another region has become the primary."""
         self._told_alone = asyncio.Event()
@@ -75,6 +79,7 @@ class Writer(InstanceRole):
     def accept(self, assignment: Assignment) -> bool:
         self._handed_over = assignment.writer != self.context.config.id
         self._has_gateway = assignment.capacity.has_gateway
+        self._stop_s = _UPGRADE_STOP_S if assignment.upgrade else _STOP_S
         self._left = assignment.database.volume != self.database.volume
         if self._left:
             return False
@@ -98,9 +103,7 @@ class Writer(InstanceRole):
         async with uninterruptible_exit_stack() as stack:
             stack.enter_context(self.context.usage_counters.counting(volume.traffic))
             stack.push_async_callback(volume.close)
-            if volume.id != self.database.volume:
-                await self.context.clock.sleep(_OPEN_RETRY_S[0])  # a new assignment is on its way
-                raise VolumeBusy(f"volume {volume.id} has replaced volume {self.database.volume}")
+            await self._check_is_assigned(volume)
             volume.use(self.context.local_cache)
             renewing = start(stack, self._renew(volume))
             start(stack, volume.read(self.start_pages.recall(volume.size_pages)))
@@ -139,6 +142,11 @@ class Writer(InstanceRole):
                 self.phase = phase
             await context.clock.sleep(delay * context.rng.uniform(0.5, 1.0))
             delay = min(longest, 1.5 * delay)
+
+    async def _check_is_assigned(self, volume: Volume) -> None:
+        if volume.id != self.database.volume:
+            await self.context.clock.sleep(_OPEN_RETRY_S[0])  # a new assignment is on its way
+            raise VolumeBusy(f"volume {volume.id} has replaced volume {self.database.volume}")
 
     async def _renew(self, volume: Volume) -> None:
         while True:
@@ -290,7 +298,7 @@ class Writer(InstanceRole):
         if self._left:
             await engine.disconnect_and_kill(within_s=_DISCONNECT_S)
             return
-        await engine.stop(within_s=_STOP_S)
+        await engine.stop(within_s=self._stop_s)
         if not engine.ended.done() or engine.ended.result().status != 0:
             return  # the next start runs crash recovery
         try:

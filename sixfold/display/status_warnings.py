@@ -13,6 +13,7 @@ from sixfold.display.clock_status import clock_warnings
 from sixfold.display.machine_status import conflict_notes, machine_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
+from sixfold.display.upgrade_status import upgrade_notes
 from sixfold.parsing.times import format_time
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
@@ -39,6 +40,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *machine_notes(status.machines),
         *region_notes(status.regions),
         *_restore_lines(status.restore),
+        *upgrade_notes(status),
         *(note for each in status.instances for note in _instance_notes(each)),
         *_short_history(status.volume),
         *_other_version(status),

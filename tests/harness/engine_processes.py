@@ -18,6 +18,13 @@ def mysqld(instance: int) -> list[int]:
     return [pid for pid in _below(instance) if Path(_program(pid)).name == "mysqld"]
 
 
+def engine_programs(instance: int) -> list[int]:
+    """The servers of either engine, and `pg_upgrade`."""
+    return [
+        pid for pid in _below(instance) if Path(_program(pid)).name in ("postgres", "pg_upgrade", "mysqld")
+    ]
+
+
 def _program(pid: int) -> str:
     """What the process calls itself; empty if it has ended."""
     try:

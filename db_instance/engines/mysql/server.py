@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from cluster.engine import EngineUpgrade, Login, LoginRules
+from cluster.engine import EngineUpgrade, Login, LoginRules, UpgradeCheck
 from cluster.load import ACTIVE_S
 from cluster.mysql_settings import normal
 from db_instance.engines.engine import (
@@ -39,6 +39,7 @@ from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
 from db_instance.engines.mysql.settings import CLOSE_BINARY_LOG, OF_COPY, READER, SECONDARY, with_defaults
 from db_instance.engines.mysql.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
 from db_instance.engines.mysql.table_name_case import SETTING, TableNameCase
+from db_instance.engines.mysql.upgrade_obstacles import upgrade_obstacles
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from volume.limits import MIB, READER_STALL_S
@@ -136,6 +137,13 @@ class Mysql:
 
     async def note_upgrade(self, upgrade: EngineUpgrade) -> None:
         await upgrading.note_upgrade(self._data, upgrade)
+
+    async def check_upgrade(self, new: MysqlBinaries, *, is_major: bool) -> UpgradeCheck:
+        return UpgradeCheck(tuple(await upgrade_obstacles(self._sandbox.folder)) if is_major else ())
+
+    async def upgrade_from(self, old: MysqlBinaries, desired: DesiredParameters) -> None:
+        await self.prepare(desired)
+        await self._executed_at_rest()  # any start of a newer server upgrades the data
 
     async def incompatible_tables(self) -> list[str]:
         return await incompatible_tables(self._sandbox.folder)

@@ -1,0 +1,1 @@
+"""Major and minor upgrades of a cluster's engine."""

@@ -1,0 +1,86 @@
+"""The RPC handlers of proto/upgrades.proto, and the metrics of upgrades."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from control_plane.state import upgrades
+from control_plane.state.cluster_specs import check_cluster, check_not_idle
+from control_plane.state.state import State
+from control_plane.state.upgrade_model import Step
+from control_plane.status.upgrade_status import upgrade_status
+from control_plane.upgrades.context import UpgradeContext
+from control_plane.upgrades.controller import UpgradeController
+from proto import upgrades_pb2 as pb
+from runtime.uninterrupted import uninterrupted
+from volume.errors import InvalidRequest
+from volume.ids import MAIN_VOLUME
+
+
+class UpgradeHandlers:
+    """The RPC handlers that start, show and cancel upgrades, and the collector of their metrics."""
+
+    def __init__(self, context: UpgradeContext, controller: UpgradeController) -> None:
+        self._context = context
+        self._controller = controller
+
+    async def start_upgrade(self, request: pb.StartUpgradeRequest) -> pb.Upgrade:
+        name, state = request.cluster or MAIN_VOLUME, await self._context.metadata.state()
+        check_cluster(state, name)
+        check_not_idle(state, name)
+        last = upgrades.upgrade_of(state, name)
+        if not (last and last.is_running and (last.to_version, last.dry_run) == _wish_of(request)):
+            try:
+                await uninterrupted(self._start(name, request))
+            except InvalidRequest as error:
+                raise InvalidRequest(f"cannot upgrade {name}: {error}") from error
+        return await self.get_upgrade(pb.GetUpgradeRequest(cluster=name))
+
+    async def _start(self, name: str, request: pb.StartUpgradeRequest) -> None:
+        context = self._context
+        async with context.clusters.awake(name, "an upgrade"):
+            state = await context.metadata.state()
+            upgrades.check_startable(state, name)
+            running = context.report_of(context.serving_writer(state, name).id).engine_version
+            if not running:
+                raise InvalidRequest("its writer runs an older release of Sixfold")
+            begin = partial(upgrades.begin, dry_run=request.dry_run, rehearses=not request.skip_rehearsal)
+            await context.metadata.change(begin, name, running, request.version, context.clock.now())
+        self._controller.wake()
+
+    async def get_upgrade(self, request: pb.GetUpgradeRequest) -> pb.Upgrade:
+        name, state = request.cluster or MAIN_VOLUME, await self._context.metadata.state()
+        check_cluster(state, name)
+        if (message := self.status_of(state, name)) is None:
+            raise InvalidRequest(f"{name} has had no upgrade")
+        return message
+
+    def status_of(self, state: State, cluster: str) -> pb.Upgrade | None:
+        if (message := upgrade_status(state, cluster)) is not None:
+            message.waits_for = self._controller.waits_for.get(cluster, "")
+        return message
+
+    async def cancel_upgrade(self, request: pb.CancelUpgradeRequest) -> pb.Upgrade:
+        name = request.cluster or MAIN_VOLUME
+        await uninterrupted(self._context.metadata.change(upgrades.cancel, name))
+        self._context.clusters.wake()
+        return await self.get_upgrade(pb.GetUpgradeRequest(cluster=name))
+
+    def collect(self) -> Iterator[Metric]:
+        running = GaugeMetricFamily(
+            "sixfold_upgrade_running", "1 while an upgrade of the engine runs", labels=["cluster"]
+        )
+        failed = GaugeMetricFamily(
+            "sixfold_upgrade_failed", "1 if the last upgrade of the engine has failed", labels=["cluster"]
+        )
+        state = self._context.metadata.known
+        for each in state.upgrades:
+            if upgrades.upgrade_of(state, each.cluster):
+                running.add_metric([each.cluster], each.is_running)
+                failed.add_metric([each.cluster], each.step is Step.FAILED)
+        yield from (running, failed)
+
+
+def _wish_of(request: pb.StartUpgradeRequest) -> tuple[str, bool]:
+    return request.version, request.dry_run

@@ -1,0 +1,161 @@
+"""Upgrades PostgreSQL's data to a later major version with `pg_upgrade`, which moves no table data.
+
+This runs only on a temporary fork (db_instance/roles/upgrader.py), so an interrupted upgrade is never resumed.
+"""
+
+import re
+import shlex
+from collections.abc import Mapping
+from typing import Final
+
+from db_instance.engines.data_directory import output_of
+from db_instance.engines.engine import EngineEnvironment, EngineError, EngineKilled
+from db_instance.engines.paths import DATA, LOCAL, VOLUME
+from db_instance.engines.postgres.binaries import Binaries
+from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.settings import configuration, options
+from db_instance.engines.postgres.single_user import run_single_user
+from db_instance.engines.postgres.statistics import MISSING_STATISTICS
+from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
+from runtime.cgroups import usable_cpus
+
+_UNFINISHED: Final = "upgrade"
+"""A marker file that exists while `pg_upgrade` changes the volume."""
+
+_NEW: Final = f"{VOLUME}/new"
+_OUTPUT: Final = "pg_upgrade.out"
+_JOBS_MAX: Final = 8
+_LOCKS_MIN: Final = 1024
+_REASON_MAX: Final = 800
+
+_WRITE_SUPERUSER: Final = (
+    f"COPY (SELECT encode(namesend(rolname), 'hex') FROM pg_authid WHERE oid = 10) TO '{LOCAL}/superuser'"
+)
+
+_OF_BOTH_SERVERS: Final = {
+    "hba_file": f"{LOCAL}/upgrade_hba.conf",
+    "full_page_writes": "off",
+    "fsync": "off",
+    "wal_init_zero": "off",
+    "max_wal_size": "1GB",
+    "jit": "off",
+}
+"""The settings of the servers that `pg_upgrade` starts. Only the finished upgrade has to be durable."""
+
+_OF_SESSIONS: Final = {
+    "default_transaction_read_only": "off",
+    "idle_in_transaction_session_timeout": "0",
+    "idle_session_timeout": "0",
+    "lock_timeout": "0",
+    "statement_timeout": "0",
+}
+"""These override the settings of roles and databases."""
+
+
+async def refuse_if_unfinished(data: DataDirectory) -> None:
+    """Raise EngineError on a state from the middle of an upgrade. Only a later copy's history contains one."""
+    if await data.read_marker(_UNFINISHED):
+        raise EngineError(
+            "this point in time lies within an upgrade of the cluster that this one was copied from:"
+            " choose an earlier or a later time, or use that cluster"
+        )
+
+
+class PgUpgrade:
+    """One upgrade of the database on a volume. `sandbox` is that of the new binaries."""
+
+    def __init__(self, env: EngineEnvironment, data: DataDirectory, sandbox: PostgresSandbox) -> None:
+        self._env = env
+        self._data = data
+        self._sandbox = sandbox
+
+    async def run(self, old: Binaries, chosen: Mapping[str, str], parameters: Mapping[str, str]) -> None:
+        """Replace the data directory with an upgraded one. `chosen` are the settings of --set. Raises EngineError."""
+        superuser = await self._recover(old, chosen)
+        control = await self._data.control_data(old)
+        libraries = preloaded_libraries(parameters, await self._data.altered(), chosen)
+        await self._data.write_marker(_UNFINISHED, str(self._sandbox.binaries.major))
+        await self._create_new(superuser, control)
+        # `pg_dump` locks all tables of a database in one transaction.
+        locks = max(_LOCKS_MIN, 5 * int(control["max_locks_per_xact setting"]))
+        settings = {"max_locks_per_transaction": str(locks), "shared_preload_libraries": libraries}
+        await self._run_pg_upgrade(old, superuser, {**_OF_BOTH_SERVERS, **settings})
+        await self._sandbox.run(
+            f"cd {VOLUME} && mv kept.auto.conf new/postgresql.auto.conf && mv data old && mv new data"
+            f" && cp old/postgresql.conf data && rm -rf old && echo {EDITION} >data/{INSTALLED}"
+            f" && echo all >{MISSING_STATISTICS} && postgres -C port -D {DATA} >/dev/null && rm {_UNFINISHED}"
+        )
+
+    async def _recover(self, old: Binaries, chosen: Mapping[str, str]) -> str:
+        """Recover if the last shutdown was not clean. Return the present name of the first superuser."""
+        env = self._env
+        sandbox = PostgresSandbox(old, env.volume, env.local, env.owner, env.lease, env.device)
+        await run_single_user(sandbox, self._data, chosen, _WRITE_SUPERUSER)
+        return bytes.fromhex((sandbox.folder.path / "superuser").read_text()).decode()
+
+    async def _create_new(self, superuser: str, control: Mapping[str, str]) -> None:
+        """Create the new version's empty database as in creating.py. `pg_upgrade` copies the locale."""
+        made, folder = f"{LOCAL}/new", self._sandbox.folder
+        initdb = ["initdb", f"--pgdata={made}", f"--username={superuser}", "--encoding=UTF8", "--locale=C"]
+        initdb += ["--auth=trust", "--no-sync", "--no-instructions"]
+        initdb.append(f"--wal-segsize={int(control['Bytes per WAL segment']) >> 20}")
+        if control["Data page checksum version"] != "0":
+            initdb.append("--data-checksums")
+        elif self._sandbox.binaries.major >= 18:
+            initdb.append("--no-data-checksums")
+        # Users' views may refer to our functions, so these must exist before the schema is restored.
+        folder.write("template.sql", f"{INSTALL}\nSELECT pg_switch_wal()\n".encode())
+        single = f"postgres --single -F -D {made} -c wal_recycle=off -c exit_on_error=on"
+        await self._sandbox.run(
+            f"rm -rf {made} && {shlex.join(initdb)} && {single} template0 <{LOCAL}/template.sql >/dev/null"
+        )
+        await self._env.copy_in(folder.path / "new", "new")
+        await output_of("rm", "-rf", folder.path / "new")
+
+    async def _run_pg_upgrade(self, old: Binaries, superuser: str, settings: Mapping[str, str]) -> None:
+        """Run `pg_upgrade` without the settings of ALTER SYSTEM, which may need files or standbys that it lacks."""
+        folder, major = self._sandbox.folder, self._sandbox.binaries.major
+        folder.write("upgrade_hba.conf", b"local all all trust\n")
+        folder.write("upgrade.conf", configuration(settings).encode())
+        server = f"-c config_file={LOCAL}/upgrade.conf"
+        command = ["pg_upgrade", "-b", str(old.folder), "-d", DATA, "-D", _NEW, "-U", superuser]
+        command += ["-s", f"{LOCAL}/run", "-o", server, "-O", server, "--no-sync"]
+        command += ["--swap" if major >= 18 else "--link", f"--jobs={min(usable_cpus(), _JOBS_MAX)}"]
+        logs = f"{_NEW}/pg_upgrade_output.d/*"
+        script = (
+            f"cd {LOCAL} && touch {DATA}/postgresql.auto.conf && mv {DATA}/postgresql.auto.conf {VOLUME}/kept.auto.conf"
+            f" && PGOPTIONS={shlex.quote(' '.join(options(_OF_SESSIONS)))} {shlex.join(command)} >{_OUTPUT} 2>&1"
+            f" || {{ head -qn 20 {logs}/*.txt; grep -hE 'error: |^ERROR: |FATAL: ' {logs}/log/*.log | head -n 3;"
+            f" exit 1; }} >>{_OUTPUT} 2>/dev/null"
+        )
+        try:
+            await self._sandbox.run(script, {str(old.folder.parent): old.folder.parent})
+        except EngineKilled:
+            raise
+        except EngineError as error:
+            output = (folder.path / _OUTPUT).read_text(errors="replace")
+            raise EngineError(f"pg_upgrade: {failure_in(output) or error}") from error
+        finally:
+            (folder.path / _OUTPUT).unlink(missing_ok=True)
+
+
+def preloaded_libraries(parameters: Mapping[str, str], altered: str, chosen: Mapping[str, str]) -> str:
+    """Return the effective `shared_preload_libraries`. Some extensions cannot be loaded otherwise."""
+    name = "shared_preload_libraries"
+    values = [value for key, value in parameters.items() if key.lower() == name]
+    values += re.findall(rf"^{name} = '(.*)'$", altered, re.MULTILINE)
+    values += [value for key, value in chosen.items() if key.lower() == name]
+    return values[-1] if values else ""
+
+
+def failure_in(output: str) -> str:
+    """Return the reason in the output of a failed `pg_upgrade`, followed by the lists and errors in its files."""
+    lines = [line.strip() for line in output.splitlines()]
+    passed = [at for at, line in enumerate(lines) if re.search(r"(?:^|\s\s)ok$|^-{10,}$", line)]
+    noise = re.compile(
+        r"^$|pg_upgrade_output\.d|^\*failure\*$|^Failure, exiting|^Consult the last|^the probable cause"
+    )
+    kept = [line for line in lines[passed[-1] + 1 if passed else 0 :] if not noise.search(line)]
+    text = " ".join(re.sub(r"\s\s+fatal$", ":", line) for line in kept)
+    return " ".join(text.replace(" in the file:", ":").split())[:_REASON_MAX]

@@ -1,0 +1,85 @@
+"""The steps that `upgrade` and `clone --upgrade` share. The control plane does the work; a command only watches."""
+
+import subprocess
+import time
+from typing import Final
+
+from cluster.engine import parse_engine_name
+from cluster.software import parse_version, series_of, version_key
+from control_plane.state.upgrade_model import Step
+from db_instance.engines.programs import package_of
+from proto.status_pb2 import ClusterStatus
+from proto.upgrades_pb2 import GetUpgradeRequest, Upgrade
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console
+from sixfold.display.upgrade_status import is_running, step_text
+from sixfold.errors import CommandFailed
+from volume.errors import NotTrusted, PeerUnavailable, VolumeBusy
+
+_POLL_S: Final = 0.1
+_SILENCE_S_MAX: Final = 60.0
+
+COLLATION_NOTE: Final = (
+    "The new version has another ICU library. After the upgrade, queries cannot use indexes on text until you run"
+    " `sixfold reindex`."
+)
+
+
+def running_release(status: ClusterStatus) -> str:
+    """Return the oldest release that the cluster's writer or readers run."""
+    releases = [each.report.engine_version for each in status.instances if each.report.serves]
+    if not all(releases) or not releases:
+        raise CommandFailed(status.trouble or "no instance is accepting connections: see `sixfold status`")
+    return min(releases, key=version_key)
+
+
+def target_version(status: ClusterStatus, typed: str | None) -> str:
+    """Return the series or release that the user means. The running series, or none, means its newest release."""
+    engine = parse_engine_name(status.engine)
+    series = series_of(engine, running_release(status))
+    if (version := parse_version(engine, typed) if typed else series) != series:
+        return version
+    extensions = next((each.report.extensions for each in status.instances if each.report.extensions), ())
+    command = package_of(engine, series, extensions).fetch_command(only_newest=True)
+    with console.status(f"looking for the newest release of {engine.label} {series}"):
+        found = subprocess.run(command, capture_output=True, text=True, check=False)
+    if found.returncode != 0:
+        raise CommandFailed(f"cannot find the newest release: {found.stderr.strip().rpartition(chr(10))[2]}")
+    return found.stdout.strip()
+
+
+def follow(client: ControlClient, upgrade: Upgrade) -> Upgrade:
+    """Show the upgrade's progress, and return it once it has ended, even if it has failed."""
+    has_told_rehearsal = has_told_collation = False
+    with console.status(step_text(upgrade)) as spinner:
+        while True:
+            if upgrade.changes_collation and not has_told_collation:
+                has_told_collation = True
+                console.out(COLLATION_NOTE)
+            if upgrade.HasField("rehearsal_s") and not has_told_rehearsal:
+                has_told_rehearsal = True
+                console.out(
+                    f"The rehearsal on a clone succeeded. Expect about {upgrade.rehearsal_s:.1f} s without a writer."
+                )
+            if not is_running(upgrade):
+                return upgrade
+            spinner.update(step_text(upgrade))
+            time.sleep(_POLL_S)
+            upgrade = _ask(client, upgrade.cluster)
+
+
+def _ask(client: ControlClient, cluster: str) -> Upgrade:
+    deadline_s = time.monotonic() + _SILENCE_S_MAX
+    while True:
+        try:
+            return client.ask(GetUpgradeRequest(cluster=cluster), Upgrade)
+        except NotTrusted:
+            raise
+        except (PeerUnavailable, VolumeBusy) as error:
+            if time.monotonic() > deadline_s:
+                raise CommandFailed(f"{error}; the upgrade continues once it is back") from error
+            time.sleep(5 * _POLL_S)
+
+
+def has_failed(upgrade: Upgrade) -> bool:
+    return upgrade.step == Step.FAILED
