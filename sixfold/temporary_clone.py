@@ -62,7 +62,7 @@ def _renew(control: ControlTarget, name: str, done: threading.Event) -> None:
 
 
 @contextmanager
-def temporary_clone(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
+def clone_at(source: str, at: str, dir: Path, control: str | None) -> Iterator[str]:
     """Create a temporary clone of the cluster as of `at`, yield its name, and delete it afterwards."""
     name = f"{source}-at-{secrets.token_hex(6)}"
     with connect(dir, control) as client, _deleted_at_exit(client, name, dir, control):

@@ -4,18 +4,10 @@ from typing import Annotated
 
 import typer
 
-from cluster.engine import EngineName, Login, parse_engine_name
-from launcher import pids
 from launcher.data_directory import DataDirectory
-from proto.status_pb2 import ClusterStatus
-from runtime.addresses import host_and_port
-from sixfold.cluster_status import ask_instances, status_of
-from sixfold.display.region_status import is_secondary
-from sixfold.engines import CLIENTS, bindir_of, login_of, use_password
-from sixfold.errors import CommandFailed, OlderCluster
-from sixfold.local.readiness import resume_and_wait
-from sixfold.local.settings import is_taken
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
+from sixfold.engines import CLIENTS, bindir_of, use_password
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.sql_target import connection_target
 from volume.ids import MAIN_VOLUME
 
 
@@ -43,7 +35,7 @@ def sql(
         use_password(data_dir)
 
     def run(name: str) -> bool:
-        engine, address, login = _connection_target(data_dir, control, name, instance, reader=reader)
+        engine, address, login = connection_target(data_dir, control, name, instance, reader=reader)
         bindir = bindir_of(data_dir, engine)
         return CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
 
@@ -53,124 +45,8 @@ def sql(
         raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
         # Imported only here, so that other statements start quickly.
-        from sixfold.temporary_clone import temporary_clone
+        from sixfold.temporary_clone import clone_at
 
-        with temporary_clone(cluster, at, dir, control) as copy:
+        with clone_at(cluster, at, dir, control) as copy:
             done = run(copy)
     raise typer.Exit(0 if done else 1)
-
-
-def _connection_target(
-    data_dir: DataDirectory, control: str | None, cluster: str, instance: str | None, *, reader: bool
-) -> tuple[EngineName, str, Login]:
-    """Return the engine, address and login for the cluster's writer, one of its readers, or the named
-    instance.
-    """
-    with_readers = reader or instance is not None
-    if control is not None or data_dir.load().machine:
-        status = _status_after_resume(data_dir, cluster, control, with_readers=with_readers)
-        if status.control_plane == "down":
-            _add_own_machine(status, data_dir)
-        elif status.machines:
-            status.endpoint = _best_address(status, data_dir)
-        if not status.endpoint:
-            raise CommandFailed(
-                f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
-            )
-        endpoint, engine = status.endpoint, parse_engine_name(status.engine)
-        addresses = {each.id: each.report.sql_address for each in status.instances if each.report.sql_address}
-    else:  # this works while the control plane is down
-        spec = data_dir.load()
-        if not any(pids.find(data_dir, each.id) for each in spec.processes):
-            raise CommandFailed("the deployment is not running: start it with `sixfold up`")
-        try:
-            status = _status_after_resume(data_dir, cluster, None, with_readers=with_readers)
-        except OlderCluster:
-            status = ClusterStatus(instances=ask_instances(data_dir, cluster))
-        endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
-        if not reader:
-            _check_listener(data_dir, status, cluster, instance)
-        engine = spec.engine_of(cluster)
-    login = login_of(status.instances)
-    if reader:
-        for each in status.instances:
-            if each.report.state == "ok" and each.report.role == "reader":
-                return engine, each.report.sql_address, login
-        for each in status.instances:
-            if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
-                return engine, each.report.sql_address, login
-        raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
-    if instance is None:
-        return engine, endpoint, login
-    if instance not in addresses:
-        raise CommandFailed(f"no instance is named {instance!r}; choose one of {', '.join(addresses)}")
-    return engine, addresses[instance], login
-
-
-def _check_listener(
-    data_dir: DataDirectory, status: ClusterStatus, cluster: str, instance: str | None
-) -> None:
-    """Raise CommandFailed unless a process of this data directory owns the SQL address.
-
-    The engine's client cannot send a deployment ID, and another deployment may have bound a port that this
-    one released.
-    """
-    spec = data_dir.load()
-    if instance is not None:
-        owners = [each.id for each in spec.instances if each.id == instance]
-    else:
-        owners = [each.id for each in spec.instances_of(cluster)]
-        is_relayed = status.gateway.at_endpoint or status.HasField("writer_group") or is_secondary(status)
-        if is_relayed or status.control_plane == "down":
-            owners += [each.id for each in spec.of_role("endpoints")]
-    if owners and not any(pids.search(data_dir, id) for id in owners):
-        address = spec.endpoint_of(cluster) if instance is None else spec.process(instance).sql
-        if is_taken(address):
-            raise CommandFailed(
-                f"{owners[0]} is not running, and another deployment or program is listening on {address}."
-                " No statement was sent; see `sixfold status`"
-            )
-
-
-def _best_address(status: ClusterStatus, data_dir: DataDirectory) -> str:
-    """Return the writer's address if it serves. Otherwise return an endpoint, which waits for a writer or
-    routes to the primary region.
-    """
-    for each in status.instances:
-        if each.id == status.writer and each.report.serves and not each.report.follows:
-            return each.report.sql_address
-    machine = data_dir.load().machine if data_dir.exists() else None
-    is_here = machine and any((it.host, it.state) == (machine.host, "running") for it in status.machines)
-    if machine and is_here and status.endpoint:
-        return machine.at(host_and_port(status.endpoint)[1])
-    return status.endpoint
-
-
-def _add_own_machine(status: ClusterStatus, data_dir: DataDirectory) -> None:
-    """Complete the status from this machine. Without a control plane, its endpoint still routes to the last
-    known writer.
-    """
-    spec = data_dir.load()
-    if not any(each.pid for each in status.processes):
-        raise CommandFailed(
-            "nothing is running on this machine, and no control plane is responding: start it with"
-            " `sixfold up`"
-        )
-    status.instances.extend(ask_instances(data_dir, status.cluster))
-    writers = [each.report.sql_address for each in status.instances if each.report.role == "writer"]
-    status.endpoint = next(iter(writers), spec.endpoint if status.cluster == MAIN_VOLUME else "")
-
-
-def _status_after_resume(
-    data_dir: DataDirectory, cluster: str, control: str | None, *, with_readers: bool
-) -> ClusterStatus:
-    """Return the status, resuming the cluster if it is paused. Raises CommandFailed if it is stopped or has
-    no instance.
-    """
-    status = status_of(data_dir, cluster, control)
-    if status.idle:
-        raise CommandFailed(status.trouble)
-    if not status.paused:
-        return status
-    with connect(data_dir.path, control) as client:
-        return resume_and_wait(client, cluster, "`sixfold sql`", with_readers=with_readers)
