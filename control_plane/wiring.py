@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry
 
 from backup.contents import ClusterProperties
 from clients.capacity import CAPACITIES
+from clients.load import LOAD
 from clients.pki import TRUST
 from clients.regions import REGIONS
 from clients.services import BACKUP, CLUSTERS, ETCD_MEMBERSHIP, MACHINES, METER, RESTORES, UPGRADES
@@ -34,6 +35,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.machines.rpc import MachineHandlers
 from control_plane.metadata.metadata import Metadata
 from control_plane.metering.controller import UsageMeter
+from control_plane.metering.load_rpc import ClusterLoadHandlers
 from control_plane.metering.rpc import MeterHandlers
 from control_plane.pki.certificate_authority import RegionTransport
 from control_plane.pki.rpc import PkiHandlers
@@ -236,6 +238,7 @@ class Components:
         meter = UsageMeter(self._metadata, self._poller, self._clock)
         handlers = MeterHandlers(meter)
         self.handlers |= METER.handlers_of(handlers)
+        self.handlers |= LOAD.handlers_of(ClusterLoadHandlers(self._metadata, self.transport))
         self.registry.register(handlers)
         self.loops.append(meter.run)
 

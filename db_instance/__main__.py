@@ -55,6 +55,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             Mount,
             cache_files,
             process_tree_cpu_s,
+            key,
         )
         server = await transport.serve(config.listen, InstanceService(instance).handlers())
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))

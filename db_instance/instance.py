@@ -20,6 +20,7 @@ from typing import Any
 
 from cluster.assignment import Assignment
 from cluster.engine import UpgradeCheck
+from cluster.load import ClientSession
 from cluster.software import series_of
 from db_instance.assignment import Role, desired_parameters
 from db_instance.capacity.controller import CapacityController
@@ -27,6 +28,9 @@ from db_instance.config import InstanceConfig
 from db_instance.engines.engine import EngineError, EngineKind, UpgradesMajorVersion
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
+from db_instance.load.files import LoadFiles
+from db_instance.load.history import LoadHistory
+from db_instance.load.sampler import LoadSampler
 from db_instance.mount.mounting import CannotMount
 from db_instance.parameter_applier import ParameterApplier, split_valid
 from db_instance.roles.member import MemberWriter
@@ -40,6 +44,7 @@ from db_instance.tasks import until_first_ends
 from db_instance.usage_counters import UsageCounters
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
+from runtime.encryption.ciphers import Key
 from runtime.loops import Signal
 from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
@@ -60,11 +65,14 @@ class DbInstance:
         new_mount: NewMount,
         cache_files: CacheFiles,
         cpu_s: Callable[[], float] = lambda: 0.0,
+        data_key: Key | None = None,
     ) -> None:
         self.config = config
         self.local_cache = LocalCache(cache_files, config.local_cache_bytes)
         self.capacity_controller = CapacityController(str(config.dir))
         self.usage_counters = UsageCounters(clock, cpu_s)
+        load_history = LoadHistory(LoadFiles(config.dir / "load", data_key))
+        self.load_sampler = LoadSampler(config.engine, load_history, clock)
         self.assignment = Assignment()
         """The latest assignment."""
         self.current_role: InstanceRole | None = None
@@ -93,6 +101,7 @@ class DbInstance:
             self.parameter_applier,
             Identity(config.tls, config.id, host_and_port(config.sql)[0]) if config.tls else None,
             self.capacity_controller,
+            self.load_sampler,
         )
 
     @property
@@ -143,6 +152,7 @@ class DbInstance:
         except (EngineError, CannotMount) as error:
             self._failure_file.write_text(str(error))
             raise
+        await self.load_sampler.history.save()
         await self.capacity_controller.close()
         await self.local_cache.close()
 
@@ -173,6 +183,9 @@ class DbInstance:
             f"remove a cluster parameter first, because in version {version}, {each}" for each in refusals
         )
         return found._replace(obstacles=(*found.obstacles, *refused))
+
+    async def client_sessions(self) -> list[ClientSession]:
+        return await self.current_role.client_sessions() if self.current_role else []
 
     async def _run_roles(self) -> None:
         """Run one role after another, as assigned."""

@@ -5,8 +5,10 @@ from collections.abc import Iterator
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from cluster.load import CPU
 from db_instance.engines.engine import GroupView
 from db_instance.instance import DbInstance
+from db_instance.load.sampler import LoadSampler
 from db_instance.roles.member import MemberWriter
 from db_instance.roles.reader import Reader
 from db_instance.roles.writer import Writer
@@ -23,6 +25,7 @@ class _InstanceCollector:
     def collect(self) -> Iterator[Metric]:
         yield from memory_metrics()
         yield from _cache_metrics(self._instance.local_cache)
+        yield _load_metric(self._instance.load_sampler)
         if (capacity_controller := self._instance.capacity_controller).acus:
             yield GaugeMetricFamily(
                 "sixfold_acus", "Current capacity, with `--max-acu`", value=capacity_controller.acus
@@ -73,6 +76,17 @@ class _InstanceCollector:
                 "sixfold_engine_upgrading", "1 while the engine upgrades the data", value=bool(role.upgrade)
             )
             yield from volume.metrics()
+
+
+def _load_metric(sampler: LoadSampler) -> Metric:
+    metric = CounterMetricFamily(
+        "sixfold_db_load_seconds",
+        "Time of active sessions, by the type of their wait event; its rate is the database load",
+        labels=["wait_type"],
+    )
+    for wait_type, seconds in {CPU: 0, **sampler.seconds_by_type}.items():
+        metric.add_metric([wait_type], seconds)
+    return metric
 
 
 def _group_metrics(view: GroupView) -> Iterator[Metric]:

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from clients.instance import INSTANCE, assignment_from, software_from
+from clients.load import LOAD
 from cluster.regions import Progress
 from cluster.software import Software, check_software
 from cluster.writer_group import MemberState
@@ -17,6 +18,7 @@ from db_instance.engines.engine import (
     HasGatewaySupport,
 )
 from db_instance.instance import DbInstance
+from db_instance.load.rpc import LoadHandlers
 from db_instance.log_files import list_logs, read_log
 from db_instance.mount.native_commit import HAS_FAST_PATH
 from db_instance.roles.member import MemberWriter
@@ -45,7 +47,9 @@ class InstanceService:
         """The last AttendRequest, without the fields that say how long to wait."""
 
     def handlers(self) -> Handlers:
-        return INSTANCE.handlers_of(self)
+        instance = self._instance
+        load = LoadHandlers(instance.config, instance.load_sampler.history, instance.client_sessions)
+        return INSTANCE.handlers_of(self) | LOAD.handlers_of(load)
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusReply:
         role = self._instance.current_role
@@ -213,6 +217,7 @@ class InstanceService:
         if installation := instance.installations.current:
             reply.engine_version = installation.programs.release
             reply.extensions.extend(installation.software.extensions)
+        reply.db_load, reply.db_load_cpu = instance.load_sampler.current()
         if (capacity_controller := instance.capacity_controller).acus:
             reply.capacity.acus = capacity_controller.acus
             reply.capacity.limited = capacity_controller.limited

@@ -21,6 +21,7 @@ COMMANDS: Final = {
         "down": ["down"],
         "status": ["status"],
         "top": ["top"],
+        "load": ["load"],
         "console": ["console"],
         "sql": ["sql"],
         "extensions": ["extensions"],
