@@ -8,11 +8,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from api.console.history import history
+from api.console.load import load
 from api.console.sql import run_sql
 from api.console.state import state
+from api.console.tables import list_tables, read_table
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
-from cluster.roles import Action
+from cluster.roles import CHANGES, Action
 from proto import clusters_pb2
 from proto import control_pb2 as pb
 from runtime import logs
@@ -24,6 +26,7 @@ SLOW_S_MAX: Final = 40.0
 """The slowest calls stop processes, search for a restore point, or wait for a writer's final checkpoint."""
 
 _TIME_S_MAX: Final = 2**32
+_NUMBER_MAX: Final = 2**32
 
 Answer = dict[str, Any]
 
@@ -105,6 +108,7 @@ ACTIONS: Final = {
     "state": ConsoleAction(state, Action.LOOK),
     "history": ConsoleAction(history, Action.LOOK),
     "find-moment": ConsoleAction(_find_moment, Action.LOOK),
+    "load": ConsoleAction(load, Action.USE),
     "add-reader": ConsoleAction(_add_reader, Action.OPERATE),
     "remove-reader": ConsoleAction(_remove_reader, Action.OPERATE),
     "failover": ConsoleAction(_failover, Action.OPERATE),
@@ -117,6 +121,8 @@ ACTIONS: Final = {
     "start": ConsoleAction(_start, Action.OPERATE),
     # SQL runs as a superuser, who can read the machine's keys.
     "sql": ConsoleAction(run_sql, Action.ADMINISTER),
+    "tables": ConsoleAction(list_tables, Action.ADMINISTER),
+    "table": ConsoleAction(read_table, Action.ADMINISTER),
 }
 
 
@@ -127,7 +133,7 @@ async def perform(control: ControlClient, name: str, fields: Mapping[str, Any]) 
     action = ACTIONS[name]
     control = await control.admit(action.needs, name)
     _check(name, inspect.signature(action.run), fields)
-    if action.needs is not Action.LOOK:
+    if action.needs in CHANGES:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)
     return await action.run(control, **fields) or {}
@@ -146,5 +152,8 @@ def _check(name: str, signature: inspect.Signature, fields: Mapping[str, Any]) -
         if parameter.annotation is float:
             if type(value) not in (int, float) or not 0 <= fields[key] < _TIME_S_MAX:
                 raise invalid("Choose a time within the retention window.")
+        elif parameter.annotation is int:
+            if type(value) is not int or not 0 <= value < _NUMBER_MAX:
+                raise invalid(f"{key} must be a whole number from 0 to {_NUMBER_MAX - 1}.")
         elif not isinstance(value, str) or "\0" in value or value.encode(errors="ignore").decode() != value:
             raise invalid(f"{key} must be text, without the character NUL.")

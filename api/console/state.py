@@ -66,7 +66,10 @@ def _cluster(cluster: clusters_pb2.Cluster, volumes: Sequence[pb.ClusterFacts]) 
         "is_resuming": is_resuming(cluster),
         "capacity": _fields(cluster.capacity, "min_acu", "max_acu", "pause_after_s"),
         "is_first": cluster.name == MAIN_VOLUME,
-        "instances": [_fields(each, "name", "az", "writes", "serves") for each in cluster.instance],
+        "instances": [
+            _fields(each, "name", "az", "writes", "serves", "has_served", "leaving")
+            for each in cluster.instance
+        ],
         "since_s": min((each.readable_since_s for each in own if each.readable_since_s), default=0),
         "own_bytes": sum(each.own_bytes for each in own),
         "shared_bytes": max((each.shared_bytes for each in own), default=0),

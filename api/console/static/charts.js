@@ -1,6 +1,7 @@
 // Charts of the last minutes, from the samples that the control plane keeps.
 
 import { byId, h, show } from "./dom.js";
+import { colour, failoverMarks, sizeOf } from "./plots.js";
 import { look } from "./server.js";
 import uPlot from "./uplot/uPlot.esm.js";
 import { compact, localTime, size } from "./words.js";
@@ -22,7 +23,7 @@ const CHARTS = [
   { field: "bytes", title: "Space", text: size, least: 1024, total: most, incrs: POWERS_OF_TWO },
 ].map(withElements);
 
-let asked = { cluster: "", at_s: 0 };
+let asked = { cluster: "", at_s: 0, failovers: [] };
 let samples = { time_s: [] };
 
 function withElements(chart) {
@@ -34,13 +35,11 @@ function withElements(chart) {
   return made;
 }
 
-const sizeOf = (area) => ({ width: area.clientWidth, height: area.clientHeight });
-
-export async function refreshCharts({ cluster: { name, capacity }, now_s }) {
+export async function refreshCharts({ cluster: { name, capacity }, now_s, failovers }) {
   byId("chart-acus").hidden = !capacity.max_acu;
   const isOther = asked.cluster !== name;
   if (!isOther && Math.abs(now_s - asked.at_s) < EVERY_S) return;
-  asked = { cluster: name, at_s: now_s };
+  asked = { cluster: name, at_s: now_s, failovers };
   if (isOther) drawCharts({ time_s: [] });
   const found = await look("history", { cluster: name }).catch(() => null); // main.js reports what is away
   if (found && asked.cluster === name) drawCharts(found);
@@ -77,7 +76,6 @@ function describe(chart, names, { cursor, data: [times, ...lines] }) {
 }
 
 function options(chart, names) {
-  const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
   const axis = { stroke: colour("--muted"), font: "10px system-ui, sans-serif", ticks: { show: false }, gap: 4 };
   const line = (_, at) => {
     const stroke = colour(`--series-${at % COLOURS}`);
@@ -88,7 +86,7 @@ function options(chart, names) {
     padding: [8, 14, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false }, points: { size: 6 } },
-    hooks: { setCursor: [(plot) => describe(chart, names, plot)] },
+    hooks: { setCursor: [(plot) => describe(chart, names, plot)], draw: [failoverMarks(() => asked.failovers)] },
     series: [{}, ...names.map(line)],
     scales: {
       x: { range: () => [Math.min(samples.time_s[0] ?? Infinity, asked.at_s - SPAN_S_MIN), asked.at_s] },

@@ -43,5 +43,12 @@ function update(old, node) {
   return old;
 }
 
+/** A table that scrolls. `rows` are its tr elements. */
+export const table = (label, headings, rows) =>
+  h("div", { class: "table", tabindex: 0, role: "region", "aria-label": label },
+    h("table", {}, h("thead", {}, h("tr", {}, headings.map((each) => h("th", { scope: "col" }, each)))), h("tbody", {}, rows)));
+
+export const valueCell = (value) => (value === null ? h("td", { class: "null" }, "NULL") : h("td", {}, value));
+
 /** A word with a dot. `tone`: "good", "warn" or "bad". */
 export const stateWord = (tone, text) => h("span", { class: `state ${tone}` }, text);

@@ -3,16 +3,25 @@
 import { toast } from "./actions.js";
 import { drawCharts, refreshCharts } from "./charts.js";
 import { byId, h, show } from "./dom.js";
+import { refreshLoad } from "./load.js";
 import { drawPast } from "./past.js";
 import { Refused, look, signIn, signOut } from "./server.js";
 import { drawSql } from "./sql.js";
 import { drawFailovers, drawSummary, troubles } from "./summary.js";
+import { drawTables } from "./tables.js";
 import { drawTree } from "./tree.js";
 import { moment } from "./words.js";
 import { drawZones } from "./zones.js";
 
 const EVERY_MS = 1000;
 const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
+
+/** The pages of a cluster. `name` is in the address, and `needs` is the right that their requests need. */
+const PAGES = [
+  { name: "", title: "Overview", id: "of-cluster", parts: [drawZones, refreshCharts, drawPast, drawFailovers, drawSql] },
+  { name: "load", title: "Load", id: "page-load", needs: "operate", parts: [refreshLoad] },
+  { name: "tables", title: "Tables", id: "page-tables", needs: "administer", parts: [drawTables] },
+];
 
 let timer = 0;
 let round = 0; // only the newest request may draw
@@ -41,8 +50,17 @@ function draw(state) {
   drawYou(state.you);
   drawTree(state);
   drawSummary(state);
-  byId("of-cluster").hidden = !state.status;
-  if (state.status) [drawZones, refreshCharts, drawPast, drawFailovers, drawSql].forEach((part) => part(state));
+  drawPage(state);
+}
+
+function drawPage(state) {
+  const pages = PAGES.filter(({ needs }) => !needs || state.you.may.includes(needs));
+  const chosen = pages.find((each) => each.name === inAddress("page")) ?? PAGES[0];
+  const address = ({ name }) => `#${new URLSearchParams({ cluster: state.cluster.name, ...(name && { page: name }) })}`;
+  show(byId("tabs"), pages.map((each) => h("a", { href: address(each), "aria-current": each === chosen && "page" }, each.title)));
+  byId("tabs").hidden = !state.status || pages.length < 2;
+  for (const each of PAGES) byId(each.id).hidden = !state.status || each !== chosen;
+  if (state.status) chosen.parts.forEach((part) => part(state));
 }
 
 /** base.css hides each element whose `data-needs` names a right that is not in `data-may`. */

@@ -1,6 +1,6 @@
 // The place to run SQL, and its results.
 
-import { byId, h, show } from "./dom.js";
+import { byId, h, show, table, valueCell } from "./dom.js";
 import { act } from "./server.js";
 import { counted } from "./words.js";
 
@@ -21,12 +21,8 @@ export function drawSql(state) {
 
 function drawResult({ columns, rows, count, tag }) {
   if (!columns) return h("p", {}, h("code", {}, tag));
-  const cell = (value) => (value === null ? h("td", { class: "null" }, "NULL") : h("td", {}, value));
-  const table = h("table", {},
-    h("thead", {}, h("tr", {}, columns.map((name) => h("th", { scope: "col" }, name)))),
-    h("tbody", {}, rows.map((row) => h("tr", {}, row.map(cell)))));
   const shown = rows.length < count ? `The first ${rows.length.toLocaleString("en")} of ` : "";
-  return h("div", {}, h("div", { class: "table", tabindex: 0, role: "region", "aria-label": "Rows" }, table),
+  return h("div", {}, table("Rows", columns, rows.map((row) => h("tr", {}, row.map(valueCell)))),
     h("p", { class: "muted small" }, shown + counted(count, "row")));
 }
 

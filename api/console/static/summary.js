@@ -3,11 +3,14 @@
 import * as actions from "./actions.js";
 import { byId, h, show, stateWord } from "./dom.js";
 import { ENGINES, counted, length, moment, size } from "./words.js";
-import { zonesOf } from "./zones.js";
+import { COPIES, zonesOf } from "./zones.js";
+
+const SCHEMES = { postgres: "postgresql", mysql: "mysql" };
 
 export function drawSummary({ cluster, status }) {
   const title = h("div", { class: "row" }, h("h1", {}, cluster.name), h("span", { class: "tag" }, ENGINES[cluster.engine]),
-    status ? whoWrites(cluster, status) : h("span", { class: "tag" }, cluster.ready ? "snapshot" : "creating"));
+    status ? whoWrites(cluster, status) : h("span", { class: "tag" }, cluster.ready ? "snapshot" : "creating"),
+    status && health(cluster, status));
   show(byId("summary"),
     h("div", { class: "heading" }, title, h("div", { class: "row" }, buttons(cluster, status))),
     h("dl", {}, facts(cluster, status).map(([name, value]) => value && h("div", { "data-key": name }, h("dt", {}, name), h("dd", {}, value)))));
@@ -23,6 +26,36 @@ function whoWrites(cluster, status) {
   if (status.instances.some((each) => each.follows)) return stateWord("good", "secondary region");
   if (status.copies < status.copies_needed) return stateWord("bad", "no write quorum");
   return stateWord("good", `${writing.length === 1 ? "writer" : "writers"} ${writing.join(", ")}`);
+}
+
+/** A cluster is degraded while it has fewer copies or instances than it should. */
+function health(cluster, status) {
+  const expected = cluster.paused || cluster.stopped || cluster.is_resuming ? [] : cluster.instances;
+  const missing = expected.filter((each) => each.has_served && !each.serves && !each.leaving).map((each) => each.name);
+  const reasons = [
+    status.copies != null && status.copies < COPIES && `${status.copies} of ${COPIES} copies`,
+    missing.length > 0 && `${missing.join(", ")} not serving`,
+  ].filter(Boolean);
+  return reasons.length > 0 && h("span", { id: "health", "data-key": "health", class: "state warn" }, `degraded: ${reasons.join("; ")}`);
+}
+
+/** The writer's URL for drivers, as `sixfold up` prints it. It has no password. */
+function connectionString(cluster, status) {
+  const login = status.instances.find((each) => each.login?.user)?.login;
+  if (!login || !cluster.endpoint) return null;
+  const url = `${SCHEMES[cluster.engine]}://${encodeURIComponent(login.user)}@${cluster.endpoint}/${encodeURIComponent(login.database)}`;
+  return [h("code", { id: "connection-string" }, url), h("button", { class: "quiet wanted", "aria-label": "Copy the connection string", onclick: copyConnectionString }, "Copy")];
+}
+
+async function copyConnectionString() {
+  const code = byId("connection-string");
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+    actions.toast("Copied the connection string.");
+  } catch {
+    getSelection().selectAllChildren(code); // browsers allow the clipboard only on HTTPS and localhost
+    actions.toast("The connection string is selected: press Ctrl+C to copy it.");
+  }
 }
 
 function buttons({ name, is_first, stopped, paused, instances }, status) {
@@ -45,6 +78,7 @@ function facts(cluster, status) {
   return [
     ["Writer endpoint", address(cluster.endpoint)],
     ["Reader endpoint", address(cluster.reader_endpoint)],
+    ["Connection string", status && connectionString(cluster, status)],
     ["Copy of", cluster.source],
     ["As of", cluster.moment_s > 0 && moment(cluster.moment_s)],
     ["Ends", cluster.expires_s > 0 && moment(cluster.expires_s)],

@@ -4,7 +4,7 @@ import * as actions from "./actions.js";
 import { byId, h, show, stateWord } from "./dom.js";
 import { counted, size } from "./words.js";
 
-const COPIES = 6;
+export const COPIES = 6;
 const TONES = { running: "good", ok: "good", starting: "warn", paused: "warn", slow: "warn", draining: "warn", drained: "warn", stopped: "warn" };
 
 export const zonesOf = (status) => [...new Set(status.processes.map((each) => each.az).filter(Boolean))].sort();

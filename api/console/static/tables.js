@@ -1,0 +1,78 @@
+// The table browser. It runs SQL only when the user chooses something, so it does not keep a cluster awake.
+
+import { byId, h, show, table, valueCell } from "./dom.js";
+import { act } from "./server.js";
+import { compact, counted, size } from "./words.js";
+
+const [database, filter, list, content] = ["tables-database", "tables-filter", "table-list", "table-content"].map(byId);
+
+let cluster = "";
+let listed = { tables: [], count: 0 };
+let chosen = null;
+let round = 0; // only the newest request may draw
+
+export function drawTables(state) {
+  if (cluster === state.cluster.name) return;
+  cluster = state.cluster.name;
+  show(database);
+  loadList("");
+}
+
+/** Returns the answer, or null if the request has failed or is outdated. */
+async function request(action, fields) {
+  const own = ++round;
+  content.ariaBusy = "true";
+  const answer = await act(action, { cluster, ...fields }).catch((error) => error);
+  if (own !== round) return null;
+  content.ariaBusy = null;
+  if (!(answer instanceof Error)) return answer;
+  content.replaceChildren(h("p", { class: "notice bad" }, answer.message));
+  return null;
+}
+
+const hint = (text) => content.replaceChildren(h("p", { class: "muted" }, text));
+
+async function loadList(name) {
+  [listed, chosen] = [{ tables: [], count: 0 }, null];
+  drawList();
+  hint("Loading…");
+  const answer = await request("tables", { database: name });
+  if (!answer) return;
+  listed = answer;
+  show(database, listed.databases.map((each) => h("option", { value: each, "data-key": each }, each)));
+  database.value = listed.database;
+  drawList();
+  hint(listed.count ? "Choose a table." : "This database has no tables.");
+}
+
+const nameOf = ({ schema, name }) => (schema === "public" || schema === listed.database ? name : `${schema}.${name}`);
+
+function drawList() {
+  const item = (each) => h("li", { "data-key": JSON.stringify([each.schema, each.name]) },
+    h("button", { class: "quiet", "aria-current": each === chosen && "true", onclick: () => loadPage(each, [0]) },
+      h("span", {}, nameOf(each)), h("span", { class: "muted small" }, each.rows != null && `~${compact(each.rows)}`)));
+  const matches = listed.tables.filter((each) => nameOf(each).toLowerCase().includes(filter.value.trim().toLowerCase()));
+  show(list, matches.map(item), listed.count > listed.tables.length && h("li", { class: "muted small" }, `The first ${listed.tables.length} of ${counted(listed.count, "table")}`));
+}
+
+/** `offsets` has the first row of each page so far. Pages of very wide rows are shorter. */
+async function loadPage(shown, offsets) {
+  chosen = shown;
+  drawList();
+  const offset = offsets.at(-1);
+  const page = await request("table", { database: listed.database, schema: shown.schema, table: shown.name, offset });
+  if (!page) return;
+  const heading = (each) => [each.name, h("div", { class: "muted small" }, each.type, each.is_key && ", key")];
+  const turn = (text, isPossible, wanted) => h("button", { "data-key": text, disabled: !isPossible, onclick: () => loadPage(shown, wanted) }, text);
+  const range = page.rows.length ? `Rows ${offset + 1} to ${offset + page.rows.length}` : "No rows";
+  show(content,
+    h("div", { class: "heading" },
+      h("div", { class: "row" }, h("h2", {}, nameOf(shown)), h("span", { class: "muted small" }, shown.bytes > 0 && `about ${size(shown.bytes)}`)),
+      h("div", { class: "row" }, h("span", { class: "muted small" }, range),
+        turn("Previous", offset > 0, offsets.slice(0, -1)), turn("Next", page.has_more, [...offsets, offset + page.rows.length]))),
+    table("Rows", page.columns.map(heading), page.rows.map((row) => h("tr", {}, row.map(valueCell)))));
+}
+
+database.onchange = () => loadList(database.value);
+byId("tables-reload").onclick = () => loadList(database.value);
+filter.oninput = drawList;
