@@ -74,9 +74,9 @@ class LocalOverlay(TransientStore):
         found = [data for page in run if (data := self.get(PageNumber(page)))]
         return b"".join(found) if len(found) == len(run) else None
 
-    def read_local(self, run: range, done: Callable[[Content | None], None]) -> bool:
-        return self._is_unchanged(run) and self._snapshot.runs.read_local(
-            run, lambda data: done(data if self._is_unchanged(run) else None)
+    def read_directly(self, run: range, done: Callable[[Content | None], None], *, keep: bool) -> bool:
+        return self._is_unchanged(run) and self._snapshot.runs.read_directly(
+            run, lambda data: done(data if self._is_unchanged(run) else None), keep=keep
         )
 
     def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:

@@ -33,7 +33,7 @@ class MemoryStore(TransientStore):
     def get_run(self, run: range) -> bytes:
         return b"".join(map(self.get, run))
 
-    def read_local(self, run: range, done: Callable[[bytes], None]) -> bool:
+    def read_directly(self, run: range, done: Callable[[bytes], None], *, keep: bool) -> bool:
         return False
 
     def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:

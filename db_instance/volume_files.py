@@ -15,6 +15,7 @@ import os
 import tempfile
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, ParamSpec, Protocol, TypeVar
 
@@ -40,6 +41,10 @@ _DIRTY_BYTES_MAX: Final = 64 * MIB
 """Writes wait while more than this is not committed yet."""
 
 Content = bytes | memoryview
+OnRead = Callable[[list[Content] | None], None]
+
+_FilePart = tuple[int, int, int]
+"""An inode, an offset and a size."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -53,11 +58,11 @@ def _tree_on_disk(folder: Path) -> list[tuple[Path, os.stat_result, bytes]]:
     return found
 
 
-def _attempt(operation: Callable[[int, int, int], _T], ino: int, offset: int, size: int) -> _T | None:
+def _attempt(operation: Callable[[int, int, int], _T], part: _FilePart) -> _T | None:
     """Run an operation; return None if pages are missing or it fails. A callback must not raise, and `read` reports
     the error."""
     try:
-        return operation(ino, offset, size)
+        return operation(*part)
     except Exception:
         return None
 
@@ -98,7 +103,7 @@ class PageRuns(Protocol):
     """Reads the newest committed content of neighbouring pages in one piece. ReadBatcher describes the methods."""
 
     def get_run(self, run: range) -> Content | None: ...
-    def read_local(self, run: range, done: Callable[[Content | None], None]) -> bool: ...
+    def read_directly(self, run: range, done: Callable[[Content | None], None], *, keep: bool) -> bool: ...
     def prefetch(
         self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None
     ) -> None: ...
@@ -154,6 +159,7 @@ class VolumeFiles:
 
     def __init__(self, volume: PageStore, clock: Clock, local: LocalPages, file_names: FileNames) -> None:
         self.volume: Final = volume
+        self._runs = volume.runs
         self._pages = _Pages(volume, local)
         self.tree: Final = FileSystem(
             self._pages, lambda: int(clock.now() * 1e9), lambda: volume.vdl, file_names
@@ -205,7 +211,7 @@ class VolumeFiles:
             return None
         pieces = []
         for run in runs:
-            if (piece := self.volume.runs.get_run(run)) is None:
+            if (piece := self._runs.get_run(run)) is None:
                 return None
             pieces.append(piece)
         return pieces
@@ -215,37 +221,39 @@ class VolumeFiles:
         have arrived."""
         return await self.call(self.tree.read, ino, offset, size)
 
-    def begin_read(
-        self, ino: int, offset: int, size: int, done: Callable[[list[Content] | None], None], *, keep: bool
-    ) -> None:
-        """Read what `read_now` has not found, without a task. `keep`: store the pages in the local cache.
+    def begin_read(self, ino: int, offset: int, size: int, done: OnRead, *, keep: bool) -> bool:
+        """Read a part of a file without a task. Return False if it was in memory. `keep`: store it in the local cache.
 
         `done` is called once, perhaps at once, and must not raise. It gets the content as of that moment, and must not
         keep it. In unusual cases it gets None; then call `read`, which also reports errors.
         """
+        part = ino, offset, size
+        runs = _attempt(self.tree.runs_of, part)
+        if runs and len(runs) == 1:
+            on_content = partial(self._on_direct_read, part, runs, done, keep)
+            if self._runs.read_directly(runs[0], on_content, keep=keep):
+                return True
+        if (pieces := _attempt(self.read_now, part)) is not None:
+            done(pieces)
+            return False
+        self._fetch(part, done, keep)
+        return True
 
-        def on_fetched() -> None:
-            done(_attempt(self.read_now, ino, offset, size))
+    def _on_direct_read(
+        self, part: _FilePart, runs: list[range], done: OnRead, keep: bool, content: Content | None
+    ) -> None:
+        if content is None:
+            self._fetch(part, done, keep)
+        else:  # a program may have changed the file meanwhile
+            done([content] if _attempt(self.tree.runs_of, part) == runs else None)
 
-        def fetch() -> None:
-            self.volume.runs.prefetch(runs or self._runs_in(ino, offset, size), keep=keep, then=on_fetched)
-
-        def on_local(data: Content | None) -> None:
-            if data is None:
-                fetch()
-            else:  # a program may have changed the file meanwhile
-                done([data] if _attempt(self.tree.runs_of, ino, offset, size) == runs else None)
-
-        runs = _attempt(self.tree.runs_of, ino, offset, size)
-        if not (runs and len(runs) == 1 and self.volume.runs.read_local(runs[0], on_local)):
-            fetch()
+    def _fetch(self, part: _FilePart, done: OnRead, keep: bool) -> None:
+        runs = _attempt(self.tree.runs_in, part) or []
+        self._runs.prefetch(runs, keep=keep, then=lambda: done(_attempt(self.read_now, part)))
 
     def prefetch(self, ino: int, offset: int, size: int, *, keep: bool) -> None:
         """Begin to fetch a part of a file, if the file's inode is in memory. `keep`: store it in the local cache."""
-        self.volume.runs.prefetch(self._runs_in(ino, offset, size), keep=keep)
-
-    def _runs_in(self, ino: int, offset: int, size: int) -> list[range]:
-        return _attempt(self.tree.runs_in, ino, offset, size) or []
+        self._runs.prefetch(_attempt(self.tree.runs_in, (ino, offset, size)) or [], keep=keep)
 
     async def read_file(self, path: str) -> bytes | None:
         """Return the whole content of a small file; None if it does not exist."""

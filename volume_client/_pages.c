@@ -181,14 +181,13 @@ static PyObject *hash_pages(PyObject *Py_UNUSED(module), PyObject *data) {
 
 typedef struct {
     long long offset;
-    const char *pages;
-    Py_ssize_t size;
+    Py_buffer pages;
 } Piece;
 
 /* Returns 0 or an errno. A short write is not an error, because the local cache's hashes detect it. */
 static int write_all(int fd, const Piece *pieces, Py_ssize_t count) {
     for (const Piece *piece = pieces; piece < pieces + count; piece++)
-        while (pwrite(fd, piece->pages, (size_t)piece->size, piece->offset) < 0)
+        while (pwrite(fd, piece->pages.buf, (size_t)piece->pages.len, piece->offset) < 0)
             if (errno != EINTR) return errno;
     return 0;
 }
@@ -200,13 +199,15 @@ static PyObject *write_pieces(PyObject *Py_UNUSED(module), PyObject *args) {
     Py_ssize_t count = PyTuple_Size(kept);
     Piece *pieces = PyMem_Calloc((size_t)count, sizeof *pieces);
     bool is_ok = pieces || PyErr_NoMemory();
-    for (Py_ssize_t i = 0; is_ok && i < count; i++)
-        is_ok = PyArg_ParseTuple(PyTuple_GetItem(kept, i), "Ly#", &pieces[i].offset, &pieces[i].pages, &pieces[i].size);
+    Py_ssize_t parsed = 0;
+    while (is_ok && parsed < count)
+        parsed += is_ok = PyArg_ParseTuple(PyTuple_GetItem(kept, parsed), "Ly*", &pieces[parsed].offset, &pieces[parsed].pages);
     if (is_ok && count) {
         Py_BEGIN_ALLOW_THREADS
         error = write_all(fd, pieces, count);
         Py_END_ALLOW_THREADS
     }
+    while (parsed) PyBuffer_Release(&pieces[--parsed].pages);
     PyMem_Free(pieces);
     Py_DECREF(kept);
     if (!error) return is_ok ? Py_NewRef(Py_None) : NULL;

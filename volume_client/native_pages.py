@@ -29,7 +29,7 @@ class NativePages(Protocol):
     def hash_pages(self, data: bytes | memoryview, /) -> bytes:
         """Hash each page. The Python fallback is the function of this name in local/index.py."""
 
-    def write_pieces(self, fd: int, pieces: list[tuple[int, bytes]], /) -> None:
+    def write_pieces(self, fd: int, pieces: list[tuple[int, bytes | memoryview]], /) -> None:
         """Write each piece at its offset. The Python fallback is `write_buffered` in local/page_writes.py."""
 
 

@@ -118,9 +118,16 @@ class PageCache:
                     new.append(run)
         return new, in_flight + new
 
-    def expects(self, page: int) -> bool:
-        """Return whether the page is in a run, which may still be in flight."""
-        return self._runs.find(page) is not None
+    def knows(self, page: int) -> bool:
+        """Return whether the page is cached, or is in a run that is in flight."""
+        return page in self._pages or self._runs.find(page) is not None
+
+    def add_unless_present(self, pages: Sequence[PageNumber], versions: Versions) -> bool:
+        """Store held pages from storage. Store nothing, and return False, if one of them is cached by now."""
+        if not self._pages.keys().isdisjoint(pages):
+            return False
+        self._pages.update(zip(pages, versions, strict=True))
+        return True
 
     def run_arrived(self, run: CachedRun, versions: Versions | None) -> None:
         """Store a run's pages; None means that the read has failed.

@@ -1,7 +1,8 @@
 """Versions of pages: one at a time, or many in one buffer. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple, cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
 from volume.ids import Lsn
 from volume.limits import PAGE_SIZE_BYTES
@@ -12,6 +13,10 @@ class Version(NamedTuple):
 
     lsn: Lsn
     data: bytes
+
+
+_new_version: Final[Callable[[tuple[int, bytes]], Version]] = partial(tuple.__new__, Version)
+"""Version._make, without a call of Python code."""
 
 
 class Versions:
@@ -38,4 +43,4 @@ class Versions:
     def __iter__(self) -> Iterator[Version]:
         data = bytes(self.data)
         contents = [data[at : at + PAGE_SIZE_BYTES] for at in range(0, len(data), PAGE_SIZE_BYTES)]
-        return map(Version, cast("Sequence[Lsn]", self.lsns), contents)
+        return map(_new_version, zip(self.lsns, contents, strict=True))

@@ -28,6 +28,8 @@ from db_instance.files.superblock import is_formatted
 from db_instance.files.sync import Sync
 from volume.ids import Lsn
 
+_LOGS: Final = (Purpose.LOG, Purpose.SECOND_LOG)
+
 
 class FileSystem:
     """The operations on files' content and attributes, by inode number. `names` has the operations on directories."""
@@ -74,7 +76,8 @@ class FileSystem:
         return inode is not None and inode.purpose is Purpose.TABLE and end > self._file(inode).size
 
     def is_log(self, ino: int) -> bool:
-        return self.purpose_of(ino) in (Purpose.LOG, Purpose.SECOND_LOG)
+        inode = self._inodes.known(ino)
+        return inode is not None and inode.purpose in _LOGS
 
     def read(self, ino: int, offset: int, size: int) -> bytes:
         return self._file(self._inodes.inode(ino)).read(offset, size)

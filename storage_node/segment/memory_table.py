@@ -70,8 +70,8 @@ class MemoryTable:
     @property
     def by_page(self) -> Mapping[PageNumber, list[bytes]]:
         """Each page's encoded records, ascending."""
-        while self.index_some() < self.last_lsn:
-            pass
+        while self._indexed_frames < len(self.frames):
+            self.index_some()
         return self.indexed
 
     def look_up(

@@ -89,11 +89,11 @@ class CacheIndex:
         turn, slot = divmod(run.start, self.slots)
         return self._tags[slot : slot + len(run)].count(turn + 1) == len(run)
 
-    def has_any(self, run: range) -> bool:
+    def count_among(self, run: range) -> int:
         turn, slot = divmod(run.start, self.slots)
         if slot + len(run) > self.slots:
-            return bool(self.among(run))
-        return turn + 1 in self._tags[slot : slot + len(run)]
+            return len(self.among(run))
+        return self._tags[slot : slot + len(run)].count(turn + 1)
 
     def among(self, pages: Iterable[int]) -> list[int]:
         """Return those of the pages that are cached."""

@@ -21,12 +21,12 @@ def write_pieces(fd: int, direct_fd: int, pieces: Sequence[Piece]) -> None:
     """Write the pieces. Large ones, from scans, use O_DIRECT, which spares the kernel's page cache. Raises OSError."""
     may_bypass = direct_fd >= 0 and sum(len(pages) for _, pages in pieces) < _BACKLOG_BYTES
     buffered = [
-        (at, bytes(pages)) for at, pages in pieces if not (may_bypass and _write_direct(direct_fd, at, pages))
+        (at, pages) for at, pages in pieces if not (may_bypass and _write_direct(direct_fd, at, pages))
     ]
     write_buffered(fd, buffered)
 
 
-def write_buffered(fd: int, pieces: list[tuple[int, bytes]]) -> None:
+def write_buffered(fd: int, pieces: list[Piece]) -> None:
     """Write through the page cache. The Python fallback takes the GIL from the event loop once for each piece."""
     if native_pages.native:
         native_pages.native.write_pieces(fd, pieces)

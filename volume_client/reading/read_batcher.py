@@ -1,8 +1,8 @@
 """Reads pages from memory, from the local cache, or else from storage.
 
-File content is read in runs of adjacent pages, without per-page work in Python: `prefetch`, then `get_run`. `read`
-takes arbitrary pages, and holds them in the cache until all have arrived. Calls of `read` in the same iteration of the
-event loop share requests.
+File content is read in runs of adjacent pages, without per-page work in Python: `read_directly`, or else `prefetch`
+and then `get_run`. `read` takes arbitrary pages, and holds them in the cache until all have arrived. Calls of `read`
+in the same iteration of the event loop share requests.
 """
 
 import asyncio
@@ -23,6 +23,7 @@ from volume_client.versions import Version, Versions
 
 Fetch = Callable[[GroupId, list[PageNumber]], Awaitable[Versions]]
 BeginFetch = Callable[[GroupId, list[PageNumber], Callable[[Versions | VolumeError], None]], None]
+OnContent = Callable[[bytes | memoryview | None], None]
 
 _LARGE_REQUESTS_MAX: Final = 12
 """Two large requests for each of six segments; more would only queue at the nodes. Tasks can add as many again."""
@@ -78,16 +79,41 @@ class ReadBatcher:
         """Return the content of adjacent pages if all are in memory, or else None."""
         return self.cache.get_run(run)
 
-    def read_local(self, run: range, done: Callable[[bytes | memoryview | None], None]) -> bool:
-        """Start to read adjacent pages directly from the local cache. Return False if it lacks some, or `prefetch` came
-        first.
+    def read_directly(self, run: range, done: OnContent, *, keep: bool) -> bool:
+        """Start to read adjacent pages from the local cache, or a few pages from storage. This costs half as much as
+        `prefetch`. Return False if some of the pages are in memory or in flight, or if they are too many.
 
-        Otherwise `done` receives their content as of that call, or None. It must neither raise nor retain the content.
+        Otherwise `done` receives their newest content, or None. It must neither raise nor retain the content.
         """
-        if not self.local or not self.local.has(run) or self.cache.expects(run.start):
+        if self.cache.knows(run.start) or self._lifetime.ended.done():
             return False
-        self.local.begin_read(run, done)
-        return True
+        if self.local and self.local.has(run):
+            self.local.begin_read(run, done)
+            return True
+        if (
+            len(run) >= _LARGE_PAGES
+            or len(run) > self._request_pages_from(run.start)
+            or self.cache.present(run)
+        ):
+            return False
+        pages = cast("list[PageNumber]", list(run))
+        self.cache.hold(pages)
+        if not (has_begun := self._try_fetch(pages, partial(self._on_direct_read, pages, keep, done))):
+            self.cache.release(pages)
+        return has_begun
+
+    def _on_direct_read(
+        self, pages: list[PageNumber], keep: bool, done: OnContent, answer: Versions | VolumeError
+    ) -> None:
+        content = None
+        # The pages were held, so any that a commit has changed meanwhile is still in memory.
+        if isinstance(answer, Versions) and self.cache.add_unless_present(pages, answer):
+            content = answer.data
+            if self.local and keep:
+                self.local.keep(pages, content, ())
+        self.cache.release(pages)
+        done(None if self._lifetime.ended.done() else content)
+        self.cache.trim()
 
     def prefetch(self, runs: Iterable[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
         """Start to load adjacent pages into memory. With `keep`, store them in the local cache, too.
@@ -112,15 +138,26 @@ class ReadBatcher:
     def _begin_run(self, run: CachedRun, keep: bool) -> None:
         """Start to read a run. The first attempt needs no task, unless it may have to wait for other large requests."""
         may_wait = len(run.pages) >= _LARGE_PAGES and len(self._runs_in_flight) > _LARGE_REQUESTS_MAX
-        if may_wait or (self.local and self.local.has_any(run.pages)):
-            self._lifetime.spawn(self._load_run(run, keep))
-            return
         pages = cast("list[PageNumber]", list(run.pages))
+        if (
+            may_wait
+            or self._is_mostly_local(run.pages)
+            or not self._try_fetch(pages, partial(self._on_fetched, run, keep))
+        ):
+            self._lifetime.spawn(self._load_run(run, keep))
+
+    def _try_fetch(self, pages: list[PageNumber], done: Callable[[Versions | VolumeError], None]) -> bool:
+        """Start one attempt to fetch pages of one group. Return False if that fails: a task will then report the error."""
         group = group_of(pages[0], self._pages_per_group)
         try:
-            self._begin_fetch(group, self._as_stored(group, pages), partial(self._on_fetched, run, keep))
-        except Exception:  # the task hits the same error and reports it; otherwise the run would never arrive
-            self._lifetime.spawn(self._load_run(run, keep))
+            self._begin_fetch(group, self._as_stored(group, pages), done)
+        except Exception:
+            return False
+        return True
+
+    def _is_mostly_local(self, run: range) -> bool:
+        """With fewer than half of the pages in the local cache, one request to storage is cheaper than many disk reads."""
+        return self.local is not None and 2 * self.local.count(run) >= len(run)
 
     def _on_fetched(self, run: CachedRun, keep: bool, answer: Versions | VolumeError) -> None:
         if self._lifetime.ended.done():

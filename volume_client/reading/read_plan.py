@@ -44,10 +44,6 @@ class GroupRead(NamedTuple):
     required: Lsn
     """The group's last record at or below `read_lsn`. A segment whose SCL has reached it can serve the read."""
 
-    @property
-    def weight(self) -> float:
-        return weight_of(len(self.pages))
-
 
 def weight_of(pages: int) -> float:
     """Return the number of small reads that a read of this many pages counts as."""

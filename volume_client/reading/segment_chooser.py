@@ -117,7 +117,7 @@ class SegmentChooser:
 
     def begin_read(self, wanted: GroupRead, done: Callable[[PagesAnswer], None]) -> None:
         """Like `read`, but without a task. `done` is called once, possibly before this returns, and must not raise."""
-        now_s, read = self._clock.monotonic(), _Read(wanted, wanted.weight, done, {})
+        now_s, read = self._clock.monotonic(), _Read(wanted, weight_of(len(wanted.pages)), done, {})
         if (member := self._best(wanted, read.weight, now_s)) is None:
             done(QuorumLost(f"read page {wanted.pages[0]}: pg{wanted.group} has no segments"))
             return

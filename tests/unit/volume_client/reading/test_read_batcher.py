@@ -2,9 +2,10 @@
 
 import asyncio
 import random
+from functools import partial
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.simulation.virtual_loop import run
@@ -53,12 +54,15 @@ commits = st.tuples(st.just("commit"), st.sets(st.integers(1, 8), min_size=1, ma
 reads = st.tuples(st.just("read"), st.lists(st.integers(1, 8), min_size=1, max_size=6))
 empties = st.tuples(st.just("empty"), st.sets(st.integers(1, 8), min_size=1, max_size=3))
 scans = st.tuples(st.just("scan"), st.builds(range, st.integers(1, 4), st.integers(5, 9)))
+directs = st.tuples(st.just("direct"), st.integers(1, 7).map(lambda first: range(first, first + 2)))
 others = st.tuples(st.sampled_from(["durable", "pass", "give up"]), st.integers(0, 5))
 
 
 @settings(max_examples=100, deadline=None)
+@example([("direct", range(1, 3)), ("commit", {2}), ("durable", 0), ("commit", {5})], 0, 1)
+@example([("commit", {2}), ("direct", range(1, 3))], 16, 1)
 @given(
-    st.lists(st.one_of(commits, empties, reads, scans, scans, others), max_size=40),
+    st.lists(st.one_of(commits, empties, reads, scans, scans, directs, others), max_size=40),
     st.sampled_from([0, 1, 3, 6, 16]),
     st.integers(0, 99),
 )
@@ -86,6 +90,12 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
             await fetched.wait()
             check_memory()
 
+        wrong = []
+
+        def check_direct(run: range, content: bytes | None) -> None:
+            if content not in (None, b"".join(storage.newest(page, last).data for page in run)):
+                wrong.append(run)
+
         reading = []
         for step, what in steps:
             check_memory()
@@ -101,6 +111,8 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
                 reading.append(asyncio.create_task(read(what)))
             elif step == "scan":
                 reading.append(asyncio.create_task(scan(what)))
+            elif step == "direct":
+                pages.read_directly(what, partial(check_direct, what), keep=True)
             elif step == "durable":
                 cache.vdl = storage.vdl = Lsn(max(storage.vdl, last - what))
                 cache.drop_empty(map(PageNumber, range(1, 9)))
@@ -112,6 +124,7 @@ def test_reads_give_the_newest_content(steps: list[tuple[str, object]], cached_p
             if not task.cancelled() and not task.cancelling():
                 await task
         await asyncio.sleep(2)
+        assert not wrong
         assert not cache._held, "nothing stays held"
         cache.trim()
         check_memory()
