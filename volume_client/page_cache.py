@@ -8,7 +8,7 @@ The pages of a scan stay in the buffers in which they arrived (run_cache.py). Th
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, cast
 
 from volume.ids import Lsn, PageNumber
@@ -16,7 +16,7 @@ from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
 from volume_client.run_cache import CachedRun, RunCache
 from volume_client.versions import Version as Version
-from volume_client.versions import Versions
+from volume_client.versions import Versions, new_version
 
 BYTES_PER_PAGE: Final = PAGE_SIZE_BYTES + 200
 """The size of a page and its Python objects: bytes, tuple, dictionary entry."""
@@ -90,6 +90,18 @@ class PageCache:
         self._pages.move_to_end(page)
         self._runs.mark_stale(page)
 
+    def commit_all(
+        self, pages: Sequence[PageNumber], first_lsn: int, content: Mapping[PageNumber, bytes]
+    ) -> None:
+        """Store the versions that a commit has written. Their LSNs are consecutive."""
+        known = self._pages
+        for page in filter(known.__contains__, pages):
+            known.move_to_end(page)
+        known.update(
+            zip(pages, map(new_version, enumerate(map(content.__getitem__, pages), first_lsn)), strict=True)
+        )
+        self._runs.mark_all_stale(pages)
+
     def arrived(self, page: PageNumber, version: Version) -> None:
         """Store a page from storage. It must be held, so that a newer version, if there is one, is still cached."""
         assert page in self._held, (
@@ -144,11 +156,8 @@ class PageCache:
         """Evict those of the pages that are still all zeros, since nothing will read them."""
         for page in pages:
             version = self._pages.get(page)
-            if version is not None and version.data == ZERO_PAGE and self._is_evictable(page, version):
+            if version and version.data == ZERO_PAGE and version.lsn <= self.vdl and page not in self._held:
                 del self._pages[page]
-
-    def _is_evictable(self, page: PageNumber, version: Version) -> bool:
-        return version.lsn <= self.vdl and page not in self._held
 
     def hold(self, pages: Iterable[PageNumber]) -> None:
         """Exempt these pages from eviction until they are released, including those that are not cached yet."""
@@ -176,7 +185,7 @@ class PageCache:
         while excess > 0 and tries > 0:
             tries -= 1
             page, version = pages.popitem(last=False)
-            if self._is_evictable(page, version):
+            if version.lsn <= self.vdl and page not in self._held:
                 excess -= 1
                 self._evictions += 1
             else:

@@ -6,7 +6,7 @@ stale instead, even while the run is in flight. Every page that is not stale the
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from volume.limits import PAGE_SIZE_BYTES
@@ -76,6 +76,10 @@ class RunCache:
     def mark_stale(self, page: int) -> None:
         if self._firsts and (run := self.find(page)):
             run.stale.add(page)
+
+    def mark_all_stale(self, pages: Iterable[int]) -> None:
+        for page in pages if self._firsts else ():
+            self.mark_stale(page)
 
     def add(self, run: CachedRun) -> None:
         """Register a run, which must not overlap another one."""

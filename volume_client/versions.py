@@ -15,7 +15,7 @@ class Version(NamedTuple):
     data: bytes
 
 
-_new_version: Final[Callable[[tuple[int, bytes]], Version]] = partial(tuple.__new__, Version)
+new_version: Final[Callable[[tuple[int, bytes]], Version]] = partial(tuple.__new__, Version)
 """Version._make, without a call of Python code."""
 
 
@@ -43,4 +43,4 @@ class Versions:
     def __iter__(self) -> Iterator[Version]:
         data = bytes(self.data)
         contents = [data[at : at + PAGE_SIZE_BYTES] for at in range(0, len(data), PAGE_SIZE_BYTES)]
-        return map(_new_version, zip(self.lsns, contents, strict=True))
+        return map(new_version, zip(self.lsns, contents, strict=True))

@@ -51,7 +51,7 @@ def test_limits_follow_load_and_range_without_a_restart_and_leave_nothing_behind
             with load_on(cluster):
                 wait_until(lambda: quota_us(group) == "25000", "the maximum")
                 wait_until(lambda: "nr_throttled 0" not in (group / "cpu.stat").read_text(), "throttling")
-                assert "db1 1 ACU" in cluster.run("status")
+                wait_until(lambda: "db1 1 ACU" in cluster.run("status"), "the new capacity in the status")
                 cluster.run("capacity", "--max", "2")
                 wait_until(lambda: quota_us(group) == "50000", "the new maximum")
             metrics = DataDirectory(cluster.folder).load().process("db1").metrics
