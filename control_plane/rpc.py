@@ -31,6 +31,7 @@ from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import check_not_idle, idle_reason
 from control_plane.state.machine_model import LOOPBACK
 from control_plane.state.model import Node, NodeId, PlacedVolume, segments_by_node
+from control_plane.state.software import misleading_label
 from control_plane.state.state import State
 from control_plane.status.cluster_status import StatusSources, describe
 from control_plane.status.machine_status import add_machines, add_metadata
@@ -243,6 +244,7 @@ class ControlServer:
         sources = await self._sources(state, cluster)
         status = describe(sources)
         status.engine, status.deployment = state.engine_of(cluster), self._deployment
+        status.api_engine_version = misleading_label(state, cluster)
         status.clock.CopyFrom(clock_status(self._poller.deployment_clock))
         status.accepts_plain = is_open_to_all(state, self._own.address)
         if key := self._metadata.key:

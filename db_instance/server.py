@@ -129,7 +129,7 @@ class InstanceService:
         check_software(self._instance.config.engine, software := software_from(request.software))
         try:
             async with asyncio.timeout(_FETCH_WAIT_S):
-                programs = await self._instance.installations.programs(software)
+                programs = await self._instance.installations.fetch(software)
         except TimeoutError:
             return pb.FetchReply()
         except EngineError as error:

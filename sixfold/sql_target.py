@@ -21,6 +21,14 @@ def connection_target(
     """Return the engine, address and login for the cluster's writer, one of its readers, or the named
     instance.
     """
+    status, address = status_and_address(data_dir, control, cluster, instance, reader=reader)
+    return parse_engine_name(status.engine), address, login_of(status.instances)
+
+
+def status_and_address(
+    data_dir: DataDirectory, control: str | None, cluster: str, instance: str | None, *, reader: bool
+) -> tuple[ClusterStatus, str]:
+    """Like `connection_target`, for a caller that needs more of the cluster's status."""
     with_readers = reader or instance is not None
     if control is not None or data_dir.load().machine:
         status = _status_after_resume(data_dir, cluster, control, with_readers=with_readers)
@@ -32,7 +40,7 @@ def connection_target(
             raise CommandFailed(
                 f"no cluster named {cluster!r} has a writer; `sixfold clusters` lists the clusters"
             )
-        endpoint, engine = status.endpoint, parse_engine_name(status.engine)
+        endpoint = status.endpoint
         addresses = {each.id: each.report.sql_address for each in status.instances if each.report.sql_address}
     else:  # this works while the control plane is down
         spec = data_dir.load()
@@ -45,21 +53,20 @@ def connection_target(
         endpoint, addresses = spec.endpoint_of(cluster), {each.id: each.sql for each in spec.instances}
         if not reader:
             _check_listener(data_dir, status, cluster, instance)
-        engine = spec.engine_of(cluster)
-    login = login_of(status.instances)
+        status.engine = spec.engine_of(cluster)
     if reader:
         for each in status.instances:
             if each.report.state == "ok" and each.report.role == "reader":
-                return engine, each.report.sql_address, login
+                return status, each.report.sql_address
         for each in status.instances:
             if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
-                return engine, each.report.sql_address, login
+                return status, each.report.sql_address
         raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
     if instance is None:
-        return engine, endpoint, login
+        return status, endpoint
     if instance not in addresses:
         raise CommandFailed(f"no instance is named {instance!r}; choose one of {', '.join(addresses)}")
-    return engine, addresses[instance], login
+    return status, addresses[instance]
 
 
 def _check_listener(

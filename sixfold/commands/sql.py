@@ -4,10 +4,11 @@ from typing import Annotated
 
 import typer
 
+from cluster.engine import parse_engine_name
 from launcher.data_directory import DataDirectory
-from sixfold.engines import CLIENTS, bindir_of, use_password
+from sixfold.engines import CLIENTS, client_bindir, login_of, use_password
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
-from sixfold.sql_target import connection_target
+from sixfold.sql_target import status_and_address
 from volume.ids import MAIN_VOLUME
 
 
@@ -35,8 +36,9 @@ def sql(
         use_password(data_dir)
 
     def run(name: str) -> bool:
-        engine, address, login = connection_target(data_dir, control, name, instance, reader=reader)
-        bindir = bindir_of(data_dir, engine)
+        status, address = status_and_address(data_dir, control, name, instance, reader=reader)
+        engine, login = parse_engine_name(status.engine), login_of(status.instances)
+        bindir = client_bindir(data_dir, status, downloads=True)
         return CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
 
     if at is None:

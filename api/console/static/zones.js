@@ -62,7 +62,7 @@ function instance(process, status, cluster) {
       h("div", { class: "row" }, h("b", {}, id), runs && h("span", { class: writes ? "tag strong" : "tag" }, role)),
       h("div", {}, !writes && !status.writer_group && remove, switches(id, [process]))),
     stateWord(tone, !runs ? process.state : serves ? load : process.detail || "starting"),
-    h("span", { class: "muted small" }, report.sql_address ?? process.detail));
+    h("span", { class: "muted small" }, [report.sql_address ?? process.detail, report.engine_version && [report.engine_version, ...report.extensions].join("+")].filter(Boolean).join(" · ")));
 }
 
 function node(process, status) {
