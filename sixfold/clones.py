@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from cluster.engine import parse_engine_name
+from cluster.software import parse_version
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
 from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
@@ -20,6 +22,8 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
 from sixfold.options import connect
 from sixfold.parsing.times import format_time, format_time_us, parse_time_us
+from sixfold.software import described
+from sixfold.upgrades import upgrade_clone
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
 
@@ -52,11 +56,14 @@ def clone_and_report(
     at: str | None = None,
     ttl_s: int = 0,
     capacity: Capacity | None = None,
+    upgrade: str | None = None,
     as_json: bool,
 ) -> None:
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
     started_s, source = time.monotonic(), source or MAIN_VOLUME
     with connect(dir, control) as client, text_output(as_json=as_json):
+        if upgrade is not None:
+            parse_version(parse_engine_name(described(client, source).engine), upgrade)
         catch_up(client, source, at)
         request = MakeClusterRequest(
             name=new, source=source, at=Moment(time_us=parse_time_us(at)), ttl_s=ttl_s, capacity=capacity
@@ -66,6 +73,8 @@ def clone_and_report(
             [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         )
         status = wait_for_new_cluster(client, created.instance, new, dir, control)
+        if upgrade is not None:
+            status = upgrade_clone(client, status, new, upgrade)
         restore_point, elapsed_s = format_time_us(created.landed.time_us), time.monotonic() - started_s
         console.out(f"Created {new}, a clone of {source} as of {restore_point}, in {elapsed_s:.1f} s.")
         for expires_s in expiry_times:

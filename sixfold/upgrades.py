@@ -8,13 +8,15 @@ from cluster.engine import parse_engine_name
 from cluster.software import parse_version, series_of, version_key
 from control_plane.state.upgrade_model import Step
 from db_instance.engines.programs import package_of
+from proto.control_pb2 import DeleteClusterRequest
 from proto.status_pb2 import ClusterStatus
-from proto.upgrades_pb2 import GetUpgradeRequest, Upgrade
-from sixfold.control_client import ControlClient
+from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
+from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running, step_text
 from sixfold.errors import CommandFailed
-from volume.errors import NotTrusted, PeerUnavailable, VolumeBusy
+from sixfold.local.readiness import status_with_retry
+from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, VolumeBusy
 
 _POLL_S: Final = 0.1
 _SILENCE_S_MAX: Final = 60.0
@@ -66,6 +68,29 @@ def follow(client: ControlClient, upgrade: Upgrade) -> Upgrade:
             spinner.update(step_text(upgrade))
             time.sleep(_POLL_S)
             upgrade = _ask(client, upgrade.cluster)
+
+
+def is_current(status: ClusterStatus, version: str) -> bool:
+    """Return True if the cluster already runs this release, or a later one of the same series."""
+    engine, running = parse_engine_name(status.engine), running_release(status)
+    return series_of(engine, version) == series_of(engine, running) and version_key(version) <= version_key(
+        running
+    )
+
+
+def upgrade_clone(client: ControlClient, status: ClusterStatus, name: str, typed: str) -> ClusterStatus:
+    """Upgrade a new clone, and return its status. If that fails, delete it and raise CommandFailed."""
+    try:
+        if not is_current(status, version := target_version(status, typed)):
+            request = StartUpgradeRequest(cluster=name, version=version, skip_rehearsal=True)
+            if has_failed(result := follow(client, client.ask(request, Upgrade, SLOW_S_MAX))):
+                raise CommandFailed(result.problem)
+    except (CommandFailed, InvalidRequest) as error:
+        client.change(DeleteClusterRequest(name=name))
+        raise CommandFailed(f"{name} was not created: {error}") from error
+    status = status_with_retry(client, name)
+    console.out(f"{name} runs {parse_engine_name(status.engine).label} {running_release(status)}.")
+    return status
 
 
 def _ask(client: ControlClient, cluster: str) -> Upgrade:

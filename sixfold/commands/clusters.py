@@ -88,6 +88,12 @@ def clone(
             metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
         ),
     ] = None,
+    upgrade: Annotated[
+        str | None,
+        typer.Option(
+            metavar="VERSION", help="Upgrade the clone's engine, such as to 18. The source is unchanged."
+        ),
+    ] = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -109,7 +115,9 @@ def clone(
     if ttl is not None and not ttl_s:
         raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    clone_and_report(cluster, new, dir, control, at=at, ttl_s=ttl_s, capacity=spec, as_json=as_json)
+    clone_and_report(
+        cluster, new, dir, control, at=at, ttl_s=ttl_s, capacity=spec, upgrade=upgrade, as_json=as_json
+    )
 
 
 def snapshot(

@@ -9,7 +9,7 @@ import typer
 
 from clients.as_json import json_object
 from cluster.engine import parse_engine_name
-from cluster.software import parse_version, series_of, version_key
+from cluster.software import parse_version
 from control_plane.state.upgrade_model import Step
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
@@ -23,7 +23,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import resume_and_wait, status_with_retry, wait_until_ready
 from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_duration
-from sixfold.upgrades import follow, has_failed, running_release, target_version
+from sixfold.upgrades import follow, has_failed, is_current, running_release, target_version
 from volume.ids import MAIN_VOLUME
 
 
@@ -78,9 +78,7 @@ def _run(
         version = parse_version(engine, typed) if typed else status.upgrade.to_version
     else:
         version, running = target_version(status, typed), running_release(status)
-        if series_of(engine, version) == series_of(engine, running) and version_key(version) <= version_key(
-            running
-        ):
+        if is_current(status, version):
             console.out(f"{cluster} already runs {engine.label} {running}.")
             return Upgrade(cluster=cluster, from_version=running, to_version=running, step=Step.DONE)
     request = StartUpgradeRequest(cluster=cluster, version=version, dry_run=dry_run)
