@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 _INTERNAL: Final = {
     *("instance", "node", "version", "serves", "term", "cpus"),
     *("is_large", "timeline", "used_bytes", "used_up_to", "counts", "options_version", "restarts"),
-    *("busy_with", "upgrade_progress"),
+    *("busy_with", "is_staging", "upgrade_progress"),
 }
 """Fields of an instance's report that are meant for the control plane."""
 

@@ -10,6 +10,7 @@ from clients.regions import progress_from, region_state_from, region_state_messa
 from clients.service import Service
 from cluster.assignment import Assignment, UpgradeAssignment
 from cluster.engine import Database, Login, LoginRules
+from cluster.imports import Import
 from cluster.parameters import Admin, ClusterParameters, Sibling
 from cluster.regions import Progress
 from cluster.software import Software
@@ -20,6 +21,7 @@ from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.read_point import ReadPoint
+from volume.typed_json import typed
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
@@ -100,6 +102,8 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
         reached_at=assignment.reached_at,
         capacity=capacity_message(assignment.capacity),
+        importing=pb.Import(**asdict(assignment.importing)) if assignment.importing else None,
+        is_staging=assignment.is_staging,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
@@ -128,6 +132,8 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         tuple(Sibling(each.name, each.host) for each in request.sibling),
         tuple(request.reached_at),
         capacity_from(request.capacity),
+        importing=typed(Import, json_object(request.importing)) if request.HasField("importing") else None,
+        is_staging=request.is_staging,
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
     )

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
+from cluster.imports import Import
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.software import DEFAULT_SOFTWARE, Software
 from cluster.writer_group import GroupAssignment
@@ -50,3 +51,6 @@ class Assignment:
     software: Software = DEFAULT_SOFTWARE
     """What was requested for the cluster. `cluster.software.needed_by` says when it applies."""
     upgrade: UpgradeAssignment | None = None
+    importing: Import | None = None
+    is_staging: bool = False
+    """A script prepares a clone in this cluster, so its engine admits only administrators."""

@@ -28,4 +28,5 @@ def desired_parameters(assignment: Assignment, instance: str) -> DesiredParamete
         assignment.reached_at,
         makes_accounts=account_creator == instance,
         awaits_accounts=not assignment.database.region_state.follows,
+        is_staging=assignment.is_staging,
     )

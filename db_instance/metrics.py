@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from cluster.imports import ImportStatus
 from cluster.load import CPU
 from db_instance.engines.engine import GroupView
 from db_instance.instance import DbInstance
@@ -64,6 +65,8 @@ class _InstanceCollector:
             yield GaugeMetricFamily(
                 "sixfold_private_bytes", "Size of the reader's local overlay", value=role.private_bytes
             )
+        if isinstance(role, Writer) and role.importing.status:
+            yield from _import_metrics(role.importing.status)
         if isinstance(role, MemberWriter):
             yield from _group_metrics(role.view)
         if isinstance(role, Writer) and (volume := role.volume) is not None:
@@ -87,6 +90,20 @@ def _load_metric(sampler: LoadSampler) -> Metric:
     for wait_type, seconds in {CPU: 0, **sampler.seconds_by_type}.items():
         metric.add_metric([wait_type], seconds)
     return metric
+
+
+def _import_metrics(status: ImportStatus) -> Iterator[Metric]:
+    yield GaugeMetricFamily(
+        "sixfold_import_lag_seconds", "How far an import is behind its source", value=status.lag_s
+    )
+    yield GaugeMetricFamily(
+        "sixfold_import_failing", "1 while an import cannot follow its source", value=bool(status.error)
+    )
+    yield GaugeMetricFamily(
+        "sixfold_import_retained_bytes",
+        "WAL that the source keeps for an import",
+        value=status.retained_bytes,
+    )
 
 
 def _group_metrics(view: GroupView) -> Iterator[Metric]:

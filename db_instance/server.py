@@ -213,6 +213,7 @@ class InstanceService:
             options_problem=instance.parameter_applier.applied.problem,
             restarts=instance.parameter_applier.restarts,
             lacks_fast_path=not HAS_FAST_PATH,
+            is_staging=instance.assignment.is_staging,
         )
         if installation := instance.installations.current:
             reply.engine_version = installation.programs.release
@@ -233,6 +234,9 @@ class InstanceService:
             for index in role.activity.stale_indexes:
                 reply.stale_indexes.add(**index._asdict())
             reply.disabled.extend(pb.Disabled(**each._asdict()) for each in role.activity.disabled)
+        if isinstance(role, Writer) and (importing := role.importing.status):
+            reply.importing.CopyFrom(pb.ImportStatus(**importing._asdict()))
+            reply.busy_with = "an import"
         if isinstance(role, MemberWriter):
             reply.member.CopyFrom(_member_status(role))
         if isinstance(role, Upgrader):

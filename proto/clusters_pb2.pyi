@@ -658,6 +658,39 @@ class FetchSoftwareRequest(_message.Message):
 Global___FetchSoftwareRequest: _TypeAlias = FetchSoftwareRequest  # noqa: Y015
 
 @_typing.final
+class ResetClusterRequest(_message.Message):
+    """Replace a clone's volume with a fork of its source's newest state."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    STAGING_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    staging: _builtins.str
+    """a staging clone of the source, to fork instead; needed if the clone has a script"""
+    dry_run: _builtins.bool
+    """only check that the clone can be reset"""
+    @_builtins.property
+    def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        staging: _builtins.str = ...,
+        record: _abc.Iterable[Global___Record] | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "record", b"record", "staging", b"staging"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResetClusterRequest: _TypeAlias = ResetClusterRequest  # noqa: Y015
+
+@_typing.final
 class MakeInstanceRequest(_message.Message):
     """The first instance of a cluster becomes its writer."""
 

@@ -125,6 +125,8 @@ class AttendRequest(_message.Message):
     SIBLING_FIELD_NUMBER: _builtins.int
     REACHED_AT_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
+    IMPORTING_FIELD_NUMBER: _builtins.int
+    IS_STAGING_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     SOFTWARE_FIELD_NUMBER: _builtins.int
     term: _builtins.int
@@ -148,6 +150,8 @@ class AttendRequest(_message.Message):
     """the writer serves clients, so readers must receive its changes"""
     restarts: _builtins.int
     """when this number increases, the instance restarts its engine, in the same role"""
+    is_staging: _builtins.bool
+    """a script prepares a clone here, so the engine admits only administrators"""
     @_builtins.property
     def database(self) -> Global___Database: ...
     @_builtins.property
@@ -166,6 +170,10 @@ class AttendRequest(_message.Message):
 
     @_builtins.property
     def capacity(self) -> _capacity_pb2.Capacity: ...
+    @_builtins.property
+    def importing(self) -> Global___Import:
+        """only while the cluster imports a database"""
+
     @_builtins.property
     def upgrade(self) -> Global___UpgradeAssignment:
         """only during the downtime of a major upgrade"""
@@ -192,12 +200,14 @@ class AttendRequest(_message.Message):
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
         reached_at: _abc.Iterable[_builtins.str] | None = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
+        importing: Global___Import | None = ...,
+        is_staging: _builtins.bool = ...,
         upgrade: Global___UpgradeAssignment | None = ...,
         software: Global___Software | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "options", b"options", "software", b"software", "upgrade", b"upgrade"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "options", b"options", "software", b"software", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "instance", b"instance", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1078,6 +1088,8 @@ class StatusReply(_message.Message):
     DISABLED_FIELD_NUMBER: _builtins.int
     UPGRADE_PROGRESS_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
+    IMPORTING_FIELD_NUMBER: _builtins.int
+    IS_STAGING_FIELD_NUMBER: _builtins.int
     DB_LOAD_FIELD_NUMBER: _builtins.int
     DB_LOAD_CPU_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
@@ -1133,6 +1145,8 @@ class StatusReply(_message.Message):
     """what an auto-pause would interrupt, besides `connections`"""
     lacks_fast_path: _builtins.bool
     """its installation has no C extensions"""
+    is_staging: _builtins.bool
+    """as in its assignment"""
     db_load: _builtins.float
     """the average number of active sessions in the last five seconds"""
     db_load_cpu: _builtins.float
@@ -1176,6 +1190,10 @@ class StatusReply(_message.Message):
     @_builtins.property
     def upgrade_progress(self) -> Global___UpgradeProgress:
         """only while a writer has an UpgradeAssignment"""
+
+    @_builtins.property
+    def importing(self) -> Global___ImportStatus:
+        """of a writer, while its cluster imports a database"""
 
     @_builtins.property
     def extensions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1224,14 +1242,16 @@ class StatusReply(_message.Message):
         disabled: _abc.Iterable[Global___Disabled] | None = ...,
         upgrade_progress: Global___UpgradeProgress | None = ...,
         lacks_fast_path: _builtins.bool = ...,
+        importing: Global___ImportStatus | None = ...,
+        is_staging: _builtins.bool = ...,
         db_load: _builtins.float = ...,
         db_load_cpu: _builtins.float = ...,
         engine_version: _builtins.str = ...,
         extensions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "importing", b"importing", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "instance", b"instance", "is_large", b"is_large", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1364,6 +1384,106 @@ class CheckUpgradeReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CheckUpgradeReply: _TypeAlias = CheckUpgradeReply  # noqa: Y015
+
+@_typing.final
+class Import(_message.Message):
+    """cluster/imports.py explains the fields of these two."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Source(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        HOST_FIELD_NUMBER: _builtins.int
+        PORT_FIELD_NUMBER: _builtins.int
+        USER_FIELD_NUMBER: _builtins.int
+        DATABASE_FIELD_NUMBER: _builtins.int
+        PASSWORD_FIELD_NUMBER: _builtins.int
+        SSLMODE_FIELD_NUMBER: _builtins.int
+        AUTHORITY_FIELD_NUMBER: _builtins.int
+        host: _builtins.str
+        port: _builtins.int
+        user: _builtins.str
+        database: _builtins.str
+        password: _builtins.str
+        sslmode: _builtins.str
+        authority: _builtins.str
+        def __init__(
+            self,
+            *,
+            host: _builtins.str = ...,
+            port: _builtins.int = ...,
+            user: _builtins.str = ...,
+            database: _builtins.str = ...,
+            password: _builtins.str = ...,
+            sslmode: _builtins.str = ...,
+            authority: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "database", b"database", "host", b"host", "password", b"password", "port", b"port", "sslmode", b"sslmode", "user", b"user"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ID_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    FOLLOWS_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    phase: _builtins.str
+    follows: _builtins.bool
+    position: _builtins.str
+    @_builtins.property
+    def source(self) -> Global___Import.Source: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        source: Global___Import.Source | None = ...,
+        phase: _builtins.str = ...,
+        follows: _builtins.bool = ...,
+        position: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follows", b"follows", "id", b"id", "phase", b"phase", "position", b"position", "source", b"source"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Import: _TypeAlias = Import  # noqa: Y015
+
+@_typing.final
+class ImportStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    LAG_S_FIELD_NUMBER: _builtins.int
+    RETAINED_BYTES_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
+    phase: _builtins.str
+    lag_s: _builtins.float
+    retained_bytes: _builtins.int
+    error: _builtins.str
+    def __init__(
+        self,
+        *,
+        source: _builtins.str = ...,
+        phase: _builtins.str = ...,
+        lag_s: _builtins.float = ...,
+        retained_bytes: _builtins.int = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "lag_s", b"lag_s", "phase", b"phase", "retained_bytes", b"retained_bytes", "source", b"source"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportStatus: _TypeAlias = ImportStatus  # noqa: Y015
 
 @_typing.final
 class CheckTablesRequest(_message.Message):

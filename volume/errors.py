@@ -78,6 +78,10 @@ class Protected(InvalidRequest):
     """The cluster has deletion protection. Nothing was deleted."""
 
 
+class ImportRuns(InvalidRequest):
+    """The cluster follows the source of an import, which must end first. Nothing was changed."""
+
+
 class NotAllowed(VolumeError):
     """The caller is not authenticated, or lacks the required role. Nothing was changed."""
 

@@ -7,12 +7,14 @@ from google.protobuf import descriptor_pool
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from cluster.clone_records import SCRIPT_PREFIX
+from cluster.imports import RECORD_PREFIX
 from cluster.roles import METHODS, TOKEN, Action
 from proto.clusters_pb2 import GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
 
-_SECRETS: Final = "arn:aws:secretsmanager:"
-"""The key prefix of the API records of Secrets Manager."""
+_SECRETS: Final = ("arn:aws:secretsmanager:", RECORD_PREFIX, SCRIPT_PREFIX)
+"""The key prefixes of the API records that may contain secrets: of Secrets Manager, imports and masking scripts."""
 
 _SHOWN: Final = {
     *(
@@ -48,7 +50,8 @@ def action_of(method: str, request: bytes) -> Action:
     name = short_name(method)
     if name == "Clusters/GetRecords":
         prefix = GetRecordsRequest.FromString(request).prefix
-        return Action.USE if prefix.startswith(_SECRETS) or _SECRETS.startswith(prefix) else Action.LOOK
+        has_secrets = any(prefix.startswith(each) or each.startswith(prefix) for each in _SECRETS)
+        return Action.USE if has_secrets else Action.LOOK
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
         return Action.LOOK
     return METHODS.get(name, Action.ADMINISTER)

@@ -284,21 +284,32 @@ class Clusters:
             raise InvalidRequest(f"cannot backtrack {name}: that time is in the future")
         if isinstance(controller, MultiWriterController):
             return await controller.backtrack(Bound(ANY_LSN, time_us))
-        until_s = math.ceil(self._clock.now())
+        return await self.replace_volume(name, name, Bound(ANY_LSN, time_us), "backtrack")
+
+    async def replace_volume(
+        self, name: str, source: str, bound: Bound | None, action: str, finish: Rule = unchanged
+    ) -> tuple[RestorePoint, WriterTerm, int]:
+        """Switch the cluster to a fork of `source`, and start a new writer term. Returns the same as `backtrack`.
+
+        `finish` is applied in the transaction that replaces the volume.
+        """
+        controller, until_s = self.failover_of(name), math.ceil(self._clock.now())
         old_name, fork = volume_names.retired(name, until_s), volume_names.creating(name, str(until_s))
-        restore_point = await self.forks.fork(name, fork, Bound(ANY_LSN, time_us))
+        restore_point = await self.forks.fork(source, fork, bound)
         try:
-            await self._metadata.change(rules.replace_volume, name, fork, old_name, until_s)
+            await self._metadata.change(
+                lambda now: finish(rules.replace_volume(now, name, fork, old_name, until_s))
+            )
         except VolumeError:
             await self._metadata.change(rules.delete_volume, fork)
             raise
         landed = format_restore_point(restore_point)
         history = (await self._metadata.state()).writer_terms(name)
         writer_term = await controller.promote(
-            Promote(history[0].writer, f"backtrack to {landed}", planned=True), history
+            Promote(history[0].writer, f"{action} to {landed}", planned=True), history
         )
         controller.wake()
-        events.info("cluster.backtracked", cluster=name, to=landed, old_volume=old_name)
+        events.info("cluster.backtracked", cluster=name, source=source, to=landed, old_volume=old_name)
         return restore_point, writer_term, until_s
 
     async def delete_unfinished(self) -> None:

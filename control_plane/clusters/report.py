@@ -14,6 +14,7 @@ from cluster.endpoint import (
 )
 from cluster.parameters import ClusterParameters
 from control_plane.probes.node_poller import NodePoller
+from control_plane.state.history_starts import readable_samples
 from control_plane.state.model import Instance, InstanceReport, SegmentReport
 from control_plane.state.retention import forkable_from, time_of
 from control_plane.state.software import known_version, requested_software
@@ -71,7 +72,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         capacity=capacity_message(spec.capacity),
         scaling=scaling_message(spec.scaling) if spec.scaling else None,
         window_s=volume.window_s,
-        readable_since_s=time_of(forkable_from(volume, segments), record.moments) or 0,
+        readable_since_s=time_of(forkable_from(volume, segments), readable_samples(state, volume.id)) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),
         reader_endpoint=addresses.get(SAME_PORT_READER_ENDPOINT) or addresses.get(READER_ENDPOINT, ""),
         options=_options(spec.options),

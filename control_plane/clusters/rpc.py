@@ -25,12 +25,15 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, put_custom
-from control_plane.state import cluster_specs, rules
+from control_plane.state import clones, cluster_specs, rules
 from control_plane.state.api_records import put_api_records
-from control_plane.state.model import ApiRecord, Instance
+from control_plane.state.fork_points import RestorePoint
+from control_plane.state.model import ApiRecord, Instance, WriterTerm
 from control_plane.state.software import request_software, requested_software
 from control_plane.state.state import Rule, State
+from control_plane.state.upgrades import is_upgrading
 from proto import clusters_pb2 as pb
+from proto.control_pb2 import BacktrackReply
 from proto.instance_pb2 import FetchReply
 from runtime.addresses import host_and_port
 from runtime.clock import Clock
@@ -80,6 +83,7 @@ class ClusterHandlers:
         software = _initial_software(state, engine, request)
 
         def finish(state: State) -> State:
+            state = clones.finish_clone(state, name, source)
             state = rules.change_spec(state, name, port=request.port)
             state = cluster_specs.set_parameters(state, name, options)
             state = request_software(state, name, software)
@@ -108,6 +112,33 @@ class ClusterHandlers:
             )
         )
         return pb.MakeClusterReply(landed=moment_of(restore_point))
+
+    async def reset_cluster(self, request: pb.ResetClusterRequest) -> BacktrackReply:
+        state = await self._metadata.state()
+        clones.check_resettable(state, request.name)
+        cluster_specs.check_not_idle(state, request.name)
+        if is_upgrading(state, request.name):
+            raise InvalidRequest(f"cannot reset {request.name} while it is being upgraded")
+        if request.dry_run:
+            return BacktrackReply()
+        restore_point, writer_term, left_s = await uninterrupted(self._reset(request))
+        return BacktrackReply(landed=moment_of(restore_point), term=writer_term.term, left_s=left_s)
+
+    async def _reset(self, request: pb.ResetClusterRequest) -> tuple[RestorePoint, WriterTerm, int]:
+        name = request.name
+
+        def finish(state: State) -> State:
+            return with_records(clones.finish_reset(state, name, request.staging), request.record)
+
+        async with self._clusters.awake(name, "a reset"), self._clusters.lock(name):
+            state = await self._metadata.state()
+            source = clones.reset_origin(state, name, request.staging)
+            # Earlier volumes are named by the second in which the cluster left them.
+            left_s = max(
+                (each.until_s for each in state.retired_volumes() if each.cluster == name), default=0
+            )
+            await self._clock.sleep(min(max(left_s + 0.01 - self._clock.now(), 0), 1.01))
+            return await self._clusters.replace_volume(name, source, None, "reset", finish)
 
     async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:
         if request.new_name:

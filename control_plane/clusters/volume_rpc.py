@@ -9,6 +9,8 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.state import rules
 from control_plane.state.cluster_specs import check_not_idle
 from control_plane.state.fork_points import ANY_LSN, ANY_TIME, Bound, RestorePoint
+from control_plane.state.history_starts import readable_samples
+from control_plane.state.imports import check_no_import
 from control_plane.state.model import PlacedVolume, SegmentReport
 from control_plane.state.regions import check_backtrack_allowed
 from control_plane.state.retention import VdlSample, forkable_from, time_of
@@ -41,7 +43,7 @@ class VolumeHandlers:
         members = {each.volume: each.id for each in state.members_with_volume()}
         reply = pb.GetClustersReply()
         for volume in volumes:
-            samples = state.vdl_samples(volume.name)
+            samples = readable_samples(state, volume.id)
             names = [each.id for each in state.instances_of(volume.name)]
             cluster = reply.cluster.add(
                 volume=volume_summary(volume, volumes, reports, samples), instance=names
@@ -64,6 +66,7 @@ class VolumeHandlers:
         state, name = await self._metadata.state(), request.cluster or MAIN_VOLUME
         check_not_idle(state, name)
         check_backtrack_allowed(state, name)
+        check_no_import(state, name)
         async with self._clusters.awake(name, "a backtrack"):
             restore_point, writer_term, left_s = await uninterrupted(
                 self._clusters.backtrack(name, request.time_us)

@@ -11,6 +11,8 @@ from cluster.assignment import Assignment
 from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
 from cluster.parameters import ClusterParameters, Sibling
 from cluster.phase import STOPPED_PHASES, Phase, Transition
+from control_plane.state.clones import is_staging
+from control_plane.state.imports import import_of
 from control_plane.state.model import Instance
 from control_plane.state.rules import change_spec, put_endpoints, put_nodes, transition
 from control_plane.state.software import requested_software
@@ -199,5 +201,7 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         siblings=tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         reached_at=(*endpoints, *(each.sql for each in instances), *named),
         capacity=state.spec(name).capacity,
+        importing=import_of(state, name),
+        is_staging=is_staging(state, name),
         software=requested_software(state, name),
     )

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from cluster.clone_records import SOURCE_PREFIX
 from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
@@ -154,6 +155,8 @@ class State:
 
     def source_of(self, name: str) -> str:
         """The cluster or snapshot that this one is a copy of; empty if there is none, or if it is deleted."""
+        if (noted := self.memos.get(SOURCE_PREFIX + name)) is not None:
+            return next((it for it, each in self.named().items() if str(each.number) == noted.json), "")
         origin = self.records[VolumeId(self.record(name).number)].volume.origin
         if origin is None:
             return ""

@@ -13,6 +13,7 @@ from cluster.phase import PAUSED_PHASES, Phase
 from cluster.software import OFFERED, parse_version, series_of, version_key
 from control_plane.state import rules
 from control_plane.state.cluster_specs import check_cluster, check_not_idle
+from control_plane.state.imports import check_no_import
 from control_plane.state.model import WriterTerm
 from control_plane.state.software import request_software, requested_software
 from control_plane.state.state import State
@@ -107,6 +108,8 @@ def begin(
     check_startable(state, cluster)
     is_major = check_versions(state.engine_of(cluster), running, wanted)
     _check_topology(state, cluster, is_major=is_major)
+    if is_major:
+        check_no_import(state, cluster)
     record = state.record(cluster)
     upgrade = Upgrade(
         *(cluster, running, wanted, is_major, record.volume.id, lineage_of(state, cluster)),

@@ -25,9 +25,10 @@ from control_plane.state.fork_points import (
     origin_of,
     volume_at,
 )
+from control_plane.state.history_starts import check_readable, inherit_history_start
 from control_plane.state.model import Group, PlacedVolume
 from control_plane.state.multi_writer import volume_in_use
-from control_plane.state.state import VolumeRecord
+from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.controller import Volumes
 from control_plane.volumes.restore_points import RestorePointFinder
 from runtime.logs import get_logger
@@ -57,7 +58,8 @@ class Forks:
 
     async def find(self, source: str, bound: Bound | None) -> RestorePoint:
         """Return the restore point that a fork would use: the last commit within the bound, or the newest."""
-        _, restore_point, _ = await self._locate(source, bound)
+        volume, restore_point, _ = await self._locate(source, bound)
+        check_readable(await self._metadata.state(), volume, restore_point.point.lsn)
         return restore_point
 
     async def fork(self, source: str, name: str, bound: Bound | None = None) -> RestorePoint:
@@ -66,6 +68,7 @@ class Forks:
         Raises LsnCollected, QuorumLost, VolumeBusy or InvalidRequest.
         """
         volume, restore_point, end = await self._locate(source, bound)
+        check_readable(await self._metadata.state(), volume, restore_point.point.lsn)
         origin = origin_of(volume, restore_point.point, end)
         await self._pin(volume, f"fork {name}", restore_point)
         ends = restore_point.point.group_ends
@@ -74,7 +77,11 @@ class Forks:
             for each in volume.groups
         ]
         time_s = restore_point.time_us / 1e6
-        state = await self._metadata.change(rules.create_fork, name, volume, origin, groups, time_s)
+
+        def record(state: State) -> State:
+            return inherit_history_start(rules.create_fork(state, name, volume, origin, groups, time_s), name)
+
+        state = await self._metadata.change(record)
         forked = state.volume(name)
         events.info("volume.forked", volume=name, source=source, lsn=origin.lsn, epoch=forked.epoch)
         await self._create(forked)

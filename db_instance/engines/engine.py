@@ -124,6 +124,8 @@ class DesiredParameters(NamedTuple):
     """True if this instance creates the accounts. Otherwise they arrive through replication."""
     awaits_accounts: bool = True
     """False in a secondary region, which has the primary's accounts regardless of its own parameters."""
+    is_staging: bool = False
+    """True if the engine must admit only administrators. It never changes while the engine runs."""
 
 
 class AppliedParameters(NamedTuple):

@@ -17,6 +17,7 @@ from cluster.engine import EngineUpgrade, Login
 from cluster.software import DEFAULT_SOFTWARE
 from db_instance.assignment import Role
 from db_instance.engines.engine import Engine, EngineError, EngineKilled, UpgradesData, Upstream
+from db_instance.importing import ImportController
 from db_instance.roles.region import RegionReplication
 from db_instance.roles.role import InstanceContext, InstanceRole, events
 from db_instance.served_files import ServedFiles
@@ -67,6 +68,7 @@ class Writer(InstanceRole):
         self.upgrade: EngineUpgrade | None = None
         """Set while the engine upgrades the data."""
         self.region: Final = RegionReplication(assignment.database.region_state, context.clock)
+        self.importing: Final = ImportController()
         self._handed_over = self._has_gateway = False
         self._stop_s = _STOP_S
         self._left = False
@@ -88,6 +90,7 @@ class Writer(InstanceRole):
             self._left = not region_state.pause
             return False
         self.region.accept(region_state)
+        self.importing.take(assignment.importing)
         if assignment.alone:
             self._told_alone.set()
         return not self._handed_over
@@ -206,6 +209,7 @@ class Writer(InstanceRole):
         """Start the engine. Return False if the start has failed, but the next one may succeed."""
         parameter_applier = self.context.parameter_applier
         await parameter_applier.prepare(engine)
+        self.importing.prepare(engine)
         try:
             await self._prepare_upgrade(engine, volume)
             await self._start(engine, volume)
@@ -246,7 +250,7 @@ class Writer(InstanceRole):
     async def run_while_ready(self, engine: Engine) -> None:
         """Do the writer's background work once the engine is ready. If this returns, the engine restarts."""
         self.phase = "ok"
-        await self.region.limit_lag(engine)
+        await until_first_ends(self.region.limit_lag(engine), self.importing.run(engine))
 
     async def _start(self, engine: Engine, volume: Volume) -> None:
         region_state, left = self.region.region_state, partial(self._until_left, volume)

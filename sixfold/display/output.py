@@ -1,6 +1,6 @@
 """The console that commands print to, and the formatting of tables, counts and sizes."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -14,6 +14,7 @@ if not console.is_terminal:
     console.width = 160  # a pipe has no width, and 80 columns would truncate addresses that scripts need
 
 
+_ITEMS_SHOWN_MAX: Final = 10
 _INTERRUPTED: Final = 130
 """The conventional exit status after Ctrl-C."""
 
@@ -47,3 +48,9 @@ def size_text(size: int) -> str:
     units = ("B", "KiB", "MiB", "GiB", "TiB")
     power = min(max(size, 1).bit_length() - 1, 10 * len(units) - 1) // 10
     return f"{size} B" if power == 0 else f"{size / (1 << 10 * power):.1f} {units[power]}"
+
+
+def some_of(items: Sequence[str], separator: str = ", ") -> str:
+    """List the first items, and count the others."""
+    more = len(items) - _ITEMS_SHOWN_MAX
+    return separator.join(items[:_ITEMS_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -10,6 +10,7 @@ from rich.text import Text
 from proto import status_pb2 as pb
 from sixfold.display.capacity_status import capacity_notes
 from sixfold.display.clock_status import clock_warnings
+from sixfold.display.import_status import import_notes
 from sixfold.display.machine_status import conflict_notes, machine_notes
 from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
@@ -40,6 +41,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *machine_notes(status.machines),
         *region_notes(status.regions),
         *_restore_lines(status.restore),
+        *import_notes(status),
         *upgrade_notes(status),
         *(note for each in status.instances for note in _instance_notes(each)),
         *_short_history(status.volume),

@@ -31,6 +31,7 @@ from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.gateways import MysqlGatewaySupport
 from db_instance.engines.mysql.group_requirements import incompatible_tables
+from db_instance.engines.mysql.importing import MysqlFollower
 from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
@@ -100,6 +101,8 @@ class Mysql:
             root_session(self._sandbox.folder), self._data, TokenCheck(env.key_file, env.access_client)
         )
         self.ended.add_done_callback(lambda _: self.gateway_support.close())
+        self.follower: Final = MysqlFollower(self._sandbox.folder, clock)
+        self._of_staging: Mapping[str, str] = {}
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
         self._is_reader = self._has_new_history = self._refuses_replicas = False
@@ -113,10 +116,11 @@ class Mysql:
     @property
     def _settings(self) -> dict[str, str]:
         overrides = copies.without_federated(self._of_user) if self._of_copy else {}
-        return {**self._of_copy, **self._of_user, **overrides, **self._name_case.settings}
+        return {**self._of_copy, **self._of_user, **overrides, **self._name_case.settings, **self._of_staging}
 
     async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
+        self._of_staging = {"offline_mode": "ON"} if desired.is_staging else {}
         self._parameters.prepare(desired)
         self.gateway_support.take(desired)
 
@@ -172,7 +176,7 @@ class Mysql:
 
     async def start(self, alone: UntilSoleWriter) -> None:
         await self.shipping.forget_final_position()
-        await self._server.start(self._settings, self.shipping.primary_settings)
+        await self._server.start(self._settings, {**self.shipping.primary_settings, **self.follower.settings})
         await alone()
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.

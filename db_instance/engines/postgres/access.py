@@ -40,10 +40,11 @@ class HbaRules(NamedTuple):
     bind_port: int = 0
     """The port of the LDAP server that checks IAM tokens; 0 if they are disabled."""
     needs_tls: bool = False
+    only_superusers: bool = False
 
     @property
     def tightens(self) -> bool:
-        return bool(self.admin or self.bind_port or self.needs_tls)
+        return bool(self.admin or self.bind_port or self.needs_tls or self.only_superusers)
 
 
 def usual_rules(*, remote: bool, proxy_host: str = "") -> str:
@@ -59,6 +60,8 @@ def tightened(rules: str, access: HbaRules) -> str:
 
 def _lines_before(access: HbaRules, kind: str, databases: str, address: str, method: str) -> str:
     lines = [(kind, _quoted(name), method) for name in access.superusers if name.isprintable()]
+    if access.only_superusers:
+        lines.append((kind, "all", "reject"))
     if access.needs_tls:
         lines.append(("hostnossl", "all", "reject"))
     if access.admin and not (access.bind_port and access.admin_uses_tokens):

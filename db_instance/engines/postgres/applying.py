@@ -137,6 +137,7 @@ class PostgresParameters:
             admin=parameters.admin.user if parameters.admin else "",
             bind_port=bind_port,
             needs_tls=is_on(parameters, "rds.force_ssl"),
+            only_superusers=desired.is_staging,
         )
 
     def _write(self) -> str:

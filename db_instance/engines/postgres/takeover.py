@@ -13,10 +13,12 @@ from typing import Final
 
 import psycopg
 
+from cluster.imports import ID_PREFIX
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import DisabledLink
 from db_instance.engines.postgres import copies
 from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.importing import END_IN_COPY
 from db_instance.engines.postgres.sessions import Sessions, refuses_everybody
 from db_instance.engines.postgres.shipping import WalShipping, is_of_region
 from runtime.logs import get_logger
@@ -55,12 +57,15 @@ class Takeover:
     @property
     def disabled(self) -> tuple[DisabledLink, ...]:
         """The disabled links for status reports, at most _REPORTED_MAX and a count of the rest."""
-        if (more := len(self._disabled) - _REPORTED_MAX) <= 0:
-            return tuple(self._disabled)
+        shown = [
+            each for each in self._disabled if not each.name.startswith(ID_PREFIX)
+        ]  # an import's is dropped
+        if (more := len(shown) - _REPORTED_MAX) <= 0:
+            return tuple(shown)
         rest = DisabledLink(
             "more", str(more), advice="The writer's log names them in the events `copy.disabled`."
         )
-        return (*self._disabled[:_REPORTED_MAX], rest)
+        return (*shown[:_REPORTED_MAX], rest)
 
     async def was_copied(self) -> bool:
         return bool(await self._data.read_marker(_OWNER))
@@ -132,6 +137,8 @@ class Takeover:
         async with session:
             await session.execute(copies.RAW_SESSION)
             await self._disable(session, copies.FOREIGN_SERVERS)
+            if any(each.database == database and each.name.startswith(ID_PREFIX) for each in self._disabled):
+                await session.execute(END_IN_COPY)
             if await _rows(session, copies.HAS_CRON):
                 await self._disable(session, copies.CRON_JOBS)
 

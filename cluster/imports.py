@@ -1,0 +1,81 @@
+"""An import: a cluster that copies a database of another server, and replicates it until the cut-over. Pure.
+
+The control plane stores an import as an API record, and sends it to the cluster's writer. So the source's password
+is in the metadata and on the writer's local disk, but never on the volume, and in no clone, snapshot or backup.
+"""
+
+import json
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final, NamedTuple, cast
+
+from volume.typed_json import MALFORMED, typed
+
+RECORD_PREFIX: Final = "sixfold:import/"
+"""The cluster's name follows."""
+
+ID_PREFIX: Final = "sixfold_import_"
+
+
+class ImportPhase(StrEnum):
+    """How far an import has come."""
+
+    COPYING = "copying"
+    """The first copy is incomplete. A repeated `sixfold import` starts it again."""
+    FOLLOWING = "following"
+    ENDING = "ending"
+    """The cut-over has found both sides equal, or was abandoned. Only the cleanup remains."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImportSource:
+    """The database that is imported, and how to connect to it."""
+
+    host: str
+    port: int
+    user: str
+    database: str
+    password: str = field(default="", repr=False)
+    sslmode: str = "prefer"
+    """One of libpq's modes, also for MySQL."""
+    authority: str = ""
+    """The CA certificates that verify the server, in PEM."""
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.port}/{self.database}"
+
+
+@dataclass(frozen=True, slots=True)
+class Import:
+    """The desired state of a cluster's import."""
+
+    id: str
+    """The name of its publication, replication slot and subscription. It begins with ID_PREFIX."""
+    source: ImportSource
+    phase: ImportPhase = ImportPhase.COPYING
+    follows: bool = True
+    """False if the import ends after the first copy."""
+    position: str = ""
+    """MySQL only: the GTIDs that the first copy contains."""
+
+
+class ImportStatus(NamedTuple):
+    """A writer's report on its import."""
+
+    source: str
+    phase: str
+    """The phase that the writer has put into effect."""
+    lag_s: float = 0.0
+    """The age of the oldest change at the source that is not applied yet."""
+    retained_bytes: int = 0
+    """PostgreSQL only: the WAL that the source keeps for the import's slot."""
+    error: str = ""
+
+
+def parse_import(text: str) -> Import | None:
+    """Parse an import's record. Return None if it is empty or malformed."""
+    try:
+        return cast(Import, typed(Import, json.loads(text)))
+    except MALFORMED:
+        return None

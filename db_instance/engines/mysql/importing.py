@@ -1,0 +1,89 @@
+"""MySQL as the target of an import: the writer replicates the source's binary log by GTID.
+
+The position is the volume's executed GTIDs, so every new writer continues where the last one has stopped.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from pymysql.converters import escape_str
+
+from cluster.imports import Import, ImportPhase, ImportSource, ImportStatus
+from db_instance.engines.local_directory import LocalDirectory
+from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
+from db_instance.engines.mysql.sessions import root_session
+from db_instance.engines.paths import IMPORT_AUTHORITY, LOCAL
+from runtime.clock import Clock
+from volume.limits import READER_STALL_S
+
+_RETRY_S: Final = 10.0
+
+_WHILE_IMPORTING: Final = {"replica_skip_errors": "1049,1305,1539"}
+"""A replication filter lets statements about the routines and events of other databases pass. They then fail with
+an unknown database, routine or event."""
+
+
+class MysqlFollower:
+    """The `SourceFollower` of MySQL (db_instance/importing.py)."""
+
+    def __init__(self, folder: LocalDirectory, clock: Clock) -> None:
+        self.settings: Mapping[str, str] = {}
+        """The settings that the server must start with."""
+        self._folder = folder
+        self._session = root_session(folder)
+        self._clock = clock
+        self._started: Import | None = None
+        self._started_s = 0.0
+        self._channel = Replication(self._session, clock, "", "")
+        """Only reads the state of the channel."""
+
+    def prepare(self, desired: Import | None) -> None:
+        self.settings = _WHILE_IMPORTING if desired else {}
+        if desired is None:
+            (self._folder.path / IMPORT_AUTHORITY).unlink(missing_ok=True)
+        else:
+            self._folder.write(IMPORT_AUTHORITY, desired.source.authority.encode())
+
+    async def reconcile(self, desired: Import) -> ImportStatus:
+        status = ImportStatus(str(desired.source), desired.phase)
+        if desired != self._started:
+            await self._restart(desired)
+        if desired.phase is not ImportPhase.FOLLOWING:
+            return status
+        state = await self._channel.state()
+        if state.has_stopped and self._clock.monotonic() > self._started_s + _RETRY_S:
+            await self._restart(desired)  # the user may have removed the cause
+        error = state.error
+        if not error and state.silent_s > READER_STALL_S:
+            error = f"the source has sent nothing for {state.silent_s:.0f} s"
+        return status._replace(lag_s=state.lag_s, error=error)
+
+    async def _restart(self, desired: Import) -> None:
+        await self._session.query(
+            f"STOP REPLICA; {FORGET_SOURCE}; CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ()"
+        )
+        if desired.phase is ImportPhase.FOLLOWING:
+            if copied := await self._session.value("gtid_subtract(%s, @@gtid_executed)", desired.position):
+                await self._session.query("SET GLOBAL gtid_purged = %s", f"+{copied}")
+                await self._session.query("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")  # for the next reader
+            for statement in _start_statements(desired.source):
+                await self._session.query(statement)
+        self._started, self._started_s = desired, self._clock.monotonic()
+
+    def close(self) -> None:
+        self._session.close()
+
+
+def _start_statements(source: ImportSource) -> list[str]:
+    """Return the statements that replicate the source's database. The password is stored in no table."""
+    tables = re.sub(r"[\\%_]", r"\\\g<0>", source.database) + ".%"
+    authority = f"{LOCAL}/{IMPORT_AUTHORITY}" if source.authority else ""
+    return [
+        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(source.host)}, SOURCE_PORT = {source.port},"
+        f" SOURCE_SSL = {source.sslmode != 'disable':d}, SOURCE_SSL_CA = {escape_str(authority)},"
+        f" SOURCE_SSL_VERIFY_SERVER_CERT = {source.sslmode == 'verify-full':d}, GET_SOURCE_PUBLIC_KEY = 1,"
+        " SOURCE_AUTO_POSITION = 1, SOURCE_CONNECT_RETRY = 5, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5",
+        f"CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ({escape_str(tables)})",
+        f"START REPLICA USER = {escape_str(source.user)} PASSWORD = {escape_str(source.password)}",
+    ]
