@@ -152,7 +152,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
         "member",
         "capacity",
         "upgrade",
-        "lacks_fast_path",
+        *("lacks_fast_path", "engine_version", "extensions", "db_load", "db_load_cpu", "importing"),
     }
     assert answering["login"] == {"user": "sixfold", "database": "main"}
 
