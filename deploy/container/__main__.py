@@ -16,8 +16,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from container.network import choose_network, claim_network, own_interfaces
 from container.settings import CannotStart, account_of, cluster_environment, up_command
 from runtime import linux
+from runtime.endpoint_network import NETWORK_VARIABLE
 
 _DATA: Final = Path("/data")
 _CLUSTER: Final = _DATA / "cluster"
@@ -40,6 +42,9 @@ def main(arguments: list[str]) -> int:
         os.execvp(up[0], up)
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_STOP_SIGNALS, signal.SIGCHLD))
     _check_container()
+    if wanted := os.environ.get(NETWORK_VARIABLE, "").strip():
+        claim_network(network := choose_network(wanted, own_interfaces()))
+        os.environ[NETWORK_VARIABLE] = str(network)
     data = _lock_data()
     if is_new := _UNFINISHED.exists() or not (_CLUSTER.exists() and any(_CLUSTER.iterdir())):
         if "--existing" in arguments:
