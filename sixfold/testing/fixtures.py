@@ -1,10 +1,14 @@
 """Fixtures for pytest. Enable them in conftest.py: `pytest_plugins = ["sixfold.testing.fixtures"]`."""
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import pytest
 
 from sixfold.testing import Cluster, temporary_cluster
+
+if TYPE_CHECKING:
+    from sixfold.testing.aws import AwsClients
 
 
 @pytest.fixture(scope="session")
@@ -28,3 +32,12 @@ def sixfold_clone(sixfold_cluster: Cluster) -> Iterator[Cluster]:
             session.execute("CHECKPOINT")  # otherwise every clone would replay the WAL of the migrations
     with sixfold_cluster.clone() as clone:
         yield clone
+
+
+@pytest.fixture(scope="session")
+def sixfold_aws(sixfold_cluster: Cluster) -> Iterator["AwsClients"]:
+    """The boto3 clients of the session's deployment: `sixfold_aws.client("rds")`."""
+    from sixfold.testing.aws import AwsClients  # only this fixture needs boto3
+
+    with AwsClients(sixfold_cluster) as clients:
+        yield clients
