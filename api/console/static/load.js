@@ -49,7 +49,7 @@ function draw(newest, problems) {
   if (!load) return;
   assignColours(load.waits.map((each) => each.wait));
   bands = bandsOf(load.waits);
-  drawPlot();
+  drawLoadPlot();
   drawStatements();
   drawLocks(load.sessions);
   show(byId("sessions-count"), counted(load.sessions.length, "session"));
@@ -75,7 +75,8 @@ function bandsOf(waits) {
   });
 }
 
-function drawPlot() {
+export function drawLoadPlot() {
+  if (!load) return;
   // The highest area is painted first, and each lower one over it.
   const painted = bands.toReversed();
   const data = [Array.from({ length: load.steps }, (_, step) => timeAt(step)), ...painted.map((each) => each.top)];

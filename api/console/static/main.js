@@ -3,7 +3,7 @@
 import { toast } from "./actions.js";
 import { drawCharts, refreshCharts } from "./charts.js";
 import { byId, h, show } from "./dom.js";
-import { refreshLoad } from "./load.js";
+import { drawLoadPlot, refreshLoad } from "./load.js";
 import { drawPast } from "./past.js";
 import { Refused, look, signIn, signOut } from "./server.js";
 import { drawSql } from "./sql.js";
@@ -107,6 +107,7 @@ function applyTheme() {
   byId("theme").textContent = theme === "dark" ? "Light" : "Dark";
   byId("theme").ariaLabel = `${byId("theme").textContent} theme`;
   drawCharts();
+  drawLoadPlot();
 }
 
 byId("theme").onclick = () => {

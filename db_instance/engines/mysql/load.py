@@ -68,8 +68,9 @@ class MysqlLoad:
     async def client_sessions(self) -> list[ClientSession]:
         rows = await self._session.query(_SESSIONS)
         blockers: defaultdict[int, list[int]] = defaultdict(list)
-        if any(row["is_active"] and _wait_of(row).startswith("Lock:") for row in rows):
-            for each in await self._session.query(_BLOCKERS):
+        waiters = {row["thread_id"] for row in rows if row["is_active"] and _wait_of(row).startswith("Lock:")}
+        for each in await self._session.query(_BLOCKERS) if waiters else ():
+            if each["waiter"] in waiters:  # others have begun to wait since the first query
                 blockers[each["waiter"]].append(each["blocker"])
         return [_session_of(row, blockers[row["thread_id"]]) for row in rows]
 
