@@ -5,6 +5,7 @@ from typing import Annotated, Any
 
 import typer
 
+from cluster import volume_names
 from cluster.engine import parse_engine_name
 from proto.control_pb2 import ClusterFacts, VolumeFacts
 from sixfold.display.output import console, new_table, size_text
@@ -87,4 +88,5 @@ def _kind(cluster: ClusterFacts) -> str:
         return "member"
     if cluster.past_of:
         return "past"
-    return "snapshot" if cluster.volume.ready else "not ready"
+    is_named = cluster.volume.ready and not volume_names.is_creating(cluster.volume.name)
+    return "snapshot" if is_named else "not ready"

@@ -17,7 +17,7 @@ class PostgresSandbox(Sandbox):
     name = "PostgreSQL"
     # Messages about refused or disconnected clients are effects, not causes.
     errors = re.compile(
-        r"(?:FATAL|PANIC|error): +(?!the database system is|terminating |configuration file).*"
+        r"(?:FATAL|PANIC|error): ++(?!the database system is|terminating |configuration file).*"
         r"|(?:invalid value for|unrecognized configuration) parameter.*"
         r"|\w+ process \(PID \d+\) was terminated.*"
     )

@@ -25,6 +25,7 @@ _UNFINISHED: Final = "upgrade"
 
 _NEW: Final = f"{VOLUME}/new"
 _OUTPUT: Final = "pg_upgrade.out"
+_ERRORS: Final = "from TOC entry|^ERROR: |error: |FATAL: "
 _JOBS_MAX: Final = 8
 _LOCKS_MIN: Final = 1024
 _REASON_MAX: Final = 800
@@ -126,8 +127,8 @@ class PgUpgrade:
         script = (
             f"cd {LOCAL} && touch {DATA}/postgresql.auto.conf && mv {DATA}/postgresql.auto.conf {VOLUME}/kept.auto.conf"
             f" && PGOPTIONS={shlex.quote(' '.join(options(_OF_SESSIONS)))} {shlex.join(command)} >{_OUTPUT} 2>&1"
-            f" || {{ head -qn 20 {logs}/*.txt; grep -hE 'error: |^ERROR: |FATAL: ' {logs}/log/*.log | head -n 3;"
-            f" exit 1; }} >>{_OUTPUT} 2>/dev/null"
+            f" || {{ head -qn 20 {logs}/*.txt; grep -hE '{_ERRORS}' {logs}/log/*.log"
+            f" | grep -v terminating | head -n 3; exit 1; }} >>{_OUTPUT} 2>/dev/null"
         )
         try:
             await self._sandbox.run(script, {str(old.folder.parent): old.folder.parent})
