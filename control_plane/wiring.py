@@ -46,6 +46,8 @@ from control_plane.regions.controller import RegionController
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.rpc import RegionHandlers
 from control_plane.rpc import ControlServer, own_status
+from control_plane.schedules.jobs import cluster_jobs
+from control_plane.schedules.scheduler import Scheduler
 from control_plane.state.machine_model import SharedSettings
 from control_plane.state.state import State
 from control_plane.status.gauges import Gauges
@@ -116,6 +118,7 @@ class Components:
         upgrades = self._add_upgrades()
         self._add_restores()
         backup = self._add_backups()
+        self._add_scheduler()
         self._add_meter()
         self._add_machines(leadership)
         self._add_pki()
@@ -233,6 +236,12 @@ class Components:
         return ClusterProperties(
             0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
         )
+
+    def _add_scheduler(self) -> None:
+        jobs = cluster_jobs(self._metadata, self._clusters, self._controller)
+        scheduler = Scheduler(self._metadata, jobs, self._clock, self._rng)
+        self.registry.register(scheduler)
+        self.loops.append(scheduler.run)
 
     def _add_meter(self) -> None:
         meter = UsageMeter(self._metadata, self._poller, self._clock)

@@ -11,6 +11,7 @@ from control_plane.state.backups import backup_of
 from control_plane.state.cluster_specs import check_cluster, check_instance_name
 from control_plane.state.retention import is_pending
 from control_plane.state.state import State
+from control_plane.state.upgrades import has_work, upgrade_of
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
@@ -30,6 +31,11 @@ def rename_cluster(state: State, old: str, new: str) -> State:
         instances=tuple(replace(it, cluster=new) if it.cluster == old else it for it in state.instances),
         endpoints=tuple(replace(it, cluster=new) if it.cluster == old else it for it in state.endpoints),
         backups=tuple(replace(it, cluster=new) if it.cluster == old else it for it in state.backups),
+        upgrades=tuple(
+            replace(it, cluster=new) if it.cluster == old else it
+            for it in state.upgrades
+            if it.cluster != new
+        ),
         memos={key: replace(it, cluster=new) if it.cluster == old else it for key, it in state.memos.items()},
     )
 
@@ -81,6 +87,8 @@ def rename_instance(state: State, old: str, new: str) -> State:
 
 def _check_restartable(state: State, cluster: str, action: str) -> None:
     check_cluster(state, cluster)
+    if (upgrade := upgrade_of(state, cluster)) and has_work(state, upgrade):
+        raise InvalidRequest(f"{action}: {cluster} is being upgraded; try again afterwards")
     if state.is_multi_writer(cluster):
         raise InvalidRequest(f"{action}: the volumes of a multi-writer cluster are named after its instances")
     for each in state.instances_of(cluster):

@@ -71,7 +71,10 @@ def volumes_to_back_up(state: State, cluster: str) -> list[VolumeId]:
 
 
 def snapshots_to_back_up(state: State, cluster: str, index: BackupIndex) -> list[PlacedVolume]:
-    """Return the snapshots of the cluster's current and earlier volumes that were never backed up."""
+    """Return the snapshots of the cluster's current and earlier volumes that were never backed up.
+
+    Automated snapshots are omitted, because they expire and a backup keeps a snapshot until a user removes it.
+    """
     present = state.volume_names(cluster)
     names = {*present, *(each.volume for each in state.retired_volumes() if each.cluster in present)}
     sources = {each.id for each in state.volumes() if each.name in names} | {
@@ -89,6 +92,7 @@ def snapshots_to_back_up(state: State, cluster: str, index: BackupIndex) -> list
         if is_snapshot and volume.origin and volume.origin.source in sources:
             sources.add(volume.id)  # a snapshot of a snapshot counts, too
             found.append(volume)
+    found = [each for each in found if not state.spec(each.name).expires_s]
     return [each for each in found if each.id not in index.snapshots_seen and not is_incomplete_fork(each)]
 
 

@@ -130,6 +130,7 @@ DOWNWARD: Final = {
         "failover",
         "clusters",
         "capacity",
+        "schedules",
         "regions",
         "upgrades",
         "storage_controller",

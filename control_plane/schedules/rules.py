@@ -1,0 +1,106 @@
+"""Rules for schedules and their jobs. Pure."""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from cluster.parameters import new_admin
+from cluster.schedule_expressions import next_time_s
+from cluster.schedules import SCHEDULE_PREFIX, Job, Schedule, parse_schedule
+from cluster.secret_versions import with_password
+from control_plane.state.api_records import put_api_records
+from control_plane.state.cluster_specs import set_parameters
+from control_plane.state.model import ApiRecord
+from control_plane.state.rules import change_spec
+from control_plane.state.state import State
+from volume.errors import InvalidRequest
+
+_NAME_LENGTH_MAX: Final = 63
+
+
+class StoredSchedule(NamedTuple):
+    """A schedule, and the version of its record that it was read from."""
+
+    record: ApiRecord
+    schedule: Schedule
+
+    @property
+    def cluster(self) -> str:
+        return self.record.cluster
+
+
+def schedules_in(state: State) -> Iterator[StoredSchedule]:
+    for key, record in state.memos.items():
+        if key.startswith(SCHEDULE_PREFIX) and record.cluster:
+            with suppress(InvalidRequest):  # any operator can store a record under any key
+                yield StoredSchedule(record, parse_schedule(record.json))
+
+
+def advanced(state: State, due: StoredSchedule, now_s: float) -> State:
+    """Set the time of the next run. Raises RecordChanged if the schedule has changed since it was read."""
+    fields = json.loads(due.record.json) | {"next_s": next_time_s(due.schedule.expression, now_s)}
+    return put_api_records(state, [replace(due.record, json=json.dumps(fields))])
+
+
+# Snapshots
+
+
+def snapshot_name(state: State, due: StoredSchedule, now_s: float) -> str:
+    """Return an unused name SCHEDULE.CLUSTER-YYYY-MM-DD-HH-MM. A long cluster name is truncated."""
+    ending, number = f"-{datetime.fromtimestamp(now_s, UTC):%Y-%m-%d-%H-%M}", 1
+    while True:
+        suffix = ending if number == 1 else f"{ending}-{number}"
+        name = f"{due.schedule.name}.{due.cluster}"[: _NAME_LENGTH_MAX - len(suffix)] + suffix
+        if not state.has_volume(name):
+            return name
+        number += 1
+
+
+def with_expiry(state: State, snapshot: str, keep_s: int) -> State:
+    """Let the snapshot expire. The cluster controller then deletes it, even if its cluster is gone."""
+    return change_spec(state, snapshot, expires_s=state.spec(snapshot).created_s + keep_s)
+
+
+def with_retention(state: State) -> State:
+    """Apply each schedule's present retention period to the snapshots that it has taken."""
+    periods = {
+        (each.schedule.name, each.cluster): each.schedule.keep_s
+        for each in schedules_in(state)
+        if each.schedule.job == Job.SNAPSHOT and not state.spec(each.cluster).expires_s
+    }
+    for name, record in state.named().items():
+        if record.profile.expires_s and not record.profile.deleting and not state.is_cluster(name):
+            keep_s = periods.get((name.partition(".")[0], state.source_of(name)))
+            if keep_s and record.profile.expires_s != record.profile.created_s + keep_s:
+                state = with_expiry(state, name, keep_s)
+    return state
+
+
+# Password rotation
+
+
+class NewPassword(NamedTuple):
+    """The random values for one rotation."""
+
+    password: str
+    salt: bytes
+    version_id: str
+
+
+def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -> State:
+    """Change the master password and its secret together. Without that secret, the schedule is deleted."""
+    secret, options = state.memos.get(due.schedule.secret), state.spec(due.cluster).options
+    if secret is None or secret.cluster != due.cluster or options.admin is None:
+        return put_api_records(state, [replace(due.record, json="")])
+    user, database = options.admin.user, options.admin.database
+    try:
+        fields = with_password(json.loads(secret.json), new.version_id, user, new.password, now_s)
+    except (ValueError, LookupError, TypeError, AttributeError):
+        raise InvalidRequest(f"cannot rotate the password of {due.cluster}: its secret is corrupt") from None
+    fields["NextRotationDate"] = next_time_s(due.schedule.expression, now_s)
+    admin = new_admin(state.engine_of(due.cluster), user, database, new.password, new.salt)
+    state = set_parameters(state, due.cluster, replace(options, admin=admin))
+    return advanced(put_api_records(state, [replace(secret, json=json.dumps(fields))]), due, now_s)
