@@ -5,10 +5,12 @@ import shlex
 
 import typer
 
+from cluster.roles import KEY_PREFIX
 from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from runtime.addresses import PORT_MAX, address_at, host_and_port
-from runtime.aws_signature import KEY_FILE, REGION
+from runtime.aws_fallback import parse_fallback
+from runtime.aws_signature import KEY_FILE, REGION, AccessKey
 from sixfold.display.command_hints import command
 from sixfold.local.layout import HOST
 
@@ -19,6 +21,27 @@ def parse_api(text: str) -> str:
     if found is None or not 0 < int(found[2]) <= PORT_MAX:
         raise typer.BadParameter(f"{text!r} is not a port or HOST:PORT, such as 0.0.0.0:5457")
     return f"{found[1] or HOST}:{int(found[2])}"
+
+
+def parse_aws_fallback(text: str) -> str:
+    """Parse a URL, or `off`, which yields an empty string. Raises typer.BadParameter."""
+    try:
+        return "" if text.strip().lower() == "off" else parse_fallback(text)
+    except ValueError as error:
+        raise typer.BadParameter(f"{error}, or off") from None
+
+
+def parse_access_key(text: str) -> AccessKey:
+    """Parse ID:SECRET. Raises typer.BadParameter, which does not quote the secret."""
+    found = re.fullmatch(r"([\w.-]{1,128}):([!-~]{1,128})", text.strip(), re.ASCII)
+    if found is None:
+        raise typer.BadParameter(
+            "an access key is ID:SECRET, such as test:test. The ID has letters, digits and `_.-`, and the"
+            " secret has ASCII characters without spaces; each has at most 128"
+        )
+    if found[1].startswith(KEY_PREFIX):
+        raise typer.BadParameter(f"IDs that begin with {KEY_PREFIX} belong to access tokens: choose another")
+    return AccessKey(found[1], found[2])
 
 
 def url_of(address: str) -> str:

@@ -1,5 +1,6 @@
 """`sixfold up`: starts a deployment, and waits until its writer accepts connections."""
 
+import os
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Final
@@ -11,6 +12,8 @@ from cluster.ports import BASE_PORT_MAX
 from cluster.writer_group import MEMBERS_MAX
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
+from runtime.aws_signature import AccessKey
+from sixfold.api_access import parse_access_key, parse_aws_fallback
 from sixfold.capacity import (
     Gateway,
     MaxAcu,
@@ -52,6 +55,8 @@ from volume.limits import (
 SEGMENT_BYTES_MIN: Final = 64 * 1024
 
 _storage_option: Final = partial(typer.Option, rich_help_panel="Storage")
+_aws_option: Final = partial(typer.Option, rich_help_panel="AWS APIs")
+_KEY_VARIABLE: Final = "SIXFOLD_ACCESS_KEY"
 
 
 def _segment_size(text: str) -> int:
@@ -129,6 +134,31 @@ Zone = Annotated[
         help="With --listen: this machine's availability zone. Default: az1.",
     ),
 ]
+AwsFallback = Annotated[
+    str | None,
+    _aws_option(
+        parser=parse_aws_fallback,
+        metavar="URL",
+        help="Forward other AWS services, such as EC2 and IAM, to moto or LocalStack at this URL, or off. It is saved.",
+    ),
+]
+ChosenAccessKey = Annotated[
+    AccessKey | None,
+    _aws_option(
+        parser=parse_access_key,
+        metavar="ID:SECRET",
+        envvar=_KEY_VARIABLE,
+        help="The deployment's access key, such as test:test. Give a real secret in the environment variable,"
+        " because other users can see command lines. It is saved. Default: a random key.",
+    ),
+]
+AllowWeakAccessKey = Annotated[
+    bool,
+    _aws_option(
+        "--allow-weak-access-key",
+        help="Accept an access key that is easy to guess, although --api or --listen is beyond loopback.",
+    ),
+]
 
 
 def up(
@@ -147,6 +177,9 @@ def up(
     local_cache: LocalCache = None,
     base_port: BasePort = None,
     api: Api = None,
+    aws_fallback: AwsFallback = None,
+    access_key: ChosenAccessKey = None,
+    allow_weak_access_key: AllowWeakAccessKey = False,
     listen: Listen = None,
     az: Zone = None,
     master_key_file: MasterKeyFile = None,
@@ -163,6 +196,7 @@ def up(
     With --listen, other machines can join. On a machine that has joined, this
     command starts that machine.
     """
+    os.environ.pop(_KEY_VARIABLE, None)  # the engines must not inherit it
     if existing:
         check_exists(DataDirectory(dir))
     written = None if listen is None else parse_address(listen)
@@ -179,6 +213,9 @@ def up(
         locale=locale and parse_locale(locale),
         local_cache_mib=local_cache,
         api=api,
+        aws_fallback=aws_fallback,
+        access_key=access_key,
+        allows_weak_key=allow_weak_access_key,
         listen=own_address(written.host) if written else None,
         az=az,
     )

@@ -9,6 +9,7 @@ from typing import Final
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto.control_pb2 import RemoveInstanceRequest
 from sixfold.errors import CommandFailed
+from sixfold.local.api_files import changes_api_files, saved_api_files
 from sixfold.local.layout import moved, with_api
 from sixfold.local.settings import Settings, changes
 from sixfold.multi_writer import writers_of
@@ -39,11 +40,12 @@ class OptionRollback:
         self._upgrades_mysql = upgrades_mysql
         self._earlier = folder.load() if folder.exists() else None
         self._entries = {each.name for each in folder.path.glob("*")}
+        self._api_files = saved_api_files(folder) if changes_api_files(folder, settings) else None
         self._is_unused = False
 
     @property
     def has_changes(self) -> bool:
-        return self._earlier is None or changes(self._earlier, self._settings)
+        return self._earlier is None or self._api_files is not None or changes(self._earlier, self._settings)
 
     @contextmanager
     def on_failure(self) -> Iterator[None]:
@@ -79,6 +81,8 @@ class OptionRollback:
             return ""
         if earlier is None:
             return self._undo_first_start()
+        if self._api_files is not None:
+            self._api_files.restore(folder)
         is_group_refused = (self._settings.writers or 1) > 1 and not folder.load().is_group
         if not self.has_started or is_group_refused:
             folder.save(earlier)

@@ -14,6 +14,7 @@ from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, parse_v
 from db_instance.engines.programs import package_of
 from launcher.data_directory import ENGINE_VERSION, DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
+from runtime.aws_signature import AccessKey
 from runtime.installation import module_name
 from sixfold.display.command_hints import command
 from sixfold.engines import CLIENTS, bindir_of, fetch
@@ -47,6 +48,10 @@ class Settings:
     writers: int | None = None
     api: str | None = None
     """The API server's address."""
+    aws_fallback: str | None = None
+    """The URL to which the API server forwards other AWS services. An empty one removes it."""
+    access_key: AccessKey | None = None
+    allows_weak_key: bool = False
     listen: str | None = None
     """This machine's address, in a deployment of several machines."""
     az: str | None = None

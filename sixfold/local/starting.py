@@ -9,12 +9,13 @@ from typing import NamedTuple
 from launcher import pids
 from launcher.command_lines import command_line, machine_command_line
 from launcher.conflict_files import ConflictFiles
-from launcher.data_directory import CONTROL_LOCK, DataDirectory, Stage
+from launcher.data_directory import CONTROL_LOCK, DataDirectory, DeploymentSpec, Stage
 from launcher.etcd_files import EtcdFiles
 from runtime.aws_signature import KEY_FILE, ensure_access_key
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
+from sixfold.local.api_files import ApiFiles, changes_api_files, check_access_key
 from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import (
     Settings,
@@ -102,16 +103,14 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     if (bootstraps or before.machine) and wait is wait_for_startup:
         wait = partial(wait_for_startup, readers=settings.readers)
     if _is_running(folder) and not bootstraps:
-        writers = settings.writers and writers_of(before)
-        same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
-        same = replace(same, engine_version=settings.engine_version)
-        if changes(before, replace(settings, readers=0)) if before.machine else settings != same:
+        if _needs_restart(folder, before, settings):
             raise CommandFailed(
                 "the deployment is already running: to change its settings, run `sixfold down` first"
             )
         return StartResult(False, wait(folder, None))
     check_engines(folder, settings)
     check_api(folder, settings)
+    check_access_key(folder, before, settings)
     new_mysql = newer_mysql(folder, settings)
     if folder.exists() and not before.is_group and (settings.writers or 1) > 1:
         if new_mysql:
@@ -136,6 +135,18 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
         if missing and rollback.has_changes and has_crash_loop(folder):
             raise CommandFailed(missing)
     return StartResult(True, missing)
+
+
+def _needs_restart(folder: DataDirectory, before: DeploymentSpec, settings: Settings) -> bool:
+    """Return whether a running deployment must be stopped before it can take these settings."""
+    if changes_api_files(folder, settings):
+        return True
+    if before.machine:
+        return changes(before, replace(settings, readers=0))
+    writers = settings.writers and writers_of(before)
+    same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
+    same = replace(same, engine_version=settings.engine_version)
+    return replace(settings, aws_fallback=None, access_key=None, allows_weak_key=False) != same
 
 
 def _check_tables_with_one_writer(folder: DataDirectory, settings: Settings) -> None:
@@ -164,6 +175,7 @@ def _launch(
     """Save the settings, start the processes, and wait. Returns what is still missing."""
     spec = prepare(folder, settings)
     folder.ensure_id()
+    ApiFiles(settings.access_key, settings.aws_fallback).save(folder)
     ensure_access_key(folder.data_dir("api") / KEY_FILE)
     ran_before = running(folder, spec)
     if bootstraps:

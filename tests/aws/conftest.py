@@ -1,5 +1,6 @@
 """One real cluster for all tests of this folder, and AWS's clients for it. Each test uses names of its own."""
 
+import logging
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -8,6 +9,7 @@ from aws_advanced_python_wrapper import release_resources
 from aws_advanced_python_wrapper.database_dialect import DatabaseDialectManager
 from aws_advanced_python_wrapper.utils.properties import Properties
 from botocore.exceptions import BotoCoreError, ClientError
+from moto.server import ThreadedMotoServer
 
 from tests.aws.aws_tools import client_of
 from tests.harness.real_cluster import Cluster
@@ -22,10 +24,20 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def moto() -> Iterator[str]:
+    """The URL of a moto server on loopback. It loads a service when that is first used."""
+    logging.getLogger("werkzeug").setLevel(logging.ERROR)
+    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    server.start()
+    yield f"http://127.0.0.1:{server.get_host_and_port()[1]}"
+    server.stop()
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory, moto: str) -> Iterator[Cluster]:
     made = Cluster(tmp_path_factory.mktemp("aws"))
     try:
-        made.up()
+        made.up("--aws-fallback", moto)
         yield made
     finally:
         made.down()

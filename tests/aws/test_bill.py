@@ -103,8 +103,7 @@ def test_cloudwatch_names_unsupported_requests(cloudwatch):
             cloudwatch.get_metric_data(MetricDataQueries=[asked], **lately())
     with refused("InvalidNextToken"):
         cloudwatch.get_metric_data(MetricDataQueries=[query("ReadIOPS")], NextToken="x", **lately())
-    with refused("InvalidAction", "--aws-fallback"):
-        cloudwatch.describe_alarms()
+    assert cloudwatch.describe_alarms()["MetricAlarms"] == [], "the fallback answers"
 
 
 @pytest.mark.usefixtures("healthy_afterwards")

@@ -43,6 +43,9 @@ def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monke
         client("rds").failover_db_cluster(DBClusterIdentifier="main")
     with refused("AccessDenied"):
         client("secretsmanager").get_secret_value(SecretId="any")
+    assert client("sts").get_caller_identity()["Arn"] == "arn:aws:iam::000000000000:user/lea"
+    with refused("AccessDenied", "requires the role administer"):
+        client("kms").list_keys()
     with refused("AccessDeniedException"):
         client("rds-data").execute_statement(resourceArn="a" * 20, secretArn="a" * 20, sql="SELECT 1")
     assert "lea has the role look" in with_token(cluster, "snapshot", "leas").stderr
