@@ -16,7 +16,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from api import cloudwatch, secrets, sts
+from api import cloudwatch, sts
 from api.console.routes import BrowserConsole, host_of
 from api.control_client import Caller, ControlClient
 from api.current_request import REQUEST_ID, REQUEST_REGION
@@ -25,6 +25,7 @@ from api.errors import ApiError, from_control_error
 from api.fallback import Fallback
 from api.query import error_xml
 from api.rds import dispatch
+from api.secretsmanager import dispatch as secrets_manager
 from cluster.roles import ROOT_KEY_PRINCIPAL, Principal, key_id_in
 from runtime import logs
 from runtime.aws_signature import REGION, AccessKey, BadSignature, SignatureScope, check_request, service_in
@@ -50,7 +51,7 @@ def make_app(control: ControlClient, keys: AccessKey) -> Starlette:
         "monitoring": cloudwatch.answer,
         "rds": dispatch.answer,
         "rds-data": DataApi().answer,
-        "secretsmanager": secrets.answer,
+        "secretsmanager": secrets_manager.answer,
         "sts": sts.answer,
     }
     return Starlette(

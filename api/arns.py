@@ -12,6 +12,9 @@ from runtime.aws_signature import REGION
 
 ACCOUNT: Final = "000000000000"
 
+AUTOMATED: Final = "rds"
+"""The name of an automated snapshot begins with this: `rds:` in the API, and `rds.` in the control plane."""
+
 _IDENTIFIER: Final = re.compile(r"[a-z](-?[a-z0-9])*")
 
 
@@ -37,12 +40,16 @@ def kind_and_name(text: str) -> tuple[str, str]:
     parts = text.split(":", 6)
     if len(parts) != 7 or parts[0] != "arn":
         raise invalid(f"{text!r} is not an ARN such as {arn('cluster', 'main')}")
-    return parts[5], parts[6].lower()
+    return parts[5], _own_name(parts[6])
 
 
 def name_in(identifier: str) -> str:
     """The name that a name or an ARN stands for. RDS ignores case."""
-    return kind_and_name(identifier)[1] if identifier.startswith("arn:") else identifier.lower()
+    return kind_and_name(identifier)[1] if identifier.startswith("arn:") else _own_name(identifier)
+
+
+def _own_name(identifier: str) -> str:
+    return re.sub(f"^{AUTOMATED}:", f"{AUTOMATED}.", identifier.lower())
 
 
 def new_name(identifier: str, length_max: int = 63) -> str:

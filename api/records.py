@@ -4,6 +4,8 @@ The control plane stores them, and changes them together with the resources that
 """
 
 import json
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -13,6 +15,7 @@ from api.control_client import ControlClient
 from api.current_request import REQUEST_REGION
 from cluster.protection import cluster_in_key, cluster_record
 from proto import clusters_pb2 as pb
+from volume.errors import RecordChanged
 
 Fields = dict[str, Any]
 """A request, a response or a part of one, with AWS's field names. Times are seconds since 1970."""
@@ -26,6 +29,8 @@ CREATED_BY: Final = "madeBy"
 HOME_REGION: Final = "region"
 """The field in which a record stores the region of that call. It is missing or empty for the resources of the
 command line and of earlier releases, which have the default region and Sixfold's own zone names."""
+
+_CONFLICTS_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +91,14 @@ def _fields_of(record: pb.Record) -> Fields:
     readable one.
     """
     return cluster_record(record.json) if cluster_in_key(record.key) else dict(json.loads(record.json))
+
+
+async def despite_conflicts(operation: Callable[[], Awaitable[Fields]]) -> Fields:
+    """Run an operation, and repeat it if another request changes a record after this one has read it."""
+    for _ in range(_CONFLICTS_MAX):
+        with suppress(RecordChanged):
+            return await operation()
+    return await operation()
 
 
 async def put_records(control: ControlClient, *records: pb.Record) -> None:

@@ -11,7 +11,7 @@ from api.data.session import Account, DataSession, unavailable
 from api.errors import ApiError, bad_request
 from api.records import ApiRecord, Fields, get_records
 from api.resume import is_resuming, resume
-from api.secrets import find_secret
+from api.secretsmanager.store import find_secret
 from cluster.engine import Login
 from cluster.roles import Action, is_allowed
 from proto import clusters_pb2 as pb

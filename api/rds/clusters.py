@@ -5,14 +5,17 @@ from typing import Final
 from api.arns import kind_and_name, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
+from api.rds.automated_snapshots import changed_schedule, delete_automated_snapshots, first_schedule
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, version_for_new_cluster
-from api.rds.global_clusters import HOW_TO_ADD_REGIONS
+from api.rds.global_clusters import HOW_TO_ADD_REGIONS, joining
+from api.rds.instances import modify_db_instance
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
+from api.rds.renaming import new_cluster_name, rename_cluster
 from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
@@ -37,7 +40,6 @@ _FIRST_ADMIN: Final = "admin"
 
 _UNSUPPORTED: Final = {
     "ReplicationSourceIdentifier": HOW_TO_ADD_REGIONS,
-    "GlobalClusterIdentifier": HOW_TO_ADD_REGIONS,
     "DBClusterInstanceClass": "add instances with CreateDBInstance",
     "WithExpressConfiguration": "add instances with CreateDBInstance",
 }
@@ -46,10 +48,12 @@ _UNSUPPORTED: Final = {
 
 async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
     inventory, engine = await read_inventory(control), engine_named(given["Engine"])
+    given, of_global_cluster = joining(inventory, given)
     series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
     new_cluster(inventory, given, None)  # an invalid request starts no download
     version = await version_for_new_cluster(control, engine, series)
     request = new_cluster(inventory, given, None, version=version)
+    request.record.extend(of_global_cluster)
     await control.change(request)
     return await cluster_answer(control, request.name)
 
@@ -60,7 +64,7 @@ def new_cluster(
     """Build the request for an empty cluster, or for a clone of a cluster or snapshot. A clone keeps the
     master user. `version` is the series of an empty cluster, unless that is the default.
     """
-    name = name or new_name(given["DBClusterIdentifier"])
+    is_branch, name = bool(name), name or new_name(given["DBClusterIdentifier"])
     inventory.check_free(name)
     engine = engine_named(given.get("Engine") or ENGINES[source.engine if source else ""])
     if source is not None and engine != source.engine:
@@ -75,6 +79,7 @@ def new_cluster(
         name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=records
     )
     request.own_options = True
+    request.record.extend([] if is_branch else [first_schedule(record)])
     if given.get(SCALING):
         request.capacity.CopyFrom(capacity_change(given[SCALING]))
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
@@ -148,8 +153,7 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     """Apply every change immediately, because there is no maintenance window."""
     inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
-    if given.get("NewDBClusterIdentifier", cluster.name).lower() != cluster.name:
-        raise invalid_combination("a cluster cannot be renamed: clone it under the new name")
+    name = new_cluster_name(inventory, cluster, given)
     record = inventory.record("cluster", cluster.name).with_fields(label_fields(cluster, given))
     record = _changed(inventory, record, given)
     secret = await secret_of(control, record)
@@ -169,8 +173,13 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     if "DBClusterParameterGroupName" in given:
         request.settings.SetInParent()
         request.settings.all.update(_use_group(inventory, given, cluster.engine, request))
+    request.record.extend(await changed_schedule(control, cluster_fields(inventory, cluster), given))
     await control.change(request)
-    return await cluster_answer(control, cluster.name)
+    for each in cluster.instance if (group := given.get("DBInstanceParameterGroupName")) else ():
+        await modify_db_instance(control, {"DBInstanceIdentifier": each.name, "DBParameterGroupName": group})
+    if name != cluster.name:
+        await rename_cluster(control, cluster.name, name)
+    return await cluster_answer(control, name)
 
 
 async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
@@ -186,6 +195,8 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
     if given.get("FinalDBSnapshotIdentifier"):
         await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
     await control.change(control_pb2.DeleteClusterRequest(name=cluster.name))
+    if given.get("DeleteAutomatedBackups", True):
+        await delete_automated_snapshots(control, inventory, cluster.name)
     return {"DBCluster": fields | {"Status": "deleting"}}
 
 

@@ -22,6 +22,7 @@ from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 
 DAY_S: Final = 86_400
+BACKUP_WINDOW: Final = "03:00-03:30"
 ZONES: Final = ("az1", "az2", "az3")
 CERTIFICATE: Final = {"CAIdentifier": "rds-ca-rsa2048-g1", "ValidTill": 2_884_000_000}
 """A placeholder, because Terraform needs one. The engines use the deployment's own certificate."""
@@ -45,7 +46,7 @@ _DEFAULTS: Final[Fields] = {
     "MonitoringInterval": 0,
     "NetworkType": "IPV4",
     "PerformanceInsightsEnabled": False,
-    "PreferredBackupWindow": "03:00-03:30",
+    "PreferredBackupWindow": BACKUP_WINDOW,
     "PreferredMaintenanceWindow": "sun:04:00-sun:04:30",
     "TagList": [],
 }
@@ -162,6 +163,7 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "AvailabilityZone": zones.get(instance.az, instance.az),
         "CACertificateIdentifier": CERTIFICATE["CAIdentifier"],
         "DBInstanceClass": "db.r6g.large",
+        "DbiResourceId": resource_id("db", cluster.number, instance.name),
         "InstanceCreateTime": cluster.created_s or None,
         "LicenseModel": license_of(cluster.engine),
         "PubliclyAccessible": False,
@@ -172,7 +174,6 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         **{name: of_cluster.get(name) for name in _FROM_CLUSTER},
         "DBInstanceIdentifier": instance.name,
         "DBInstanceArn": inventory.arn("db", instance.name),
-        "DbiResourceId": resource_id("db", cluster.number, instance.name),
         "DBInstanceStatus": instance_status(cluster, instance),
         "StatusInfos": [problem] if instance.failure else None,
         "Endpoint": {"Address": host, "Port": port},

@@ -5,7 +5,7 @@
 import importlib
 import inspect
 import pkgutil
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,16 +19,14 @@ from api.rds.empty_lists import empty_lists
 from api.rds.idempotency import Operation, created_earlier
 from api.rds.model import CODEC
 from api.rds.unsupported import check_supported
-from api.records import INVOCATION_ID, Fields
+from api.records import INVOCATION_ID, Fields, despite_conflicts
 from cluster.roles import Action
 from runtime import logs
 from runtime.aws_signature import SignatureScope
-from volume.errors import RecordChanged
 
 log = logs.get_logger("api")
 
 _ID_LENGTH_MAX: Final = 64
-_CONFLICTS_MAX: Final = 8
 
 
 def _operations() -> dict[str, Operation]:
@@ -77,7 +75,4 @@ async def _execute(control: ControlClient, action: str, given: Fields, call: str
     may_repeat = call and action.startswith(("Create", "Copy", "Restore"))
     if may_repeat and (made := await created_earlier(control, call, OPERATIONS)):
         return made
-    for _ in range(_CONFLICTS_MAX):
-        with suppress(RecordChanged):  # another request changed a record after this one read it
-            return await OPERATIONS[action](control, given)
-    return await OPERATIONS[action](control, given)
+    return await despite_conflicts(partial(OPERATIONS[action], control, given))

@@ -50,7 +50,7 @@ def _span(given: Fields) -> tuple[float, float]:
 def _is_wanted(given: Fields, event: Fields) -> bool:
     return (
         given.get("SourceType", "") in ("", event["SourceType"])
-        and name_in(given.get("SourceIdentifier", "")) in ("", event["SourceIdentifier"].lower())
+        and name_in(given.get("SourceIdentifier", "")) in ("", name_in(event["SourceIdentifier"]))
         and (not given.get("EventCategories") or event["EventCategories"][0] in given["EventCategories"])
     )
 
@@ -58,7 +58,7 @@ def _is_wanted(given: Fields, event: Fields) -> bool:
 def _fields(inventory: Inventory, event: pb.Event) -> Fields:
     source_type, kind = _SOURCES[event.kind]
     return {
-        "SourceIdentifier": event.subject,
+        "SourceIdentifier": inventory.identifier(event.subject),
         "SourceType": source_type,
         "SourceArn": inventory.arn(kind, event.subject),
         "EventCategories": [event.category],

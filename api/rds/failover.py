@@ -58,7 +58,7 @@ async def _set_stopped(control: ControlClient, given: Fields, *, stopped: bool) 
     except InvalidRequest as error:
         raise invalid_cluster_state(str(error)) from error
     if cluster.instance and not stopped:
-        await _wait_until(lambda: _writer_serves(control, cluster.name))
+        await wait_until(lambda: _writer_serves(control, cluster.name))
     return await cluster_answer(control, cluster.name)
 
 
@@ -80,10 +80,10 @@ async def wait_for_writer(control: ControlClient, cluster: str, term: int) -> No
         reply = await control.ask(control_pb2.GetWritersRequest(cluster=cluster), control_pb2.GetWritersReply)
         return any(each.term >= term and each.served_at_s for each in reply.writer)
 
-    await _wait_until(has_served)
+    await wait_until(has_served)
 
 
-async def _wait_until(is_done: Callable[[], Awaitable[bool]]) -> None:
+async def wait_until(is_done: Callable[[], Awaitable[bool]]) -> None:
     """Poll until done, and time out silently, because the change is applied and a client must not retry it.
 
     No status can make the client wait instead: Terraform fails on a cluster that reports "failing-over".

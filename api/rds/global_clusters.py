@@ -1,28 +1,40 @@
-"""The regions of `main`, presented as a global cluster. Its name is only an API record in this region."""
+"""Global clusters. A name is only an API record in this region, and its member's record has that name.
 
-from dataclasses import dataclass, replace
+The global cluster of `main` also presents the regions of `main`. Any other has at most its primary cluster.
+"""
+
+import uuid
+from dataclasses import dataclass
 from typing import Final
 
 from api.arns import ACCOUNT, arn, name_in, new_name
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid_combination
-from api.rds.descriptions import cluster_fields
+from api.errors import ApiError, invalid_cluster_state, invalid_combination
+from api.rds.descriptions import cluster_fields, resource_id
+from api.rds.engines import ENGINES, engine_named
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.regions import detach_secondary, fail_over, regions_of, switch_over
 from api.rds.tags import tags_in
+from api.rds.versions import checked_series
 from api.records import ApiRecord, Fields, pick, put_records
+from cluster.software import DEFAULT_SERIES
+from proto import clusters_pb2
 from proto import regions_pb2 as pb
 from runtime.aws_signature import REGION
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
 HOW_TO_ADD_REGIONS: Final = (
-    f"only the cluster {MAIN_VOLUME} can have regions: give it as SourceDBClusterIdentifier of CreateGlobalCluster,"
-    " and start each secondary with `sixfold follow` (docs/operate/regions.md)"
+    f"only the cluster {MAIN_VOLUME} can have secondary regions, and each is a deployment of its own: start it"
+    " with `sixfold follow` (docs/operate/regions.md)"
 )
 
 _KIND: Final = "global-cluster"
+_NAME: Final = "GlobalClusterIdentifier"
+_HAS_MAIN: Final = "HasSource"
+"""Only the record of the global cluster of `main` has this field. It is false once `main` is removed."""
+
 _STATE: Final = "InvalidGlobalClusterStateFault"
 _OF_THE_CLUSTER: Final = (
     "Engine",
@@ -35,7 +47,7 @@ _OF_THE_CLUSTER: Final = (
 
 @dataclass(frozen=True, slots=True)
 class _Global:
-    """The one global cluster that a region can have."""
+    """One global cluster. `regions` is empty unless it is that of `main`."""
 
     inventory: Inventory
     record: ApiRecord
@@ -46,14 +58,22 @@ class _Global:
         return name_in(self.record.key)
 
     @property
-    def exists(self) -> bool:
-        return bool(self.record.version or self.regions.members)
+    def is_of_main(self) -> bool:
+        return _HAS_MAIN in self.record.fields
+
+    @property
+    def source(self) -> str:
+        """The cluster of this region that is a member; empty if there is none."""
+        if self.is_of_main:
+            return MAIN_VOLUME if self.regions.members or self.record.fields[_HAS_MAIN] else ""
+        clusters = self.inventory.records_of("cluster").items()
+        return next((name for name, each in clusters if each.fields.get(_NAME) == self.name), "")
 
     @property
     def members(self) -> dict[str, pb.RegionStatus]:
-        """The members by ARN. Without other regions, `main` is a member until it is removed."""
-        if not self.regions.members and self.record.fields.get("HasSource"):
-            return {arn("cluster", MAIN_VOLUME): pb.RegionStatus(role="primary", state="ok")}
+        """The members by ARN."""
+        if self.source and not self.regions.members:
+            return {self.inventory.arn("cluster", self.source): pb.RegionStatus(role="primary", state="ok")}
         return {self._arn_of(each.name): each for each in self.regions.members}
 
     def _arn_of(self, region: str) -> str:
@@ -65,9 +85,10 @@ class _Global:
         return f"arn:aws:rds:{region}:{ACCOUNT}:cluster:{MAIN_VOLUME}{'-peer' if region == REGION else ''}"
 
     def member(self, identifier: str) -> pb.RegionStatus:
-        """Find a member by its ARN or its region's name. The name `main` means this region."""
+        """Find a member by its ARN or its region's name. A cluster's name means this region."""
         for key, each in self.members.items():
-            if identifier.lower() in (key, each.name) or arn("cluster", identifier.lower()) == key:
+            is_own = identifier.lower() == self.source and key == self.inventory.arn("cluster", self.source)
+            if is_own or identifier.lower() in (key, each.name):
                 return each
         known = ", ".join(self.members) or "none"
         raise ApiError(  # Terraform looks for these words
@@ -77,37 +98,89 @@ class _Global:
 
 
 async def create_global_cluster(control: ControlClient, given: Fields) -> Fields:
-    found, name = await _read_global_cluster(control), new_name(given["GlobalClusterIdentifier"])
-    if found.record.version and found.name == name:
-        raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
-    source = given.get("SourceDBClusterIdentifier")
-    if not source or found.inventory.cluster(source).name != MAIN_VOLUME:
-        raise invalid_combination(HOW_TO_ADD_REGIONS)
+    inventory, everyone = await _read_global_clusters(control)
+    record = _new_record(inventory, given[_NAME]).with_fields(
+        pick(given, "DeletionProtection", "EngineLifecycleSupport")
+        | {"TagList": tags_in(given), "GlobalClusterResourceId": resource_id("global-cluster", uuid.uuid4())}
+    )
+    if not given.get("SourceDBClusterIdentifier"):
+        engine = engine_named(given.get("Engine", ""))
+        checked_series(engine, given.get("EngineVersion", DEFAULT_SERIES[engine]))
+        usual = {"EngineVersion": DEFAULT_SERIES[engine], "StorageEncrypted": False}
+        record = record.with_fields(usual | pick(given, *_OF_THE_CLUSTER) | {"Engine": ENGINES[engine]})
+        return await _save(control, _Global(inventory, record, pb.GlobalStatus()), record, "")
+    source = inventory.cluster(given["SourceDBClusterIdentifier"])
+    described = cluster_fields(inventory, source)
+    for name in ("Engine", "EngineVersion", "DatabaseName", "StorageEncrypted"):
+        if given.get(name) and given[name] != described.get(name):
+            raise invalid_combination(
+                f"{name} comes from the source cluster, which has another value: omit it"
+            )
+    if source.name == MAIN_VOLUME:
+        return await _create_for_main(control, inventory, everyone, record)
+    if described.get(_NAME):
+        raise invalid_cluster_state(f"{source.name} is already a member of {described[_NAME]}")
+    record = record.with_fields({key: described.get(key) for key in _OF_THE_CLUSTER} | record.fields)
+    return await _save(control, _Global(inventory, record, pb.GlobalStatus()), record, source.name)
+
+
+async def _create_for_main(
+    control: ControlClient, inventory: Inventory, everyone: list[_Global], record: ApiRecord
+) -> Fields:
+    found = next(
+        (each for each in everyone if each.is_of_main), _Global(inventory, record, pb.GlobalStatus())
+    )
     if found.record.version:
         raise ApiError(
-            "GlobalClusterQuotaExceededFault", f"there can be one global cluster, and {found.name} exists"
+            "GlobalClusterQuotaExceededFault",
+            f"{MAIN_VOLUME} can have one global cluster, and {found.name} exists",
         )
-    fields = pick(given, "DeletionProtection", "EngineLifecycleSupport")
-    record = ApiRecord(arn(_KIND, name), fields | {"HasSource": True, "TagList": tags_in(given)})
-    return await _save(control, found, record)
+    return await _save(control, found, record.with_fields({_HAS_MAIN: True}), MAIN_VOLUME)
+
+
+def _new_record(inventory: Inventory, identifier: str) -> ApiRecord:
+    record = inventory.record(_KIND, name := new_name(identifier))
+    if record.version:
+        raise ApiError("GlobalClusterAlreadyExistsFault", f"a global cluster named {name} already exists")
+    return record
+
+
+def joining(inventory: Inventory, given: Fields) -> tuple[Fields, list[clusters_pb2.Record]]:
+    """Complete a CreateDBCluster request with the values of its global cluster, if it names one.
+
+    The returned record makes the request fail if another cluster joins meanwhile.
+    """
+    if not given.get(_NAME):
+        return given, []
+    found = _Global(inventory, inventory.record(_KIND, name_in(given[_NAME])), pb.GlobalStatus())
+    if not found.record.version and found.name != MAIN_VOLUME:
+        raise ApiError("GlobalClusterNotFoundFault", f"Global cluster {found.name} not found.")
+    if found.source or found.is_of_main or not found.record.version:
+        raise invalid_combination(
+            f"Sixfold cannot add a secondary cluster to {found.name}: {HOW_TO_ADD_REGIONS}"
+        )
+    if ENGINES[engine_named(given["Engine"])] != found.record.fields["Engine"]:
+        raise invalid_combination(f"{found.name} has the engine {found.record.fields['Engine']}")
+    inherited = {key: value for key in _OF_THE_CLUSTER if (value := found.record.fields.get(key))}
+    return inherited | given | {_NAME: found.name}, [found.record.saved()]
 
 
 async def describe_global_clusters(control: ControlClient, given: Fields) -> Fields:
-    """List the global cluster. As in AWS, filters are ignored: Terraform sends one that AWS does not have."""
-    found = await (
-        _named(control, given) if given.get("GlobalClusterIdentifier") else _read_global_cluster(control)
-    )
-    return paged(given, "GlobalClusters", [_fields(found)] if found.exists else [], "GlobalClusterIdentifier")
+    """List the global clusters. As in AWS, filters are ignored: Terraform sends one that AWS does not have."""
+    found = [await _named(control, given)] if given.get(_NAME) else (await _read_global_clusters(control))[1]
+    return paged(given, "GlobalClusters", map(_fields, found), _NAME)
 
 
 async def modify_global_cluster(control: ControlClient, given: Fields) -> Fields:
     found = await _named(control, given)
     if given.get("EngineVersion") not in (None, version := _fields(found)["EngineVersion"]):
-        raise invalid_combination(f"the version cannot be changed from {version}: Sixfold provides it")
+        raise invalid_combination(
+            f"the version cannot be changed from {version} here: modify the member cluster"
+        )
     record = found.record.with_fields(pick(given, "DeletionProtection"))
-    if (name := new_name(given.get("NewGlobalClusterIdentifier", found.name))) != found.name:
-        record = ApiRecord(arn(_KIND, name), record.fields)
-    return await _save(control, found, record)
+    if (name := given.get("NewGlobalClusterIdentifier", found.name)).lower() != found.name:
+        record = _new_record(found.inventory, name).with_fields(record.fields)
+    return await _save(control, found, record, found.source)
 
 
 async def delete_global_cluster(control: ControlClient, given: Fields) -> Fields:
@@ -125,14 +198,18 @@ async def remove_from_global_cluster(control: ControlClient, given: Fields) -> F
     member = found.member(given["DbClusterIdentifier"])
     if member.role == "primary" and found.regions.members:
         raise ApiError(_STATE, f"{member.name} is the primary: remove the secondaries first, or switch over")
+    if not found.regions.members:
+        left = found.record.with_fields({_HAS_MAIN: False}) if found.is_of_main else found.record
+        return await _save(control, found, left, "")
+    # Without a record, the global cluster would vanish with its last secondary.
+    if not found.record.version:
+        await _save(control, found, found.record, MAIN_VOLUME)
     stays = member.name != found.regions.own
-    if found.regions.members:
-        # Without a record, the global cluster would vanish with its last secondary.
-        if not found.record.version:
-            await _save(control, found, found.record)
-        await detach_secondary(control, found.regions, member)
-        found = await _read_global_cluster(control)
-    return await _save(control, found, found.record.with_fields({"HasSource": stays}))
+    await detach_secondary(control, found.regions, member)
+    found = await _named(control, given)
+    return await _save(
+        control, found, found.record.with_fields({_HAS_MAIN: stays}), MAIN_VOLUME if stays else ""
+    )
 
 
 async def switchover_global_cluster(control: ControlClient, given: Fields) -> Fields:
@@ -152,53 +229,65 @@ async def failover_global_cluster(control: ControlClient, given: Fields) -> Fiel
             await switch_over(control, target)
     except (InvalidRequest, VolumeBusy) as error:
         raise ApiError(_STATE, str(error)) from error
-    return {"GlobalCluster": _fields(await _read_global_cluster(control))}
+    return {"GlobalCluster": _fields(await _named(control, given))}
 
 
-async def _read_global_cluster(control: ControlClient) -> _Global:
-    """Read the global cluster. If only the command line has set up its regions, it is named `main`."""
-    inventory = await read_inventory(control)
-    unnamed = ApiRecord(arn(_KIND, MAIN_VOLUME), {"HasSource": True})
-    return _Global(
-        inventory, next(iter(inventory.records_of(_KIND).values()), unnamed), await regions_of(control)
-    )
+async def _read_global_clusters(control: ControlClient) -> tuple[Inventory, list[_Global]]:
+    """Read the global clusters. If only the command line has set up the regions of `main`, theirs is named `main`."""
+    inventory, regions = await read_inventory(control), await regions_of(control)
+    records = list(inventory.records_of(_KIND).values())
+    if regions.members and not any(
+        _HAS_MAIN in each.fields or name_in(each.key) == MAIN_VOLUME for each in records
+    ):
+        records.append(ApiRecord(arn(_KIND, MAIN_VOLUME), {_HAS_MAIN: True}))
+    return inventory, [
+        _Global(inventory, each, regions if _HAS_MAIN in each.fields else pb.GlobalStatus())
+        for each in records
+    ]
 
 
 async def _named(control: ControlClient, given: Fields) -> _Global:
-    found, name = await _read_global_cluster(control), name_in(given["GlobalClusterIdentifier"])
-    if not found.exists or found.name != name:
-        here = f" This region calls its global cluster {found.name}." if found.exists else ""
-        raise ApiError("GlobalClusterNotFoundFault", f"Global cluster {name} not found.{here}")
-    return found
+    (_, everyone), name = await _read_global_clusters(control), name_in(given[_NAME])
+    for each in everyone:
+        if each.name == name:
+            return each
+    here = "".join(
+        f" This region calls that of {MAIN_VOLUME} {each.name}." for each in everyone if each.is_of_main
+    )
+    raise ApiError("GlobalClusterNotFoundFault", f"Global cluster {name} not found.{here}")
 
 
-async def _save(control: ControlClient, old: _Global, record: ApiRecord) -> Fields:
-    """Store the record atomically with that of `main`, so that two requests cannot create two global
-    clusters.
+async def _save(control: ControlClient, old: _Global, record: ApiRecord, source: str) -> Fields:
+    """Store the record atomically with that of its member, so that no cluster joins two global clusters.
+
+    An empty `source` removes the member.
     """
-    new = replace(old, record=record)
-    source = old.inventory.record("cluster", MAIN_VOLUME)
-    source = source.with_fields({"GlobalClusterIdentifier": new.name if new.members else None})
+    changes = [record]
+    if cluster := source or old.source:
+        name = name_in(record.key) if source else None
+        changes.append(old.inventory.record("cluster", cluster).with_fields({_NAME: name}))
     renamed = [old.record.removed()] if old.record.version and old.record.key != record.key else []
-    await put_records(control, record.saved(), source.saved(), *renamed)
-    return {"GlobalCluster": _fields(new)}
+    await put_records(control, *(each.saved() for each in changes), *renamed)
+    return {"GlobalCluster": _fields(await _named(control, {_NAME: record.key}))}
 
 
 def _fields(found: _Global) -> Fields:
-    source = cluster_fields(found.inventory, found.inventory.cluster(MAIN_VOLUME))
+    name = MAIN_VOLUME if found.is_of_main else found.source
+    source = cluster_fields(found.inventory, found.inventory.cluster(name)) if name else {}
     members = found.members
     primary_term = found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True)
     transition = "failing-over" if primary_term.cut_s else "switching-over"
     secondaries = [key for key, each in members.items() if each.role != "primary"]
-    usual = {key: source.get(key) for key in _OF_THE_CLUSTER} | {"DeletionProtection": False, "TagList": []}
+    usual = {"DeletionProtection": False, "TagList": []} | pick(source, *_OF_THE_CLUSTER)
     real = {
         "GlobalClusterIdentifier": found.name,
         "GlobalClusterArn": found.record.key,
-        "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}",
+        "GlobalClusterResourceId": f"global-{source['DbClusterResourceId']}" if found.is_of_main else None,
         "Status": "available" if primary_term.begun else transition,
         "Endpoint": source["Endpoint"] if members else None,
         "GlobalClusterMembers": [_member_fields(key, each, secondaries) for key, each in members.items()],
     }
+    real |= pick(source, "EngineVersion") | pick(found.record.fields, "GlobalClusterResourceId")
     return usual | found.record.fields | real
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from api.arns import kind_and_name
 from api.control_client import ControlClient
-from api.records import CREATED_BY, Fields, get_records
+from api.records import CREATED_BY, Fields, get_records, pick
 
 Operation = Callable[[ControlClient, Fields], Awaitable[Fields]]
 
@@ -25,6 +25,12 @@ _SHAPES: Final = {
 }
 """For each resource type: its shape, and the suffix of the parameter that names it."""
 
+_NAMED_IN_RECORD: Final = {
+    "db-proxy": ("DBProxy", "DBProxies"),
+    "db-proxy-endpoint": ("DBProxyEndpoint", "DBProxyEndpoints"),
+}
+"""The resource types whose ARN has an ID instead of the name: their shape, and its plural."""
+
 
 async def created_earlier(control: ControlClient, call: str, operations: Mapping[str, Operation]) -> Fields:
     """Return the descriptions of what an earlier attempt of this call created, if anything."""
@@ -36,6 +42,10 @@ async def created_earlier(control: ControlClient, call: str, operations: Mapping
         if kind == "branch":
             described = await operations["DescribeBranches"](control, {"BranchName": key})
             answer["Branch"] = described["Branches"][0]
+        elif kind in _NAMED_IN_RECORD:
+            shape, plural = _NAMED_IN_RECORD[kind]
+            described = await operations[f"Describe{plural}"](control, pick(record.fields, f"{shape}Name"))
+            answer[shape] = described[plural][0]
         elif kind in _SHAPES:
             shape, ending = _SHAPES[kind]
             described = await operations[f"Describe{shape}s"](control, {shape + ending: name})

@@ -14,6 +14,7 @@ from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import INSTANCE_GROUPS
+from api.rds.renaming import new_instance_name, rename_instance
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields
 from proto import clusters_pb2 as pb
@@ -119,15 +120,16 @@ async def describe_db_instances(control: ControlClient, given: Fields) -> Fields
 async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
-    if given.get("NewDBInstanceIdentifier", instance.name).lower() != instance.name:
-        raise invalid_combination("an instance cannot be renamed: add one with the new name")
+    name = new_instance_name(inventory, instance, given)
     _check_shared(cluster_fields(inventory, cluster), given)
     record = _changed(inventory, inventory.record("db", instance.name), given, cluster.engine)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
     )
     await control.change(request)
-    return await instance_answer(control, instance.name)
+    if name != instance.name:
+        await rename_instance(control, instance.name, name)
+    return await instance_answer(control, name)
 
 
 async def reboot_db_instance(control: ControlClient, given: Fields) -> Fields:

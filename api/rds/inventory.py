@@ -4,7 +4,7 @@ with `read_inventory`.
 
 from dataclasses import dataclass
 
-from api.arns import arn, name_in
+from api.arns import AUTOMATED, arn, name_in
 from api.control_client import ControlClient
 from api.errors import ApiError
 from api.records import HOME_REGION, ApiRecord, get_records
@@ -63,7 +63,12 @@ class Inventory:
 
     def arn(self, kind: str, name: str) -> str:
         """Return the ARN that clients see."""
-        return self.record(kind, name).arn
+        return self.record(kind, name).arn.removesuffix(name) + self.identifier(name)
+
+    def identifier(self, name: str) -> str:
+        """Return the name that clients see."""
+        is_renamed = name in self.snapshots and is_automated(self.snapshots[name])
+        return name.replace(".", ":", 1) if is_renamed else name
 
     def records_of(self, kind: str) -> dict[str, ApiRecord]:
         """Return the records of one resource type, by name."""
@@ -78,6 +83,10 @@ class Inventory:
             raise ApiError(
                 code, f"a {'cluster' if name in self.clusters else 'snapshot'} named {name} already exists"
             )
+
+
+def is_automated(snapshot: pb.Cluster) -> bool:
+    return bool(snapshot.expires_s) and snapshot.name.startswith(f"{AUTOMATED}.")
 
 
 async def read_inventory(control: ControlClient) -> Inventory:

@@ -20,7 +20,7 @@ def filtered(given: Fields, items: Iterable[Fields], fields: Mapping[str, str]) 
         if each["Name"] not in fields:
             raise invalid(f"there is no filter {each['Name']!r}; there are: {', '.join(fields) or 'none'}")
         wanted = {name_in(value) for value in each["Values"]}
-        found = [item for item in found if str(item.get(fields[each["Name"]], "")).lower() in wanted]
+        found = [item for item in found if name_in(str(item.get(fields[each["Name"]], ""))) in wanted]
     return found
 
 

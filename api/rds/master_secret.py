@@ -2,16 +2,17 @@
 cluster.
 """
 
-import json
 import secrets
 import time
 import uuid
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from api.control_client import ControlClient
 from api.errors import invalid_combination
 from api.records import ApiRecord, Fields
-from api.secrets import find_secret, new_secret
+from api.secretsmanager.store import find_secret, new_secret
+from cluster.secret_versions import PASSWORD_BYTES, with_password
 from proto import clusters_pb2 as pb
 
 _FIELD: Final = "MasterUserSecret"
@@ -49,19 +50,35 @@ def password_change(cluster: ApiRecord, secret: ApiRecord | None, user: str, giv
         if not password:
             raise invalid_combination("give a MasterUserPassword in place of the managed one")
         return PasswordChange(password, [cluster.with_fields({_FIELD: None}).saved(), secret.removed()])
+    key_id = given.get("MasterUserSecretKmsKeyId")
+    if key_id and not managed:
+        raise invalid_combination("MasterUserSecretKmsKeyId needs ManageMasterUserPassword")
+    if key_id and secret and key_id != cluster.fields[_FIELD].get("KmsKeyId"):
+        cluster = cluster.with_fields({_FIELD: cluster.fields[_FIELD] | {"KmsKeyId": key_id}})
+        secret = secret.with_fields({"KmsKeyId": key_id})
+        if not rotate:
+            return PasswordChange(None, [cluster.saved(), secret.saved()])
     if not managed or (secret and not rotate):
         return PasswordChange(password, [cluster.saved()])
-    return _with_new_password(cluster, secret, user, given.get("MasterUserSecretKmsKeyId"))
+    return _with_new_password(cluster, secret, user, key_id)
 
 
 def _with_new_password(
     cluster: ApiRecord, secret: ApiRecord | None, user: str, key_id: str | None
 ) -> PasswordChange:
-    password = secrets.token_urlsafe(21)
+    password = secrets.token_urlsafe(PASSWORD_BYTES)
     if not secret:
-        secret = new_secret(f"rds!cluster-{uuid.uuid4()}", {"OwningService": "rds"}, cluster.cluster)
+        name = f"rds!cluster-{uuid.uuid4()}"
+        fields = {
+            "OwningService": "rds",
+            "Description": f"The master user of the cluster {cluster.arn}",
+            "Tags": [
+                {"Key": "aws:rds:primaryDBClusterArn", "Value": cluster.arn},
+                {"Key": "aws:secretsmanager:owningService", "Value": "rds"},
+            ],
+        }
+        secret = new_secret(name, fields | ({"KmsKeyId": key_id} if key_id else {}), cluster.cluster)
         shown = {"SecretArn": secret.fields["ARN"], "SecretStatus": "active", "KmsKeyId": key_id}
         cluster = cluster.with_fields({_FIELD: shown})
-    value = json.dumps({"username": user, "password": password})
-    version = {"SecretString": value, "VersionId": str(uuid.uuid4()), "LastChangedDate": time.time()}
-    return PasswordChange(password, [cluster.saved(), secret.with_fields(version).saved()])
+    fields = with_password(secret.fields, str(uuid.uuid4()), user, password, time.time())
+    return PasswordChange(password, [cluster.saved(), replace(secret, fields=fields).saved()])

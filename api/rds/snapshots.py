@@ -7,7 +7,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid
 from api.rds.descriptions import cluster_fields, license_of, with_encryption
 from api.rds.engines import ENGINES
-from api.rds.inventory import Inventory, read_inventory
+from api.rds.inventory import Inventory, is_automated, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.subnet_groups import VPC_ID
 from api.rds.tags import tags_in
@@ -90,6 +90,11 @@ async def describe_db_cluster_snapshots(control: ControlClient, given: Fields) -
 async def delete_db_cluster_snapshot(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     snapshot = inventory.snapshot(given["DBClusterSnapshotIdentifier"])
+    if is_automated(snapshot):
+        raise ApiError(
+            "InvalidDBClusterSnapshotStateFault",
+            "only manual snapshots can be deleted: an automated one expires after BackupRetentionPeriod",
+        )
     await control.change(DeleteClusterRequest(name=snapshot.name))
     return {"DBClusterSnapshot": _fields(inventory, snapshot) | {"Status": "deleted"}}
 
@@ -140,13 +145,13 @@ def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
         "VpcId": VPC_ID,
     }
     record = inventory.record(_KIND, snapshot.name).fields
-    if source and "DBClusterIdentifier" not in record:  # created on the command line
+    if source and "DBClusterIdentifier" not in record:  # automated, or created on the command line
         usual |= _fields_from_cluster(inventory, source, []) | {"TagList": []}
     real = {
-        "DBClusterSnapshotIdentifier": snapshot.name,
+        "DBClusterSnapshotIdentifier": inventory.identifier(snapshot.name),
         "DBClusterSnapshotArn": inventory.arn(_KIND, snapshot.name),
         "SnapshotCreateTime": snapshot.created_s or None,
-        "SnapshotType": "manual",
+        "SnapshotType": "automated" if is_automated(snapshot) else "manual",
         "Engine": ENGINES[snapshot.engine],
         "EngineVersion": version_of(snapshot, usual | record),
         "Status": "available" if snapshot.ready else "creating",

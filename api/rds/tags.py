@@ -13,7 +13,10 @@ _KEY_LENGTH_MAX: Final = 128
 _VALUE_LENGTH_MAX: Final = 256
 _NOT_FOUND: Final = {
     "cluster-pg": "DBParameterGroupNotFound",
+    "db-proxy": "DBProxyNotFoundFault",
+    "db-proxy-endpoint": "DBProxyEndpointNotFoundFault",
     "pg": "DBParameterGroupNotFound",
+    "target-group": "DBProxyTargetGroupNotFoundFault",
     "subgrp": "DBSubnetGroupNotFoundFault",
 }
 

@@ -363,6 +363,20 @@ def test_a_managed_password_is_rotated_and_shows_nowhere(postgresql, rds, cluste
     with refused(ERROR, "28P01"):
         db.with_secret("old", old).rows("SELECT 1")
 
+    rotated = db.secrets.rotate_secret(SecretId=secret, RotationRules={"ScheduleExpression": "rate(15 days)"})
+    wait(rds, "db_cluster_available", DBClusterIdentifier=db.name)
+    described = db.secrets.describe_secret(SecretId=secret)
+    assert described["VersionIdsToStages"][rotated["VersionId"]] == ["AWSCURRENT"]
+    assert (described["NextRotationDate"] - described["LastRotatedDate"]).total_seconds() == pytest.approx(
+        15 * 86_400
+    )
+    assert db.rows("SELECT current_user") == [["boss"]]
+    previous = db.secrets.get_secret_value(SecretId=secret, VersionStage="AWSPREVIOUS")["SecretString"]
+    with refused(ERROR, "28P01"):
+        db.with_secret("previous", json.loads(previous)).rows("SELECT 1")
+    db.secrets.cancel_rotate_secret(SecretId=secret)
+    assert not db.secrets.describe_secret(SecretId=secret)["RotationEnabled"]
+
     password = json.loads(db.secrets.get_secret_value(SecretId=secret)["SecretString"])["password"]
     assert password not in str([rds.describe_db_clusters(), db.secrets.describe_secret(SecretId=secret)])
     # SQLite may split the password over two pages. Then one of its halves is still whole.

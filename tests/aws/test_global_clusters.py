@@ -14,11 +14,26 @@ def members(answer):
     }
 
 
-def test_what_regions_cannot_do_is_refused_with_the_command(rds):
+def test_any_cluster_is_the_primary_of_a_global_cluster_but_has_no_secondary(rds):
+    new = {"Engine": "aurora-postgresql", "MasterUsername": "keeper", "MasterUserPassword": "a password"}
+    empty = rds.create_global_cluster(**WORLD, Engine="aurora-postgresql", DatabaseName="shop")
+    assert members(empty) == {}
+    primary = rds.create_db_cluster(**WORLD, **new, DBClusterIdentifier="primary")["DBCluster"]
+    assert (primary["GlobalClusterIdentifier"], primary["DatabaseName"]) == ("world", "shop")
+    (found,) = rds.describe_global_clusters(**WORLD)["GlobalClusters"]
+    assert members({"GlobalCluster": found}) == {primary["DBClusterArn"]: True}
     with refused("InvalidParameterCombination", "sixfold follow"):
-        rds.create_global_cluster(**WORLD, Engine="aurora-postgresql")
-    with refused("InvalidParameterCombination", "sixfold follow"):
-        rds.create_db_cluster(**WORLD, DBClusterIdentifier="secondary", Engine="aurora-postgresql")
+        rds.create_db_cluster(**WORLD, **new, DBClusterIdentifier="secondary")
+    other = {"GlobalClusterIdentifier": "other-world"}
+    with refused("InvalidDBClusterStateFault", "already a member of world"):
+        rds.create_global_cluster(**other, SourceDBClusterIdentifier="primary")
+
+    assert members(rds.remove_from_global_cluster(**WORLD, DbClusterIdentifier=primary["DBClusterArn"])) == {}
+    made = rds.create_global_cluster(**other, SourceDBClusterIdentifier="primary")
+    assert members(made) == {primary["DBClusterArn"]: True}
+    rds.delete_db_cluster(DBClusterIdentifier="primary", SkipFinalSnapshot=True)
+    for each in (WORLD, other):
+        rds.delete_global_cluster(**each)
     with refused("GlobalClusterNotFoundFault"):
         rds.describe_global_clusters(**WORLD)
 

@@ -6,6 +6,7 @@ import psycopg
 import pytest
 
 from tests.aws.aws_tools import refused, wait
+from tests.harness.waiting import wait_until
 
 NAME, ONE, TWO = "ops", "ops-one", "ops-two"
 ENGINE = "aurora-postgresql"
@@ -346,3 +347,95 @@ def test_events_are_chosen_by_time(rds, shop):
     assert created["EventCategories"] == ["creation"] and created["SourceArn"] == shop["DBClusterArn"]
     assert not events(rds, EndTime=created["Date"] - timedelta(seconds=1))
     assert created not in events(rds, StartTime=created["Date"] + timedelta(milliseconds=2))
+
+
+def test_a_proxy_keeps_a_session_through_a_failover(rds, shop):
+    named, target = {"DBProxyName": "ops"}, {"DBClusterIdentifiers": [NAME]}
+    network = {"VpcSubnetIds": ["subnet-a"]}
+    proxy = rds.create_db_proxy(**named, **network, EngineFamily="POSTGRESQL", RoleArn="a" * 20, Tags=TAGS)
+    assert rds.list_tags_for_resource(ResourceName=proxy["DBProxy"]["DBProxyArn"])["TagList"] == TAGS
+    readers = rds.create_db_proxy_endpoint(
+        **named, **network, DBProxyEndpointName="ops-readers", TargetRole="READ_ONLY"
+    )
+    port = rds.register_db_proxy_targets(**named, **target)["DBProxyTargets"][0]["Port"]
+    with refused("DBProxyTargetAlreadyRegisteredFault"):
+        rds.register_db_proxy_targets(**named, DBClusterIdentifiers=["main"])
+    own, read_only = (it | {"Port": port} for it in (proxy["DBProxy"], readers["DBProxyEndpoint"]))
+    writer, reader = roles(rds)
+    wait(rds, "db_instance_available", DBInstanceIdentifier=reader)
+    wait_until(lambda: who_answers(read_only) == [reader] and who_answers(own) == [writer], timeout_s=60)
+
+    with connect(own) as session:
+        session.execute("SET application_name = 'kept'")
+        rds.failover_db_cluster(DBClusterIdentifier=NAME)
+        assert session.execute(WHO).fetchall() == [(reader,)]
+        assert session.execute("SHOW application_name").fetchone() == ("kept",)
+    wait(rds, "db_instance_available", DBInstanceIdentifier=writer)
+    targets = rds.describe_db_proxy_targets(**named)["Targets"]
+    assert {it["RdsResourceId"]: it.get("Role") for it in targets} == {
+        NAME: None,
+        reader: "READ_WRITE",
+        writer: "READ_ONLY",
+    }
+
+    rds.deregister_db_proxy_targets(**named, **target)
+    wait_until(lambda: who_answers(own) is None, timeout_s=60)
+    rds.delete_db_proxy(**named)
+    with refused("DBProxyEndpointNotFoundFault"):
+        rds.describe_db_proxy_endpoints(DBProxyEndpointName="ops-readers")
+
+
+def who_answers(found):
+    try:
+        return sql(found, WHO)
+    except psycopg.OperationalError:
+        return None
+
+
+def test_a_restored_cluster_gets_an_automated_snapshot_and_new_names(aws, rds, shop):
+    sql(shop, "CREATE TABLE renamed AS SELECT 1 AS n")
+    ireland = aws("rds", region_name="eu-west-1")
+    clone = {"SourceDBClusterIdentifier": NAME, "UseLatestRestorableTime": True}
+    before = opened(
+        ireland, ireland.restore_db_cluster_to_point_in_time(DBClusterIdentifier="ops-new", **clone)
+    )
+    instance = rds.describe_db_instances(DBInstanceIdentifier="ops-new-one")["DBInstances"][0]
+    assert instance["AvailabilityZone"] in before["AvailabilityZones"] == [f"eu-west-1{it}" for it in "abc"]
+
+    with refused("DBClusterAlreadyExistsFault"):
+        rds.modify_db_cluster(DBClusterIdentifier="ops-new", NewDBClusterIdentifier=NAME)
+    now = datetime.now(UTC)
+    window = f"{now - timedelta(hours=1):%H:%M}-{now + timedelta(hours=1):%H:%M}"
+    rds.modify_db_cluster(DBClusterIdentifier="ops-new", NewDBClusterIdentifier="ops-live")
+    rds.modify_db_cluster(DBClusterIdentifier="ops-live", PreferredBackupWindow=window)
+    wait(rds, "db_instance_available", DBInstanceIdentifier="ops-new-one")
+    renamed = rds.modify_db_instance(
+        DBInstanceIdentifier="ops-new-one", NewDBInstanceIdentifier="ops-live-one"
+    )
+    assert renamed["DBInstance"]["DbiResourceId"] == instance["DbiResourceId"]
+    wait(rds, "db_instance_available", DBInstanceIdentifier="ops-live-one")
+    after = described(rds, "ops-live")
+    assert after["DBClusterArn"] == "arn:aws:rds:eu-west-1:000000000000:cluster:ops-live"
+    assert after["DbClusterResourceId"] == before["DbClusterResourceId"]
+    assert (sql(before, "TABLE renamed"), sql(before, WHO)) == ([1], ["ops-live-one"])
+
+    def automated():
+        found = rds.describe_db_cluster_snapshots(SnapshotType="automated")["DBClusterSnapshots"]
+        return [it for it in found if it["DBClusterSnapshotIdentifier"].startswith("rds:ops-live-")]
+
+    wait_until(automated, timeout_s=120)
+    with refused("InvalidDBClusterSnapshotStateFault", "only manual"):
+        rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier=automated()[0]["DBClusterSnapshotArn"])
+    delete(rds, "ops-live")
+    assert automated() == []
+
+
+def test_what_sixfold_lacks_is_an_empty_list_or_an_error_and_is_never_dropped(rds, shop):
+    assert rds.describe_db_snapshots(DBInstanceIdentifier=ONE)["DBSnapshots"] == []
+    with refused("OptionGroupNotFoundFault"):
+        rds.describe_option_groups(OptionGroupName="mine")
+    with refused("InvalidParameterCombination", "EnableLimitlessDatabase"):
+        rds.modify_db_cluster(DBClusterIdentifier=NAME, EnableLimitlessDatabase=True)
+    with refused("InvalidParameterCombination", "VpcSecurityGroupIds belongs to the cluster"):
+        rds.modify_db_instance(DBInstanceIdentifier=ONE, VpcSecurityGroupIds=["sg-1"])
+    assert described(rds, "main")["AvailabilityZones"] == ["az1", "az2", "az3"]

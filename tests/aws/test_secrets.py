@@ -1,5 +1,8 @@
 """Secrets Manager, tested with boto3."""
 
+import json
+import string
+
 from tests.aws.aws_tools import refused
 
 
@@ -35,8 +38,8 @@ def test_bad_requests_say_what_is_wrong(aws):
         secrets.create_secret(Name="a b", SecretString="x")
     with refused("InvalidParameterException", "at most 65536"):
         secrets.create_secret(Name="long", SecretString="x" * 65537)
-    with refused("InvalidAction", "does not support ListSecrets"):
-        secrets.list_secrets()
+    with refused("InvalidAction", "does not support StopReplicationToReplica"):
+        secrets.stop_replication_to_replica(SecretId="x")
 
 
 def test_a_managed_secret_comes_and_goes_with_its_cluster(aws, rds):
@@ -61,3 +64,84 @@ def test_a_managed_secret_comes_and_goes_with_its_cluster(aws, rds):
     for gone in (first, second["SecretArn"]):
         with refused("ResourceNotFoundException"):
             secrets.describe_secret(SecretId=gone)
+
+
+def test_a_secret_without_a_value_gets_versions_whose_stages_move(aws):
+    secrets, named = aws("secretsmanager", region_name="eu-west-1"), {"SecretId": "staged"}
+    made = secrets.create_secret(Name="staged")
+    assert ":eu-west-1:" in made["ARN"] and "VersionId" not in made
+    with refused("ResourceNotFoundException", "AWSCURRENT"):
+        secrets.get_secret_value(**named)
+
+    def value(**version):
+        return secrets.get_secret_value(SecretId=made["ARN"], **version)["SecretString"]
+
+    first = secrets.put_secret_value(**named, SecretString="one")["VersionId"]
+    secrets.put_secret_value(**named, SecretString="one", ClientRequestToken=first)
+    with refused("ResourceExistsException"):
+        secrets.put_secret_value(**named, SecretString="other", ClientRequestToken=first)
+    second = secrets.update_secret(**named, SecretString="two", Description="staged")["VersionId"]
+    third = secrets.put_secret_value(**named, SecretString="three", VersionStages=["AWSPENDING"])["VersionId"]
+    assert (value(), value(VersionStage="AWSPREVIOUS"), value(VersionStage="AWSPENDING")) == (
+        "two",
+        "one",
+        "three",
+    )
+
+    promotion = {"VersionStage": "AWSCURRENT", "MoveToVersionId": third}
+    with refused("InvalidParameterException", "RemoveFromVersionId"):
+        secrets.update_secret_version_stage(**named, **promotion)
+    secrets.update_secret_version_stage(**named, **promotion, RemoveFromVersionId=second)
+    secrets.update_secret_version_stage(**named, VersionStage="AWSPENDING", RemoveFromVersionId=third)
+    stages = secrets.describe_secret(**named)["VersionIdsToStages"]
+    assert stages == {second: ["AWSPREVIOUS"], third: ["AWSCURRENT"]}
+    assert (value(), value(VersionId=first)) == ("three", "one")
+    assert len(secrets.list_secret_version_ids(**named, IncludeDeprecated=True)["Versions"]) == 3
+    with refused("InvalidRequestException", "no rotation functions"):
+        secrets.rotate_secret(**named)
+
+
+def test_secrets_are_tagged_filtered_and_paged(aws):
+    secrets, names = aws("secretsmanager"), [f"listed/{number}" for number in range(5)]
+    for name in names:
+        secrets.create_secret(Name=name, SecretString=f"of {name}", Tags=[{"Key": "team", "Value": "shop"}])
+    secrets.tag_resource(SecretId=names[1], Tags=[{"Key": "team", "Value": "blog"}])
+    secrets.untag_resource(SecretId=names[2], TagKeys=["team"])
+    secrets.delete_secret(SecretId=names[4])
+    own = {"Key": "name", "Values": ["listed/"]}
+
+    def listed(*filters, **more):
+        pages = secrets.get_paginator("list_secrets").paginate(
+            Filters=[own, *filters], PaginationConfig={"PageSize": 2}, **more
+        )
+        found = pages.build_full_result()["SecretList"]
+        assert "of listed" not in str(found)
+        return [names.index(each["Name"]) for each in found]
+
+    assert listed(SortBy="name") == [0, 1, 2, 3]
+    assert listed(SortBy="name", SortOrder="desc", IncludePlannedDeletion=True) == [4, 3, 2, 1, 0]
+    assert listed({"Key": "tag-value", "Values": ["bl"]}) == [1]
+    assert listed({"Key": "tag-key", "Values": ["!team"]}) == [2]
+    batch = secrets.batch_get_secret_value(SecretIdList=[names[0], "missing"])
+    assert [each["SecretString"] for each in batch["SecretValues"]] == ["of listed/0"]
+    assert [each["ErrorCode"] for each in batch["Errors"]] == ["ResourceNotFoundException"]
+
+
+def test_a_resource_policy_is_checked_and_stored(aws):
+    secrets, named = aws("secretsmanager"), {"SecretId": "guarded"}
+    secrets.create_secret(Name="guarded")
+    public = json.dumps({"Statement": [{"Effect": "Allow", "Principal": "*", "Action": "*"}]})
+    with refused("MalformedPolicyDocumentException"):
+        secrets.put_resource_policy(**named, ResourcePolicy="[]")
+    with refused("PublicPolicyException"):
+        secrets.put_resource_policy(**named, ResourcePolicy=public, BlockPublicPolicy=True)
+    secrets.put_resource_policy(**named, ResourcePolicy=public)
+    assert secrets.get_resource_policy(**named)["ResourcePolicy"] == public
+    secrets.delete_resource_policy(**named)
+    assert "ResourcePolicy" not in secrets.get_resource_policy(**named)
+
+
+def test_a_random_password_has_the_chosen_characters(aws):
+    chosen = {"ExcludePunctuation": True, "ExcludeUppercase": True, "ExcludeCharacters": "012345678"}
+    password = aws("secretsmanager").get_random_password(PasswordLength=40, **chosen)["RandomPassword"]
+    assert len(password) == 40 and set(password) - set(string.ascii_lowercase) == {"9"}

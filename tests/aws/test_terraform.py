@@ -1,5 +1,7 @@
 """Terraform and AWS's own provider use the API. Nearly all of the time goes to the provider's waits of 30 s."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import psycopg
 import pymysql
 import pytest
@@ -34,7 +36,28 @@ def blog(outputs, password):
 
 
 @pytest.mark.timeout(900)
-def test_the_example_is_applied_changed_and_destroyed(cluster, rds, tmp_path):
+def test_the_examples_are_applied_changed_and_destroyed(cluster, rds, tmp_path):
+    with ThreadPoolExecutor() as threads:  # the provider's waits overlap
+        production = threads.submit(check_production_example, cluster, tmp_path / "production")
+        check_first_example(cluster, rds, tmp_path / "first")
+        production.result()
+
+
+def check_production_example(cluster, tmp_path):
+    terraform = Terraform(cluster, tmp_path, (EXAMPLE.parent / "production/main.tf").read_text())
+    terraform.apply()
+    outputs = terraform.outputs()
+    orders, login = outputs["orders"], outputs["login"]
+    assert orders["arn"] == "arn:aws:rds:eu-west-1:000000000000:cluster:orders"
+    assert orders["key"].startswith("arn:aws:kms:eu-west-1:000000000000:")
+    assert sorted(orders["zones"]) == ["eu-west-1a", "eu-west-1b", "eu-west-1c"]
+    account = {"user": login["username"], "password": login["password"], "dbname": "orders"}
+    with psycopg.connect(host=orders["proxy"], port=orders["port"], **account) as connection:
+        assert connection.execute("SHOW log_min_duration_statement").fetchone() == ("300ms",)
+    terraform.run("destroy", "-auto-approve")
+
+
+def check_first_example(cluster, rds, tmp_path):
     terraform = Terraform(cluster, tmp_path, EXAMPLE.read_text())
     terraform.set(password=FIRST)
     assert "11 added" in terraform.apply()

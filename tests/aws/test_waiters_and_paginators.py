@@ -19,6 +19,7 @@ EXISTING = {
     "DBClusterSnapshotIdentifier": NAME,
     "DBClusterParameterGroupName": "default.aurora-postgresql17",
     "DBParameterGroupName": "default.aurora-postgresql17",
+    "DBProxyName": NAME,
     "DBParameterGroupFamily": "aurora-postgresql17",
     "Engine": "aurora-postgresql",
     "LogFileName": "postgresql.log",
@@ -40,7 +41,9 @@ def required(rds, operation):
 def existing(rds):
     rds.create_db_cluster_snapshot(DBClusterIdentifier="main", DBClusterSnapshotIdentifier=NAME)
     branch = rds.create_branch(SourceDBClusterIdentifier="main", BranchName=NAME)["Branch"]
+    rds.create_db_proxy(DBProxyName=NAME, EngineFamily="POSTGRESQL", RoleArn="a" * 20, VpcSubnetIds=["a"])
     yield EXISTING | {"BranchName": branch["BranchArn"]}
+    rds.delete_db_proxy(DBProxyName=NAME)
     rds.delete_branch(DBClusterIdentifier="main", BranchName=NAME)
     rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier=NAME)
 

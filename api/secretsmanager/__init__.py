@@ -1,0 +1,1 @@
+"""Secrets Manager: secrets, their versions, and the rotation of master passwords."""
