@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -148,6 +148,9 @@ sim-bugs: $(VENV)/dev-ready ## inject known bugs into the code; the simulation m
 kill-loop: $(VENV)/dev-ready ## kill -9 under load, fifty times: make kill-loop ARGS="--engine mysql --rounds 5 --kill any"
 	@$(BIN)/python -m tests.cluster.kill_loop $(ARGS)
 
+upgrade-loop: $(VENV)/dev-ready mysql ## kill -9 at every step of a major upgrade under load, thirty times: make upgrade-loop ARGS="--engine mysql --rounds 5"
+	@$(BIN)/python -m tests.cluster.upgrade_loop $(ARGS)
+
 gateway-loop: $(VENV)/dev-ready mysql ## run 200 failovers, auto-pauses and scaling events under load through the gateway: make gateway-loop ARGS="--events 20 --engine mysql"
 	@$(BIN)/python -m tests.capacity.loop $(ARGS)
 
@@ -201,6 +204,9 @@ bench-disk: $(VENV)/dev-ready ## measure the disk space of a loaded table, in 10
 
 bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-failover ARGS="--failovers 10 --sizes 10MB"
 	@$(BIN)/python -m bench.failover $(ARGS)
+
+bench-upgrade: $(VENV)/dev-ready mysql ## measure the downtime of engine upgrades: make bench-upgrade ARGS="--cases 1GB,minor"
+	@$(BIN)/python -m bench.upgrade $(ARGS)
 
 bench-gateway: $(VENV)/dev-ready ## measure the gateway and auto-pause, in 5 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
 	@$(BIN)/python -m bench.gateway $(ARGS)

@@ -26,7 +26,7 @@ def main() -> int:
         return int(not _passes(Plan(options.configuration, steps), options))
     began, seeds, failed, counts = time.monotonic(), 0, 0, Counter[str]()
     for seed in itertools.count(options.seed):
-        plan = plan_of(seed, options.steps)
+        plan = plan_of(seed, options.steps, upgrades=True)
         print(f"seed {seed}: {plan.command()}", flush=True)
         seeds, failed = seeds + 1, failed + (not _passes(plan, options))
         counts.update(step.operation for step in plan.steps)

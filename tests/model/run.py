@@ -10,6 +10,7 @@ from tests.model.deployment import Deployment
 from tests.model.ledger import Rows, Violation, compare
 from tests.model.operations import OPERATIONS, WEIGHTS, back_up, key_option
 from tests.model.plan import Plan, Step, draw
+from tests.model.upgrade_operations import UPGRADE_WEIGHTS
 from tests.model.world import World
 
 
@@ -21,8 +22,8 @@ class Failure:
     steps: int
 
 
-def plan_of(seed: int, length: int) -> Plan:
-    return draw(seed, length, WEIGHTS)
+def plan_of(seed: int, length: int, *, upgrades: bool = False) -> Plan:
+    return draw(seed, length, WEIGHTS | UPGRADE_WEIGHTS if upgrades else WEIGHTS)
 
 
 def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Failure | None:

@@ -1,0 +1,71 @@
+"""`pg_upgrade` between the offered versions, on a plain directory. The tests download these versions."""
+
+import subprocess
+
+import pytest
+
+from db_instance.engines.engine import DesiredParameters, EngineError
+from db_instance.engines.postgres.binaries import find_binaries
+from db_instance.engines.programs import package_of
+from tests.harness.engine_host import EngineHost
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+
+def _binaries(version):
+    package = package_of("postgres", version)
+    subprocess.run(package.fetch_command(), check=True)
+    return find_binaries(package.installed / "bin")
+
+
+async def _upgrade(host, version):
+    old, host.binaries = host.binaries, _binaries(version)
+    await host.new_engine().upgrade_from(old, DesiredParameters())
+
+
+@pytest.mark.parametrize(("old", "new"), [("15", "16"), ("16", "17"), ("17", "18"), ("15", "18")])
+async def test_a_crashed_database_with_unusual_roles_and_settings_is_upgraded(tmp_path, old, new):
+    async with EngineHost(tmp_path) as host:
+        host.binaries = _binaries(old)
+        await host.start()
+        await host.sql("CREATE TABLE words AS SELECT unnest('{Zebra,apple}'::text[]) AS word")
+        order = await host.sql("SELECT word FROM words ORDER BY 1")
+        await host.sql("CREATE ROLE boss LOGIN SUPERUSER")
+        for statement in (
+            'ALTER ROLE sixfold RENAME TO "the owner"',
+            'ALTER ROLE "the owner" SET statement_timeout = 1',
+            "ALTER DATABASE main SET default_transaction_read_only = on",
+            "ALTER SYSTEM SET shared_preload_libraries = pg_stat_statements",
+            "ALTER SYSTEM SET synchronous_standby_names = absent",
+        ):
+            await host.sql(statement, user="boss", dbname="postgres")
+        await host.kill()
+        await _upgrade(host, new)
+        await host.start()
+        assert await host.sql("SELECT word FROM words ORDER BY 1", user="boss") == order
+        assert await host.sql("SHOW shared_preload_libraries", user="boss") == [("pg_stat_statements",)]
+        assert (await host.sql("SHOW server_version", user="boss"))[0][0].startswith(f"{new}.")
+
+
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [
+        ("CREATE TABLE calls (handler regproc)", "public.calls.handler"),
+        (
+            "CREATE VIEW old AS SELECT buffers_backend FROM pg_stat_bgwriter",
+            '"buffers_backend" does not exist',
+        ),
+        ("ALTER SYSTEM SET old_snapshot_threshold = 10", "old_snapshot_threshold"),
+    ],
+)
+async def test_a_failure_has_the_engines_reason_and_its_remains_do_not_start(tmp_path, statement, reason):
+    async with EngineHost(tmp_path) as host:
+        host.binaries = _binaries("16")
+        await host.start()
+        await host.sql(statement)
+        await host.kill()
+        with pytest.raises(EngineError, match=reason) as raised:
+            await _upgrade(host, "18")
+        print(raised.value)
+        with pytest.raises(EngineError, match="within an upgrade"):
+            await host.start()

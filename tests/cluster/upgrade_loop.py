@@ -1,0 +1,176 @@
+"""`python -m tests.cluster.upgrade_loop --rounds 30`: kill -9 at every step of a major upgrade, under load.
+
+In a round, clients transfer money while `sixfold upgrade` runs. At one of its steps, the command, the control plane,
+the writer's instance, its engine, a reader, a storage node or everything is killed. The cluster must then serve the old
+or the new version with every acknowledged row, and the upgrade must leave nothing behind. A backtrack to the time of the
+switch starts the next round from the old version.
+"""
+
+import argparse
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from contextlib import suppress
+from itertools import product
+from pathlib import Path
+from typing import Final
+
+from cluster.software import DEFAULT_SERIES, OFFERED, series_of
+from launcher import pids
+from launcher.data_directory import SUPERVISOR
+from proto.upgrades_pb2 import GetUpgradeRequest, Upgrade
+from sixfold.display.upgrade_status import is_running
+from sixfold.options import connect
+from tests.harness.dialects import add_engine_option
+from tests.harness.engine_processes import engine_programs
+from tests.harness.ledger import Ledger, Load, until_acknowledged
+from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until
+from volume.errors import VolumeError
+from volume.ids import MAIN_VOLUME
+
+_DEADLINE_S: Final = 240.0
+_REST_S: Final = 0.02
+_STEPS: Final = ("preparing", "rehearsing", "stopping", "upgrading", "starting")
+_VICTIMS: Final = ("command", "control", "writer", "engine", "reader", "storage", "all")
+_LONGEST_S: Final = {"rehearsing": 5.0, "upgrading": 3.0, "starting": 0.3}
+"""The kill comes at a random time within this much of the step's start."""
+
+
+def _upgrade(cluster: Cluster) -> Upgrade:
+    """The running or last upgrade; an empty one if there is none, or no control plane."""
+    with suppress(VolumeError), connect(cluster.folder.path) as client:
+        return client.ask(GetUpgradeRequest(), Upgrade)
+    return Upgrade()
+
+
+def _until_step(cluster: Cluster, step: str, since_s: float) -> None:
+    def has_reached() -> bool:
+        found = _upgrade(cluster)
+        return found.started_s > since_s and found.step not in _STEPS[: _STEPS.index(step)]
+
+    wait_until(has_reached, f"the step {step}", _DEADLINE_S, 0.01)
+
+
+def _victims(
+    kind: str, running: dict[str, int], writer: str, cluster: Cluster, rng: random.Random
+) -> list[int]:
+    if kind == "all":
+        supervisor = pids.find(cluster.folder, SUPERVISOR)
+        clones = (pids.search(cluster.folder, each.id) for each in cluster.spec().instances)
+        return list({*running.values(), *(each.pid for each in (supervisor, *clones) if each)})
+    if kind == "engine":
+        return engine_programs(running[writer])
+    reader = next(each.id for each in cluster.spec().instances_of(MAIN_VOLUME) if each.id != writer)
+    names = {"control": "control", "writer": writer, "reader": reader, "storage": f"s{rng.randint(1, 6)}"}
+    return [running[names[kind]]]
+
+
+def _interrupted_upgrade(cluster: Cluster, version: str, step: str, kind: str, rng: random.Random) -> Upgrade:
+    running, writer, since_s = cluster.pids(), cluster.status()["writer"], time.time()
+    words = [sys.executable, "-m", "sixfold", "upgrade", version, "--dir", str(cluster.folder.path)]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as command:
+        _until_step(cluster, step, since_s)
+        time.sleep(rng.uniform(0, _LONGEST_S.get(step, 0.0)))
+        for pid in [command.pid] if kind == "command" else _victims(kind, running, writer, cluster, rng):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        if kind == "all":
+            cluster.until(lambda: pids.search(cluster.folder, "control") is None)
+            cluster.must("up", "--detach")
+        cluster.until(lambda: _upgrade(cluster).step in ("done", "failed"))
+        command.kill()
+    return _upgrade(cluster)
+
+
+def _series(cluster: Cluster) -> set[str]:
+    """The series of the instances, once all of them serve."""
+    cluster.until(lambda: all(each["state"] == "ok" for each in cluster.status()["instances"]))
+    found = set()
+    for server in cluster.instances_of().values():
+        with server() as connection:
+            ((text,),) = connection.execute("SELECT version()").fetchall()
+        found.add(series_of(cluster.engine, text.removeprefix("PostgreSQL ")))
+    return found
+
+
+def _leftovers(cluster: Cluster) -> list[str]:
+    with connect(cluster.folder.path) as client:
+        return [
+            it.volume.name for it in client.clusters() if it.volume.name != MAIN_VOLUME and not it.past_of
+        ]
+
+
+def run_round(cluster: Cluster, step: str, kind: str, rng: random.Random) -> tuple[Upgrade, list[str]]:
+    """Return the upgrade and the violations. The cluster runs the old version before and after."""
+    old, new = DEFAULT_SERIES[cluster.engine], OFFERED[cluster.engine][-1]
+    with cluster.connect() as connection:
+        connection.execute("DROP TABLE IF EXISTS account, ledger")
+    ledger = Ledger(cluster.connect)
+    ledger.set_up()
+    load = Load(ledger, rng, _REST_S)
+    try:
+        until_acknowledged(ledger, 20)
+        upgrade = _interrupted_upgrade(cluster, new, step, kind, rng)
+        until_acknowledged(ledger, 20)
+    finally:
+        load.stop()
+    assert not is_running(upgrade)
+    cluster.until(lambda: cluster.answers() and not _leftovers(cluster))
+    problems = [] if (verdict := ledger.verify()) else [str(verdict)]
+    problems += cluster.unequal_readers() + cluster.damage()
+    has_switched = upgrade.HasField("switched_s")
+    if (found := _series(cluster)) != {new if has_switched else old}:
+        problems.append(f"the instances run {found}")
+    if has_switched:
+        cluster.must("backtrack", f"@{upgrade.switched_s - 0.001:.6f}")
+        if (found := _series(cluster)) != {old}:
+            problems.append(f"after the backtrack the instances run {found}")
+    return upgrade, problems
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.cluster.upgrade_loop", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=30)
+    parser.add_argument(
+        "--first", type=int, default=1, help="the first round, to continue a run with its seed"
+    )
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    add_engine_option(parser)
+    found = parser.parse_args()
+    print(f"seed {found.seed}", flush=True)
+    rng, plan = random.Random(found.seed), list(product(_STEPS, _VICTIMS))
+    rng.shuffle(plan)
+    folder, outcomes = Path(tempfile.mkdtemp(prefix="sixfold-upgrade-loop-")), Counter[str]()
+    cluster = Cluster(folder, _DEADLINE_S, found.engine)
+    try:
+        cluster.up("--readers", "1")
+        for number in range(found.first, found.first + found.rounds):
+            began, (step, kind) = time.monotonic(), plan[(number - 1) % len(plan)]
+            upgrade, problems = run_round(cluster, step, kind, rng)
+            outcomes.update([upgrade.step, *["violations"] * len(problems)])
+            outcome = f"{upgrade.step} {upgrade.problem}".strip()
+            print(
+                f"round {number}, {kind} while {step}: {outcome}, {time.monotonic() - began:.1f} s",
+                flush=True,
+            )
+            print("".join(f"  {each}\n" for each in problems), end="")
+    finally:
+        cluster.down()
+        print(f"logs are in {folder}")
+    print(
+        f"upgraded={outcomes['done']} not upgraded={outcomes['failed']} violations={outcomes['violations']}"
+    )
+    if not outcomes["violations"]:
+        shutil.rmtree(folder)
+    return 1 if outcomes["violations"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
