@@ -46,6 +46,7 @@ METRICS_FILES: Final = {
     "control plane, usage by cluster": "control_plane/metering/rpc.py",
     "control plane, by region": "control_plane/regions/report.py",
     "control plane, by cluster": "control_plane/capacity/rpc.py",
+    "control plane, by schedule": "control_plane/schedules/scheduler.py",
     "control plane, clocks": "control_plane/probes/deployment_clock.py",
     "gateway, by cluster": "endpoints/gateway/metrics.py",
     "storage node": "storage_node/metrics.py",
