@@ -8,13 +8,15 @@ instance.
 import json
 from dataclasses import replace
 from functools import lru_cache
-from typing import Final, cast
+from typing import Final
 
 from cluster.aurora_versions import reported_version, series_in
+from cluster.engine import EngineName
 from cluster.protection import cluster_in_key, cluster_record
 from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, check_software, series_of
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State, VolumeRecord
+from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.typed_json import MALFORMED, as_json, typed
 
@@ -24,7 +26,7 @@ _RELEASE: Final = "sixfold:release/"
 
 def requested_software(state: State, cluster: str) -> Software:
     found = state.memos.get(_REQUESTED + cluster)
-    return _parsed(found.json) if found else DEFAULT_SOFTWARE
+    return _parsed(state.engine_of(cluster), found.json) if found else DEFAULT_SOFTWARE
 
 
 def request_software(state: State, cluster: str, software: Software) -> State:
@@ -72,8 +74,11 @@ def misleading_label(state: State, name: str) -> str:
 
 
 @lru_cache(maxsize=64)
-def _parsed(text: str) -> Software:
+def _parsed(engine: EngineName, text: str) -> Software:
+    """Parse and validate a request, because any operator may write API records."""
     try:
-        return cast(Software, typed(Software, json.loads(text)))
-    except MALFORMED:
+        software: Software = typed(Software, json.loads(text))
+        check_software(engine, software)
+    except (*MALFORMED, InvalidRequest):
         return DEFAULT_SOFTWARE
+    return software
