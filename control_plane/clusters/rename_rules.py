@@ -9,6 +9,7 @@ from cluster import volume_names
 from control_plane.state import rules
 from control_plane.state.backups import backup_of
 from control_plane.state.cluster_specs import check_cluster, check_instance_name
+from control_plane.state.model import ApiRecord
 from control_plane.state.retention import is_pending
 from control_plane.state.state import State
 from control_plane.state.upgrades import has_work, upgrade_of
@@ -36,8 +37,17 @@ def rename_cluster(state: State, old: str, new: str) -> State:
             for it in state.upgrades
             if it.cluster != new
         ),
-        memos={key: replace(it, cluster=new) if it.cluster == old else it for key, it in state.memos.items()},
+        memos={it.key: it for it in (_moved(each, old, new) for each in state.memos.values())},
     )
+
+
+def _moved(record: ApiRecord, old: str, new: str) -> ApiRecord:
+    """Sixfold's own records of a cluster, such as its import or its script, have the key sixfold:KIND/CLUSTER."""
+    if record.cluster != old:
+        return record
+    kind, _, name = record.key.partition("/")
+    is_own = kind.startswith("sixfold:") and name == old
+    return replace(record, key=f"{kind}/{new}" if is_own else record.key, cluster=new)
 
 
 def _check_cluster_rename(state: State, old: str, new: str) -> None:

@@ -4,6 +4,7 @@ from itertools import count
 
 import pytest
 
+from cluster.clone_records import SCRIPT_PREFIX
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import BacktrackRequest, DeleteClusterRequest, GetClustersRequest
 from tests.simulation.sim_clock import SimClock
@@ -42,6 +43,16 @@ async def test_a_renamed_cluster_keeps_its_rows_address_records_and_earlier_volu
     assert "The cluster was renamed from old" in events and "The cluster was deleted" not in events
     await deployment.ask(DeleteClusterRequest(name="new"))
     assert [each.volume.name for each in (await deployment.ask(GetClustersRequest())).cluster] == ["main"]
+
+
+@simulated
+async def test_a_renamed_clone_still_needs_its_script_for_a_reset(world):
+    deployment = await world.deploy()
+    await deployment.clone("old", record=[pb.Record(key=f"{SCRIPT_PREFIX}old", json='""', cluster="old")])
+    await deployment.ask(pb.ChangeClusterRequest(name="old", new_name="new"))
+    await deployment.until_serving("new")
+    with pytest.raises(InvalidRequest, match="its script must run first"):
+        await deployment.ask(pb.ResetClusterRequest(name="new"))
 
 
 @simulated
