@@ -15,6 +15,7 @@ from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
+from api.rds.published import default_port
 from api.rds.renaming import new_cluster_name, rename_cluster
 from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
@@ -76,7 +77,10 @@ def new_cluster(
     user = source.options.admin.user or _FIRST_ADMIN if source else given.get("MasterUsername", "")
     password, records = password_change(record, None, user, given)
     request = pb.MakeClusterRequest(
-        name=name, port=given.get("Port", 0), window_s=window_s_of(record.fields), record=records
+        name=name,
+        port=given.get("Port", default_port(engine)),
+        window_s=window_s_of(record.fields),
+        record=records,
     )
     request.own_options = True
     request.record.extend([] if is_branch else [first_schedule(record)])

@@ -18,6 +18,7 @@ from api.errors import ApiError
 from api.rds.empty_lists import empty_lists
 from api.rds.idempotency import Operation, created_earlier
 from api.rds.model import CODEC
+from api.rds.published import with_published_hosts
 from api.rds.unsupported import check_supported
 from api.records import INVOCATION_ID, Fields, despite_conflicts
 from cluster.roles import Action
@@ -60,7 +61,7 @@ async def answer(control: ControlClient, request: Request, body: bytes, signed: 
         raise
     if _needed_for(action) is Action.OPERATE:
         log.info("action.done", action=action)
-    return Response(CODEC.write(action, result), media_type="text/xml")
+    return Response(CODEC.write(action, with_published_hosts(result)), media_type="text/xml")
 
 
 def _needed_for(action: str) -> Action:
