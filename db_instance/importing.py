@@ -1,9 +1,10 @@
 """Keeps a writer's engine replicating the source of its cluster's import (cluster/imports.py)."""
 
 import asyncio
+from dataclasses import replace
 from typing import Final, Protocol, runtime_checkable
 
-from cluster.imports import Import, ImportStatus
+from cluster.imports import Import, ImportPhase, ImportStatus
 from db_instance.engines.engine import Engine, EngineError
 from runtime.logs import get_logger
 from runtime.loops import Signal
@@ -40,14 +41,15 @@ class ImportController:
 
     def __init__(self) -> None:
         self.status: ImportStatus | None = None
-        """None unless the cluster has an import."""
+        """None once the cluster has no import, and its engine does not replicate."""
         self._desired: Import | None = None
         self._changed = Signal()
 
     def take(self, desired: Import | None) -> None:
         if desired != self._desired:
             self._desired = desired
-            self.status = desired and ImportStatus(str(desired.source), "")
+            if desired is not None:
+                self.status = ImportStatus(str(desired.source), "")
             self._changed.set()
 
     def prepare(self, engine: Engine) -> None:
@@ -68,15 +70,21 @@ class ImportController:
     async def _follow(self, follower: SourceFollower, desired: Import | None) -> None:
         """Return when the desired state has changed."""
         follower.prepare(desired)
+        if desired is None:
+            self.status = None
+            await self._changed.until(lambda: self._desired is not None)
+            return
         try:
-            while desired is not None and desired is self._desired:
+            while desired is self._desired:
                 status = await self._reconcile(follower, desired)
                 if desired is self._desired:
                     self._report(status)
                 await self._changed.until(lambda: desired is not self._desired, _POLL_S)
+            ended = replace(desired, phase=ImportPhase.ENDING)
+            while self._desired is None and (await self._reconcile(follower, ended)).error:
+                await self._changed.until(lambda: self._desired is not None, _POLL_S)
         finally:
             follower.close()
-        await self._changed.until(lambda: desired is not self._desired)
 
     async def _reconcile(self, follower: SourceFollower, desired: Import) -> ImportStatus:
         if not desired.follows:

@@ -4,7 +4,6 @@ The position is the volume's executed GTIDs, so every new writer continues where
 """
 
 import re
-from collections.abc import Mapping
 from typing import Final
 
 from pymysql.converters import escape_str
@@ -19,17 +18,19 @@ from volume.limits import READER_STALL_S
 
 _RETRY_S: Final = 10.0
 
-_WHILE_IMPORTING: Final = {"replica_skip_errors": "1049,1305,1539"}
+_FOREIGN_ROUTINE: Final = """
+SELECT applying_transaction AS gtid FROM performance_schema.replication_applier_status_by_worker
+ WHERE last_error_number IN (1049, 1305, 1539)
+   AND last_error_message RLIKE 'Query: .(CREATE|ALTER|DROP) +(DEFINER=[^ ]+ +)?(PROCEDURE|FUNCTION|EVENT) '
+"""
 """A replication filter lets statements about the routines and events of other databases pass. They then fail with
-an unknown database, routine or event."""
+an unknown database, routine or event. `replica_skip_errors` would leave gaps in the executed GTIDs."""
 
 
 class MysqlFollower:
     """The `SourceFollower` of MySQL (db_instance/importing.py)."""
 
     def __init__(self, folder: LocalDirectory, clock: Clock) -> None:
-        self.settings: Mapping[str, str] = {}
-        """The settings that the server must start with."""
         self._folder = folder
         self._session = root_session(folder)
         self._clock = clock
@@ -39,7 +40,6 @@ class MysqlFollower:
         """Only reads the state of the channel."""
 
     def prepare(self, desired: Import | None) -> None:
-        self.settings = _WHILE_IMPORTING if desired else {}
         if desired is None:
             (self._folder.path / IMPORT_AUTHORITY).unlink(missing_ok=True)
         else:
@@ -52,6 +52,11 @@ class MysqlFollower:
         if desired.phase is not ImportPhase.FOLLOWING:
             return status
         state = await self._channel.state()
+        if state.has_stopped and (failed := await self._session.query(_FOREIGN_ROUTINE)):
+            skip = "STOP REPLICA; SET gtid_next = %s; BEGIN; COMMIT; SET gtid_next = AUTOMATIC"
+            await self._session.query(skip, failed[0]["gtid"])
+            await self._restart(desired)
+            return status._replace(lag_s=state.lag_s)
         if state.has_stopped and self._clock.monotonic() > self._started_s + _RETRY_S:
             await self._restart(desired)  # the user may have removed the cause
         error = state.error
@@ -85,5 +90,6 @@ def _start_statements(source: ImportSource) -> list[str]:
         f" SOURCE_SSL_VERIFY_SERVER_CERT = {source.sslmode == 'verify-full':d}, GET_SOURCE_PUBLIC_KEY = 1,"
         " SOURCE_AUTO_POSITION = 1, SOURCE_CONNECT_RETRY = 5, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5",
         f"CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ({escape_str(tables)})",
+        "SET sql_notes = 0",  # MySQL warns about a password on this connection, which is a UNIX socket
         f"START REPLICA USER = {escape_str(source.user)} PASSWORD = {escape_str(source.password)}",
     ]

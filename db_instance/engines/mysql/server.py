@@ -176,7 +176,7 @@ class Mysql:
 
     async def start(self, alone: UntilSoleWriter) -> None:
         await self.shipping.forget_final_position()
-        await self._server.start(self._settings, {**self.shipping.primary_settings, **self.follower.settings})
+        await self._server.start(self._settings, self.shipping.primary_settings)
         await alone()
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.
