@@ -23,6 +23,10 @@ COPY --from=libraries /needed /tmp/
 RUN python3 -m venv /opt/venv && /opt/venv/bin/python -m pip install --no-cache-dir --requirement /tmp/needed
 COPY db_instance/engines/programs.py /tmp/
 RUN /opt/venv/bin/python /tmp/programs.py
+# Further engines in the image, each as ENGINE[:VERSION[:PACKAGE]]. A container downloads any other one when it needs it.
+ARG ENGINES=mysql
+RUN for each in $ENGINES; do echo "$each" | { IFS=: read -r engine version package \
+        && /opt/venv/bin/python /tmp/programs.py --engine "$engine" --version "$version" ${package:+--with "$package"}; } || exit; done
 # Without compiled modules, each new container would compile them. Python's own image comes without any.
 RUN python3 -m compileall -qq -x '/(tests?|site-packages)/' "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 
@@ -42,7 +46,9 @@ ENTRYPOINT ["python", "-P", "-m"]
 FROM process AS commands
 RUN printf '#!/opt/venv/bin/python -P\nfrom sixfold.cli import main\nmain()\n' >/usr/local/bin/sixfold \
     && chmod +x /usr/local/bin/sixfold
-ENV PATH=$PATH:/opt/venv/postgresql/bin LANG=C.UTF-8 PYTHONPATH=$PYTHONPATH:/opt/sixfold/deploy
+ENV PATH=$PATH:/opt/clients:/opt/venv/postgresql/bin:/opt/venv/mysql/bin LANG=C.UTF-8 PYTHONPATH=$PYTHONPATH:/opt/sixfold/deploy
+# Downloaded engines outlive the container.
+ENV XDG_DATA_HOME=/data/downloads
 
 FROM commands AS machine
 COPY --from=etcd /opt/venv/etcd/bin/etcd /opt/venv/etcd/bin/
@@ -53,9 +59,10 @@ ENTRYPOINT ["python", "-P", "-m", "container.machine"]
 
 FROM commands AS cluster
 RUN mkdir /docker-entrypoint-initdb.d /run/postgresql
-ENV SIXFOLD_DIR=/data/cluster PGHOST=/run/postgresql PGPORT=5440
+ENV SIXFOLD_DIR=/data/cluster PGHOST=/run/postgresql PGPORT=5440 MYSQL_UNIX_PORT=/run/postgresql/.s.PGSQL.5440
+# The proxy connects from this address, which the engines must not trust like the rest of loopback.
+ENV SIXFOLD_PROXY_HOST=127.255.255.254
 VOLUME /data
 EXPOSE 5440
-HEALTHCHECK --interval=3s --start-period=10m --retries=5 \
-    CMD ["pg_isready", "--host=/run/postgresql", "--port=5440", "--username=sixfold", "--dbname=postgres"]
+HEALTHCHECK --interval=3s --start-period=10m --retries=5 CMD ["sh", "/opt/sixfold/deploy/container/health.sh"]
 ENTRYPOINT ["python", "-P", "-m", "container"]

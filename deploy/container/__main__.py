@@ -12,18 +12,24 @@ import shutil
 import signal
 import sys
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from cluster.engine import EngineName
 from container.network import choose_network, claim_network, own_interfaces
-from container.settings import CannotStart, account_of, cluster_environment, up_command
+from container.settings import CannotStart, accounts_of, cluster_environment, engine_of, up_command
+from db_instance.engines.programs import package_of
+from launcher.data_directory import DataDirectory, DataDirectoryError
 from runtime import linux
 from runtime.endpoint_network import NETWORK_VARIABLE
+from volume.ids import MAIN_VOLUME
 
 _DATA: Final = Path("/data")
 _CLUSTER: Final = _DATA / "cluster"
 _UNFINISHED: Final = _DATA / "unfinished"
+_CLIENTS: Final = Path("/opt/clients")
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _PYTHON: Final = (sys.executable, "-P", "-m")
 
@@ -33,11 +39,12 @@ class _Stopped(Exception):
 
 
 def main(arguments: list[str]) -> int:
-    if arguments[:1] == ["postgres"]:
+    if arguments[:1] in (["postgres"], ["mysqld"]):
         arguments = arguments[1:]
     if arguments and not arguments[0].startswith("-"):
         os.execvp(arguments[0], arguments)
-    up = up_command(arguments)
+    engine = engine_of(arguments, os.environ, _CLUSTER)
+    up = up_command(arguments, engine)
     if "--help" in arguments:
         os.execvp(up[0], up)
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_STOP_SIGNALS, signal.SIGCHLD))
@@ -51,9 +58,10 @@ def main(arguments: list[str]) -> int:
             raise CannotStart(
                 f"{_DATA} has no database, and --existing creates none: mount the volume that has it"
             )
-        _begin_first_start(data)
+        _begin_first_start(data, engine)
     try:
         _run(up, cluster_environment(), "the deployment did not start", quiet=True)
+        _link_clients(engine)
         if is_new:
             _run(
                 [*_PYTHON, "container.first_start"],
@@ -74,12 +82,12 @@ def main(arguments: list[str]) -> int:
 
 def _check_container() -> None:
     if os.geteuid() != 0:
-        raise CannotStart("omit --user: mounting needs root, and PostgreSQL runs as its own user")
+        raise CannotStart("omit --user: mounting needs root, and the engine runs as its own user")
     if not Path("/dev/fuse").exists() or not _may_mount():
         raise CannotStart(
             "add --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined to `docker run`"
         )
-    for folder in ("/var/lib/postgresql", "/var/lib/postgresql/data"):
+    for folder in ("/var/lib/postgresql", "/var/lib/postgresql/data", "/var/lib/mysql"):
         if os.path.ismount(folder):
             raise CannotStart(f"nothing would be stored in {folder}: mount a volume at {_DATA} instead")
     if os.environ.get("SIXFOLD_DIR") != str(_CLUSTER):
@@ -109,8 +117,8 @@ def _lock_data() -> int:
     return data
 
 
-def _begin_first_start(data: int) -> None:
-    account_of(os.environ)  # refuses bad values before anything changes
+def _begin_first_start(data: int, engine: EngineName) -> None:
+    accounts_of(engine, os.environ)  # refuses bad values before anything changes
     if _UNFINISHED.exists():
         print("The first start did not complete. Initializing again.", flush=True)
     _UNFINISHED.touch()
@@ -121,6 +129,16 @@ def _begin_first_start(data: int) -> None:
             shutil.rmtree(path)
         else:
             path.unlink()
+
+
+def _link_clients(engine: EngineName) -> None:
+    """Put the client programs of the cluster's version into PATH: pg_dump refuses a newer server."""
+    folder = DataDirectory(_CLUSTER)
+    known = filter(None, (folder.last_software(each.id) for each in folder.load().instances_of(MAIN_VOLUME)))
+    if software := next(known, None):
+        with suppress(OSError):  # the root file system may be read-only
+            _CLIENTS.unlink(missing_ok=True)
+            _CLIENTS.symlink_to(package_of(engine, software.version, software.extensions).installed / "bin")
 
 
 def _run(
@@ -147,5 +165,5 @@ def _run(
 if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
-    except (CannotStart, OSError) as error:
+    except (CannotStart, DataDirectoryError, OSError) as error:
         sys.exit(f"sixfold: {error}")

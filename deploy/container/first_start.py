@@ -7,14 +7,19 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
 import psycopg
+import pymysql
 from psycopg.sql import SQL, Identifier
 
-from container.settings import INNER_PORT, Account, CannotStart, account_of, cluster_environment
+from cluster.engine import EngineName
+from container.mysql_first_start import create_accounts, script_environment
+from container.settings import INNER_PORT, Account, CannotStart, accounts_of, cluster_environment
+from launcher.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from runtime.user_files import UserFile, chunks_of, read_text
 from sixfold.client_programs import decoded_script
@@ -28,20 +33,33 @@ _NOTICE_S_MAX: Final = 30.0
 
 
 def main() -> None:
-    account = account_of(os.environ)
+    engine = DataDirectory(Path(os.environ["SIXFOLD_DIR"])).load().engine
+    accounts = accounts_of(engine, os.environ)
+    if engine is EngineName.MYSQL:
+        create_accounts(accounts)
+        _run_scripts(engine, script_environment(accounts[0]))
+    else:
+        _initialise_postgres(accounts[0])
+    print(f"Created the database {accounts[0].database} for the user {accounts[0].user}.")
+
+
+def _run_scripts(engine: EngineName, environment: Mapping[str, str]) -> None:
+    for script in sorted(_SCRIPTS.glob("[!.]*")):
+        if status := _run_script(script, engine, environment):
+            raise CannotStart(f"{script} failed with status {status}")
+
+
+def _initialise_postgres(account: Account) -> None:
     with psycopg.connect(
         host="127.0.0.1", port=INNER_PORT, user="sixfold", dbname="postgres", autocommit=True
     ) as connection:
         _create(connection, account)
-        for script in sorted(_SCRIPTS.glob("[!.]*")):
-            if status := _run_script(script, _environment(account)):
-                raise CannotStart(f"{script} failed with status {status}")
+        _run_scripts(EngineName.POSTGRES, _environment(account))
         connection.execute("CHECKPOINT")  # commits may have been asynchronous
         has_new_settings = connection.execute(_ALTERED).fetchone()
     if has_new_settings:
         for command in (["sixfold", "down"], ["sixfold", "up", "--detach"]):
             subprocess.run(command, env=cluster_environment(), stdout=subprocess.DEVNULL, check=True)
-    print(f"Created the database {account.database} for the user {account.user}.")
 
 
 def _create(connection: psycopg.Connection, account: Account) -> None:
@@ -79,7 +97,7 @@ def _environment(account: Account) -> dict[str, str]:
     }
 
 
-def _run_script(script: Path, environment: Mapping[str, str]) -> int:
+def _run_script(script: Path, engine: EngineName, environment: Mapping[str, str]) -> int:
     """Run an initialisation script, and return its exit status."""
     if script.name.endswith(".sql.zst"):
         raise CannotStart(f"{script}: unpack it, or pack it with gzip or xz")
@@ -88,7 +106,9 @@ def _run_script(script: Path, environment: Mapping[str, str]) -> int:
         return 0
     print(f"Running {script}", flush=True)
     try:
-        return (_run_shell if script.suffix == ".sh" else _run_sql)(script, environment)
+        if script.suffix == ".sh":
+            return _run_shell(script, environment)
+        return (_run_mysql if engine is EngineName.MYSQL else _run_sql)(script, environment)
     except (CommandFailed, InvalidRequest) as error:
         raise CannotStart(f"{script}: {error}") from None
 
@@ -117,16 +137,33 @@ def _run_sql(script: Path, environment: Mapping[str, str]) -> int:
         saved.removeprefix(codecs.BOM_UTF8)
     ):  # by its name, so that `\ir` finds its neighbours
         return subprocess.call([*_PSQL, script], env=environment)
-    psql = subprocess.Popen([*_PSQL, "-"], env=environment, stdin=subprocess.PIPE)
-    assert psql.stdin is not None
-    # If the pipe breaks, psql has exited and has printed why.
-    with suppress(BrokenPipeError), psql.stdin, script.open("rb") as file:
-        psql.stdin.writelines(decoded_script(chunks_of(file)))
-    return psql.wait()
+    return _pipe(script, [*_PSQL, "-"], environment)
+
+
+def _run_mysql(script: Path, environment: Mapping[str, str]) -> int:
+    """Run a script with `sixfold sql`, which adapts the few statements of a dump that need root."""
+    database = environment["MYSQL_DATABASE"].replace("`", "``")
+    return _pipe(script, ["sixfold", "sql"], environment, f"USE `{database}`;\n".encode())
+
+
+def _pipe(script: Path, command: list[str], environment: Mapping[str, str], preamble: bytes = b"") -> int:
+    client = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE)
+    assert client.stdin is not None
+    # If the pipe breaks, the client has exited and has printed why.
+    with suppress(BrokenPipeError), client.stdin, script.open("rb") as file:
+        client.stdin.writelines(chain([preamble], decoded_script(chunks_of(file))))
+    return client.wait()
 
 
 if __name__ == "__main__":
     try:
         main()
-    except (CannotStart, psycopg.Error, subprocess.SubprocessError, OSError) as error:
+    except (
+        CannotStart,
+        InvalidRequest,
+        psycopg.Error,
+        pymysql.Error,
+        subprocess.SubprocessError,
+        OSError,
+    ) as error:
         sys.exit(f"sixfold: {error}")

@@ -12,6 +12,7 @@ from urllib.parse import quote, urlsplit
 
 from testcontainers.core.container import DockerContainer, ExecConfig
 
+from cluster.engine import EngineName
 from sixfold.errors import CommandFailed
 from sixfold.testing.cluster import Cluster, wait_until
 from sixfold.testing.commands import FIRST_CLUSTER, Commands, url_in
@@ -20,11 +21,17 @@ _PORT: Final = 5440
 _CLONE_PORTS: Final = {f"127.0.{clone}.1": 5500 + clone for clone in range(1, 9)}
 """The container's port for each clone, by the address of the clone's writer inside the container."""
 
+_VARIABLES: Final = {
+    EngineName.POSTGRES: ("POSTGRES_USER", "POSTGRES_PASSWORD", "POSTGRES_DB"),
+    EngineName.MYSQL: ("MYSQL_USER", "MYSQL_PASSWORD", "MYSQL_DATABASE"),
+}
 _RIGHTS: Final = {"devices": "/dev/fuse", "cap_add": "SYS_ADMIN", "security_opt": "apparmor=unconfined"}
 
 
 class SixfoldContainer(DockerContainer):
-    """A replacement for testcontainers' PostgresContainer. Without a password, it generates a random one."""
+    """A replacement for testcontainers' PostgresContainer or MySqlContainer. Without a password, it generates a
+    random one.
+    """
 
     def __init__(
         self,
@@ -33,14 +40,20 @@ class SixfoldContainer(DockerContainer):
         username: str = "sixfold",
         password: str = "",
         dbname: str = "main",
+        engine: str = EngineName.POSTGRES,
+        engine_version: str = "",
         **options: Any,
     ) -> None:
         super().__init__(image, **options)
         self.username, self.password, self.dbname = username, password or secrets.token_hex(16), dbname
+        self.engine, self.engine_version = EngineName(engine), engine_version
         self.with_exposed_ports(_PORT, *_CLONE_PORTS.values())
 
     def _configure(self) -> None:
-        self.with_envs(POSTGRES_USER=self.username, POSTGRES_PASSWORD=self.password, POSTGRES_DB=self.dbname)
+        names = _VARIABLES[self.engine]
+        self.with_envs(**dict(zip(names, (self.username, self.password, self.dbname), strict=True)))
+        if self.engine_version:
+            self.with_env("SIXFOLD_ENGINE_VERSION", self.engine_version)
         for option, right in _RIGHTS.items():
             self._kwargs[option] = list({*self._kwargs.get(option, ()), right})
 
@@ -64,7 +77,9 @@ class SixfoldContainer(DockerContainer):
         user, password, database = (
             quote(each, safe="") for each in (self.username, self.password, self.dbname)
         )
-        scheme = f"postgresql+{driver}" if driver else "postgresql"
+        scheme = "+".join(
+            filter(None, ("mysql" if self.engine is EngineName.MYSQL else "postgresql", driver))
+        )
         host = socket.gethostbyname(self.get_container_host_ip())
         return f"{scheme}://{user}:{password}@{host}:{self.get_exposed_port(port)}/{database}"
 

@@ -42,6 +42,7 @@ def _connect_to_mysql(url: str) -> Any:
         host=parts.hostname,
         port=parts.port or 0,
         user=unquote(parts.username or ""),
+        password=unquote(parts.password or "").encode(),
         database=unquote(parts.path[1:]) or None,
         autocommit=True,
         connect_timeout=_CONNECT_S_MAX,

@@ -18,9 +18,16 @@ def sixfold_options() -> list[str]:
 
 
 @pytest.fixture(scope="session")
-def sixfold_cluster(sixfold_options: list[str]) -> Iterator[Cluster]:
+def sixfold_engine_version() -> str | None:
+    """The engine's version, such as "16". Override this fixture; with `params`, the tests run on each version."""
+    return None
+
+
+@pytest.fixture(scope="session")
+def sixfold_cluster(sixfold_options: list[str], sixfold_engine_version: str | None) -> Iterator[Cluster]:
     """The cluster of this session, or of this xdist worker. Put the schema and shared rows here."""
-    with temporary_cluster(*sixfold_options) as cluster:
+    version = ["--engine-version", str(sixfold_engine_version)] if sixfold_engine_version else []
+    with temporary_cluster(*version, *sixfold_options) as cluster:
         yield cluster
 
 

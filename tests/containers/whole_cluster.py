@@ -6,12 +6,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
+import pymysql
 import pytest
 from testcontainers.core.container import DockerContainer
 
 from sixfold.testing import CommandFailed
 from sixfold.testing.cluster import Cluster
 from sixfold.testing.containers import SixfoldContainer
+from sixfold.testing.drivers import rows
 from tests.harness.waiting import wait_until
 
 _IMAGE = os.environ.get("SIXFOLD_IMAGE", "sixfold")
@@ -96,3 +98,43 @@ def test_one_line_says_what_is_missing(missing: str, advice: bytes) -> None:
         assert box.wait() == 1
         (line,) = box.get_logs()[1].splitlines()
         assert advice in line
+
+
+def _check_mysql_needs_a_password(host: str, port: int) -> None:
+    for user in ("sixfold", "root"):
+        for password in ("", "wrong"):
+            with pytest.raises(pymysql.OperationalError, match="Access denied"):
+                pymysql.connect(host=host, port=port, user=user, password=password)
+
+
+@pytest.mark.parametrize("user", ["sixfold", "o'shop"])
+def test_mysql_keeps_its_data_and_password(tmp_path: Path, user: str) -> None:
+    (tmp_path / "1.sql").write_text("CREATE TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    (tmp_path / "2.sh").write_text('mysql -u sixfold "$MYSQL_DATABASE" -e "INSERT INTO t VALUES (2)"')
+    box = SixfoldContainer(_IMAGE, engine="mysql", username=user, password="s3cret'%s ä", dbname="my shop")
+    with box.with_volume_mapping(tmp_path, _SCRIPTS).with_env("MYSQL_ROOT_PASSWORD", "of root"):
+        cluster = box.cluster
+        pymysql.connect(host=cluster.host, port=cluster.port, user="root", password="of root").close()
+        _check_mysql_needs_a_password(cluster.host, cluster.port)
+        assert box.exec(["sh", "/opt/sixfold/deploy/container/health.sh"]).exit_code == 0
+        cluster.run("failover")
+        with cluster.clone() as clone:
+            _check_mysql_needs_a_password(clone.host, clone.port)
+        box.get_wrapped_container().stop(timeout=60)
+        _start_again(box)
+        with box.cluster.connect() as session:
+            assert rows(session, "TABLE t") == [(1,), (2,)]
+            with pytest.raises(pymysql.OperationalError, match="denied"):
+                rows(session, "DELETE FROM mysql.global_grants")
+        box.cluster.run("create", "other", "--engine", "postgres")
+        with pytest.raises(psycopg.OperationalError, match="password"):
+            psycopg.connect(
+                host=box.cluster.host, port=box.get_exposed_port(5501), user="sixfold", dbname="main"
+            )
+
+
+def test_a_mysql_cluster_beside_postgres_admits_nobody_without_a_password() -> None:
+    with SixfoldContainer(_IMAGE).with_command("--readers 0") as box:
+        assert box.exec(["sh", "/opt/sixfold/deploy/container/health.sh"]).exit_code == 0
+        box.cluster.run("create", "other", "--engine", "mysql")
+        _check_mysql_needs_a_password(box.cluster.host, box.get_exposed_port(5501))

@@ -6,7 +6,7 @@ import pytest
 import typer
 
 from cluster.engine import EngineName, Login
-from deploy.container.settings import CannotStart, up_command
+from deploy.container.settings import engine_of
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.commands.status import print_status
@@ -80,10 +80,12 @@ def test_the_printed_command_ignores_a_password_for_another_server(tmp_path: Pat
     assert "mysql --no-defaults " in next_steps(folder.load(), folder, Login())[0]
 
 
-def test_the_container_refuses_mysql() -> None:
-    for words in (["--engine", "mysql"], ["--engine=mysql"]):
-        with pytest.raises(CannotStart, match="only PostgreSQL"):
-            up_command(words)
+def test_the_container_takes_its_engine_from_the_arguments_the_data_or_the_variables(tmp_path: Path) -> None:
+    assert engine_of([], {"MYSQL_ROOT_PASSWORD_FILE": "/secret"}, tmp_path) == "mysql"
+    assert engine_of(["--engine=pg"], {"MYSQL_PASSWORD": "x"}, tmp_path) == "postgres"
+    assert engine_of(["--engine-version", "16"], {"MYSQL_UNIX_PORT": "x"}, tmp_path) == "postgres"
+    prepare(DataDirectory(tmp_path), _MYSQL)
+    assert engine_of([], {}, tmp_path) == "mysql"
 
 
 def test_status_uses_the_words_of_mysql() -> None:
