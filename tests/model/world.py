@@ -42,6 +42,7 @@ class World:
     def start(self) -> None:
         first, chosen = self.new_deployment("region"), self.configuration
         options = [*first.first_options, "--engine", chosen.engine, "--readers", str(int(chosen.reader))]
+        options += first.version_options
         if chosen.encrypted:
             first.key = self.folder / self.new_name("key")
             options += ["--master-key-file", str(first.key)]

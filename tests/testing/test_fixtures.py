@@ -90,3 +90,22 @@ def test_the_fixtures_with_mysql(programs, tmp_path_factory: pytest.TempPathFact
     output, _ = run.communicate()
     assert run.returncode == 0 and "2 passed" in output, output
     assert programs.leftovers() == []
+
+
+@pytest.mark.long
+def test_the_fixtures_run_each_chosen_version(programs, tmp_path: Path) -> None:
+    (suite := tmp_path / "test_suite.py").write_text("""
+import pytest
+
+pytest_plugins = ["sixfold.testing.fixtures"]
+
+@pytest.fixture(scope="session", params=["16", "18"])
+def sixfold_engine_version(request):
+    return request.param
+
+def test_version(sixfold_clone, sixfold_engine_version):
+    with sixfold_clone.connect() as session:
+        assert session.info.server_version // 10_000 == int(sixfold_engine_version)
+""")
+    output, _ = programs.start("pytest", str(suite), "--disable-plugin-autoload").communicate()
+    assert "2 passed" in output, output
