@@ -10,5 +10,3 @@ STAGING_PREFIX: Final = "sixfold:staging/"
 
 SOURCE_PREFIX: Final = "sixfold:source/"
 """The number of a prepared clone's source. The origin of the clone's volume is only the staging clone."""
-
-PREFIXES: Final = (SCRIPT_PREFIX, STAGING_PREFIX, SOURCE_PREFIX)
