@@ -48,8 +48,11 @@ VARIABLES: Final = {
         "POSTGRES_PASSWORD_FILE POSTGRES_USER_FILE POSTGRES_DB_FILE": "A file that contains the value. Set either a variable or its `_FILE` form.",
         "SIXFOLD_ENDPOINT_NETWORK": "`auto`, or a range of addresses at which other containers reach every endpoint and instance.",
         "POSTGRES_HOST_AUTH_METHOD POSTGRES_INITDB_ARGS POSTGRES_INITDB_WALDIR PGDATA": "These variables of the `postgres` image have no effect, and the container prints a warning.",
+        "MYSQL_PASSWORD MYSQL_USER MYSQL_ROOT_PASSWORD MYSQL_DATABASE": "The accounts and the database of a [MySQL container](../operate/container.md#mysql). Each also has a `_FILE` form.",
+        "SIXFOLD_PROXY_HOST": "The loopback address of the container's proxy, whose clients need a password. The image sets it.",
     },
     "Compose and Kubernetes": {
+        "SIXFOLD_ENGINE SIXFOLD_ENGINE_VERSION": "The engine and the [version](../guides/versions.md) of a new deployment. The single container also reads the second.",
         "SIXFOLD_MACHINES": "The addresses of all machines, separated by commas or spaces. The first machine creates the deployment and invites the others.",
         "SIXFOLD_INVITATIONS_SECRET": "The [Kubernetes](../operate/kubernetes.md) Secret in which the first machine stores join tokens. Without it, the tokens are written to files.",
         "KUBERNETES_SERVICE_HOST KUBERNETES_SERVICE_PORT": "The API server that stores that Secret. Kubernetes sets both.",
@@ -80,6 +83,15 @@ _NOT_READ: Final = frozenset(
             "USER",
             "ZX",
         ),
+        *(
+            "DATABASE",
+            "MYSQL",
+            "POSTGRES",
+            "ROOT_PASSWORD",
+            "MYSQL_HOST",
+            "MYSQL_TCP_PORT",
+            "MYSQL_TEST_LOGIN_FILE",
+        ),
         *("MYSQL_PWD", "PGAPPNAME", "PGDATABASE", "PGHOST", "PGPORT", "PGUSER", "TTY_COMPATIBLE"),
     )
 )
@@ -87,7 +99,7 @@ _NOT_READ: Final = frozenset(
 
 _COMPOSED: Final = frozenset(
     f"POSTGRES_{name}{suffix}" for name in ("USER", "DB", "PASSWORD") for suffix in ("", "_FILE")
-)
+) | {"MYSQL_ROOT_PASSWORD"}
 """deploy/container/settings.py builds these names from parts, so the search cannot find them."""
 
 
