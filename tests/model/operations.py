@@ -146,17 +146,6 @@ def delete(world: World) -> None:
         region.ledger.snapshots.pop(name, None)
 
 
-@operation(0.5)
-def add_extension(world: World) -> None:
-    """Its library must be preloaded, so the first time restarts every instance of the cluster."""
-    region, name, cluster = _any_cluster(world)
-    if world.configuration.engine != "postgres":
-        return
-    world.command(region, "extensions", "add", "pg_stat_statements", "--cluster", name)
-    region.succeed("sql", "--cluster", name, "SELECT count(*) FROM pg_stat_statements")
-    cluster.paused = False
-
-
 # Backup
 
 

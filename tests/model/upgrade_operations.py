@@ -1,4 +1,4 @@
-"""The major upgrade in the model-based test. It downloads another version, so only `make model` draws it."""
+"""Upgrades and extensions in the model-based test. They download binaries, so only `make model` draws them."""
 
 from typing import Final
 
@@ -7,7 +7,12 @@ from tests.model.ledger import Violation
 from tests.model.operations import OPERATIONS
 from tests.model.world import World
 
-UPGRADE_WEIGHTS: Final = {"upgrade": 1.5}
+UPGRADE_WEIGHTS: Final = {"upgrade": 1.5, "add-extension": 1.0}
+
+_USES: Final = {
+    "postgis": "SELECT ST_Point(1, 2)",
+    "pg_stat_statements": "SELECT count(*) FROM pg_stat_statements",
+}
 
 
 def upgrade(world: World) -> None:
@@ -25,4 +30,15 @@ def upgrade(world: World) -> None:
     region.ledger.clusters[name].paused = False
 
 
-OPERATIONS["upgrade"] = upgrade
+def add_extension(world: World) -> None:
+    """One extension needs a download, and the other a preloaded library. Either restarts the instances once."""
+    if world.configuration.engine != "postgres":
+        return
+    region, name = world.primary, world.rng.choice(list(world.primary.ledger.clusters))
+    extension = world.rng.choice(list(_USES))
+    world.command(region, "extensions", "add", extension, "--cluster", name)
+    region.succeed("sql", "--cluster", name, _USES[extension])
+    region.ledger.clusters[name].paused = False
+
+
+OPERATIONS["upgrade"], OPERATIONS["add-extension"] = upgrade, add_extension
