@@ -15,8 +15,12 @@ from runtime.clock import Clock, until_tick
 from runtime.loops import ErrorLog, Signal
 
 _SAMPLE_S: Final = 1
-_WEIGHT_S_MAX: Final = 5
-"""A late sample also stands for the seconds that a busy machine has skipped, up to this many."""
+_SAMPLE_S_MAX: Final = 5
+"""A sample stands for the seconds since the previous one, up to this many."""
+_CHARACTERS_PER_S: Final = 14_000
+_ROW_CHARACTERS: Final = 100
+"""A sample's CPU time grows with its text, and a row costs as much as this many characters. Larger samples are
+taken less often, so that sampling stays below 0.5 % of a core."""
 _RECENT_S: Final = 5
 """The current load is the average of this time, which is the interval of the control plane's metrics."""
 
@@ -55,11 +59,12 @@ class LoadSampler:
             await self._activated.until(lambda: self._is_active)
             sampled_s = self._clock.monotonic()
             while self._is_active:
+                found: Sequence[ActiveSessions] = ()
                 with self._errors:
                     found, now_s = await sample(), self._clock.monotonic()
-                    await self._add(found, min(max(round(now_s - sampled_s), _SAMPLE_S), _WEIGHT_S_MAX))
+                    await self._add(found, min(max(round(now_s - sampled_s), _SAMPLE_S), _SAMPLE_S_MAX))
                     sampled_s = now_s
-                await asyncio.sleep(until_tick(_SAMPLE_S))
+                await asyncio.sleep(until_tick(_interval_s(found)))
             await self.history.save()
 
     async def _add(self, found: Sequence[ActiveSessions], weight_s: int) -> None:
@@ -71,3 +76,8 @@ class LoadSampler:
         self._recent.append((self._clock.monotonic(), session_s.total(), on_cpu_s))
         now_s = self._clock.now()
         await self.history.add(LoadInterval(now_s - weight_s, now_s, session_s))
+
+
+def _interval_s(found: Sequence[ActiveSessions]) -> int:
+    characters = sum(_ROW_CHARACTERS + len(each.statement) for each in found)
+    return min(_SAMPLE_S + characters // _CHARACTERS_PER_S, _SAMPLE_S_MAX)
