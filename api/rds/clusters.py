@@ -21,6 +21,7 @@ from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import tags_in
+from api.rds.upgrades import start_upgrade, upgrade_target
 from api.rds.versions import checked_series, label_fields
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.aurora_versions import RUNS_AS
@@ -158,8 +159,13 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     name = new_cluster_name(inventory, cluster, given)
-    record = inventory.record("cluster", cluster.name).with_fields(label_fields(cluster, given))
-    record = _changed(inventory, record, given)
+    record = inventory.record("cluster", cluster.name)
+    if series := upgrade_target(cluster, record.fields, given):
+        label, given = (
+            given["EngineVersion"],
+            {key: it for key, it in given.items() if key != "EngineVersion"},
+        )
+    record = _changed(inventory, record.with_fields(label_fields(cluster, given)), given)
     secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
     request = pb.ChangeClusterRequest(
@@ -183,6 +189,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         await modify_db_instance(control, {"DBInstanceIdentifier": each.name, "DBParameterGroupName": group})
     if name != cluster.name:
         await rename_cluster(control, cluster.name, name)
+    if series:
+        await start_upgrade(control, name, series, label)
     return await cluster_answer(control, name)
 
 

@@ -1,6 +1,6 @@
 """`python -m tests.cluster.upgrade_loop --rounds 30`: kill -9 at every step of a major upgrade, under load.
 
-In a round, clients transfer money while `sixfold upgrade` runs. At one of its steps, the command, the control plane,
+In a round, clients transfer money while an upgrade runs. At one of its steps, the command, the control plane,
 the writer's instance, its engine, a reader, a storage node or everything is killed. The cluster must then serve the old
 or the new version with every acknowledged row, and the upgrade must leave nothing behind. A backtrack to the time of the
 switch starts the next round from the old version.
@@ -24,7 +24,7 @@ from typing import Final
 from cluster.software import DEFAULT_SERIES, OFFERED, series_of
 from launcher import pids
 from launcher.data_directory import SUPERVISOR
-from proto.upgrades_pb2 import GetUpgradeRequest, Upgrade
+from proto.upgrades_pb2 import GetUpgradeRequest, StartUpgradeRequest, Upgrade
 from sixfold.display.upgrade_status import is_running
 from sixfold.options import connect
 from tests.harness.dialects import add_engine_option
@@ -72,20 +72,30 @@ def _victims(
     return [running[names[kind]]]
 
 
+def _start(cluster: Cluster, version: str, *, rehearses: bool) -> subprocess.Popen[bytes] | None:
+    """Start the command or, to save the time of a rehearsal, send the request that `clone --upgrade` sends."""
+    if rehearses:
+        words = [sys.executable, "-m", "sixfold", "upgrade", version, "--dir", str(cluster.folder.path)]
+        return subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    with connect(cluster.folder.path) as client:
+        client.change(StartUpgradeRequest(version=version, skip_rehearsal=True))
+    return None
+
+
 def _interrupted_upgrade(cluster: Cluster, version: str, step: str, kind: str, rng: random.Random) -> Upgrade:
     running, writer, since_s = cluster.pids(), cluster.status()["writer"], time.time()
-    words = [sys.executable, "-m", "sixfold", "upgrade", version, "--dir", str(cluster.folder.path)]
-    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as command:
-        _until_step(cluster, step, since_s)
-        time.sleep(rng.uniform(0, _LONGEST_S.get(step, 0.0)))
-        for pid in [command.pid] if kind == "command" else _victims(kind, running, writer, cluster, rng):
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        if kind == "all":
-            cluster.until(lambda: pids.search(cluster.folder, "control") is None)
-            cluster.must("up", "--detach")
-        cluster.until(lambda: _upgrade(cluster).step in ("done", "failed"))
-        command.kill()
+    command = _start(cluster, version, rehearses=kind == "command" or step == "rehearsing")
+    _until_step(cluster, step, since_s)
+    time.sleep(rng.uniform(0, _LONGEST_S.get(step, 0.0)))
+    for pid in [command.pid] if kind == "command" else _victims(kind, running, writer, cluster, rng):
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    if kind == "all":
+        cluster.until(lambda: pids.search(cluster.folder, "control") is None)
+        cluster.must("up", "--detach")
+    cluster.until(lambda: _upgrade(cluster).step in ("done", "failed"))
+    if command:
+        command.wait(_DEADLINE_S)
     return _upgrade(cluster)
 
 
