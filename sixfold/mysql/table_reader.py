@@ -66,8 +66,8 @@ def value_of(column: Column) -> str:
     name = quote_name(column.name)
     if _BINARY.match(column.type):
         return name
-    if _FLOATING.match(column.type):  # a FLOAT is printed with only six digits
-        name += " * 1e0"
+    if _FLOATING.match(column.type):  # as text, a FLOAT has six digits, and a DOUBLE at most 22 characters
+        name = f"CAST({name} AS JSON)"
     elif column.type.startswith("bit"):
         name += " + 0"
     return f"CONVERT({name} USING utf8mb4)"
