@@ -1,0 +1,1 @@
+"""Searches, compares and repairs the past of a cluster, through temporary clones."""

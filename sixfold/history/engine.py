@@ -1,0 +1,76 @@
+"""The engine-specific part of `when`, `diff`, `undo` and `restore-table`."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Final, NamedTuple, Protocol
+
+from cluster.engine import EngineName, Login
+from sixfold.comparison.tables import Table, TableName, TableReader, Value
+from sixfold.history.undo_dialect import UndoDialect
+
+ANSWER_ROWS_MAX: Final = 1000
+
+
+class Server(NamedTuple):
+    """A running engine, and how to log in. The password is in the environment."""
+
+    engine: EngineName
+    address: str
+    login: Login
+    bindir: str = ""
+    """The directory of the client programs; empty for the default ones."""
+    only_database: bool = False
+    """Whether the user chose the login's database. Otherwise a MySQL reader sees all databases."""
+    time_us: int = 0
+    """The restore point of a temporary clone."""
+
+
+class Answer(NamedTuple):
+    """The result of a query: its rows, or an error that the state of the database caused."""
+
+    rows: tuple[tuple[Value, ...], ...] = ()
+    error: str = ""
+
+
+class HistoryEngine(Protocol):
+    """An engine's driver. Failures raise `ERROR`, or CommandFailed."""
+
+    @property
+    def ERROR(self) -> type[Exception]: ...
+
+    def error_text(self, error: Exception) -> str: ...
+
+    def connect(self, server: Server) -> AbstractContextManager[Any]:
+        """Open an autocommit connection. Closing it rolls back an open transaction."""
+
+    def execute(self, connection: Any, statements: str) -> None: ...
+
+    def answer(self, server: Server, query: str) -> Answer:
+        """Run the query read-only, and return at most one row more than ANSWER_ROWS_MAX."""
+
+    def reader(self, server: Server) -> AbstractContextManager[TableReader]: ...
+
+    def undo_dialect(self, old: Any, new: Any, live: Any) -> UndoDialect:
+        """Return the dialect for three results of `reader`."""
+
+    def other_databases(self, reader: Any) -> list[str]:
+        """Return the server's databases that the reader does not see."""
+
+    def schema_text(self, server: Server) -> str:
+        """Return the definitions of all objects, without anything that changes by itself."""
+
+    def restore_table(
+        self, clone: Server, live: Server, table: Table, name: TableName, notify: Callable[[str], None]
+    ) -> None:
+        """Create the table `name` as a copy of the clone's table, completely or not at all. The clone is changed."""
+
+
+def history_engine(engine: EngineName) -> HistoryEngine:
+    """Return the implementation. Each imports its driver, which takes a moment."""
+    if engine is EngineName.MYSQL:
+        from sixfold.mysql import history as mysql
+
+        return mysql
+    from sixfold.postgres import history as postgres
+
+    return postgres

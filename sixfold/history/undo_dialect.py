@@ -1,0 +1,81 @@
+"""What an undo script needs from an engine: the constraints of the live database, and the engine's SQL."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from sixfold.comparison.tables import Column, Table, TableName, Value
+
+
+class KeyEnd(NamedTuple):
+    """The referencing or the referenced end of a foreign key."""
+
+    table: TableName
+    relation: str
+    """The SQL for the table, or for the partition of it to which the constraint applies."""
+    columns: tuple[str, ...]
+
+
+class ForeignKey(NamedTuple):
+    """A foreign key constraint."""
+
+    name: str
+    child: KeyEnd
+    parent: KeyEnd
+
+
+class TableRules(NamedTuple):
+    """How a table's rows may be changed."""
+
+    reinserted: Collection[str]
+    """Columns that are restored with DELETE and INSERT, because an UPDATE could fail on a passing duplicate."""
+    automatic: Collection[str]
+    """Columns that every UPDATE changes unless it assigns them."""
+    obstacles: Mapping[str, str]
+    """The object, such as a trigger, that rules out INSERT, UPDATE or DELETE."""
+
+
+class UndoDialect(Protocol):
+    """The engine-specific part of an undo script. Each method that returns SQL quotes names and values."""
+
+    @property
+    def insert_options(self) -> str:
+        """The words between an INSERT's columns and its VALUES."""
+
+    @property
+    def exclusive_lock(self) -> str:
+        """The clause with which a query keeps its rows from changing until the commit."""
+
+    @property
+    def shared_lock(self) -> str:
+        """The clause with which a query keeps its rows from being deleted until the commit."""
+
+    def query(self, statement: str) -> list[Any]:
+        """Run a query in a snapshot of the live database."""
+
+    def foreign_keys(self) -> list[ForeignKey]: ...
+
+    def rules(self, table: Table) -> TableRules: ...
+
+    def name(self, *parts: str) -> str: ...
+
+    def relation(self, table: Table) -> str: ...
+
+    def literal(self, column: Column, value: Value) -> str: ...
+
+    def equals(self, column: Column) -> str:
+        """Return the column's equality operator."""
+
+    def key_hash(self, table: Table) -> str:
+        """Return the expression for `Row.key_hash`."""
+
+    def checksum(self, table: Table) -> str:
+        """Return the expression for `Row.checksum`."""
+
+    def require(self, condition: str, message: str) -> str:
+        """Return a statement that fails with the message unless the condition is true."""
+
+    def opening(self, tables: Sequence[Table]) -> list[str]:
+        """Return the statements that begin the transaction, and disable cascades."""
+
+    def closing(self, tables: Sequence[Table]) -> list[str]:
+        """Return the last statements before the commit."""

@@ -1,0 +1,304 @@
+"""Builds the transaction that takes changed rows back to their old state.
+
+The script runs without cascades and foreign key checks, because the difference already contains every row that a
+cascade changed. So the order of tables does not matter, and cycles need no special care. The script first verifies
+that the rows have not changed again. It then deletes, updates and inserts, and finally verifies the foreign keys.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from enum import Enum, auto
+from tempfile import SpooledTemporaryFile
+from typing import Final
+
+from sixfold.comparison.compare import Progress, RowChange, TableDifference, compare
+from sixfold.comparison.tables import Column, Row, Table, TableName, TableReader, Value
+from sixfold.display.differences import describe_row
+from sixfold.errors import CommandFailed
+from sixfold.history.undo_dialect import ForeignKey, KeyEnd, TableRules, UndoDialect
+
+_BATCH_ROWS: Final = 500
+_BATCH_ROWS_WITHOUT_KEY: Final = 20_000
+"""Without a key, each batch scans the whole table."""
+_BATCH_CHARACTERS: Final = 2 << 20
+_SECTION_BYTES_IN_MEMORY: Final = 8 << 20
+_CONFLICTS_NAMED: Final = 5
+
+_USE_RESTORE_TABLE: Final = "Bring it back with `sixfold restore-table`, or choose other tables with --table"
+
+
+class _Section(Enum):
+    """The parts of the script, in their order."""
+
+    OPENING = auto()
+    ROW_CHECKS = auto()
+    DELETE = auto()
+    UPDATE = auto()
+    INSERT = auto()
+    FOREIGN_KEY_CHECKS = auto()
+    CLOSING = auto()
+
+
+class UndoScript:
+    """The statements that reverse a difference. Call `build` once, and `close` at the end."""
+
+    def __init__(self, dialect: UndoDialect, live: TableReader) -> None:
+        self._dialect = dialect
+        self._live_tables = live.tables()
+        self._foreign_keys = dialect.foreign_keys()
+        self._sections = {each: SpooledTemporaryFile(_SECTION_BYTES_IN_MEMORY) for each in _Section}  # noqa: SIM115
+        self._tables: list[tuple[Table, TableRules]] = []
+        self._batch: list[RowChange] = []
+        self._batch_characters = 0
+        self.rows = 0
+        """How many rows the script restores or removes."""
+        self.conflicts = 0
+        """How many of the rows have changed again in the live database. The script leaves them out."""
+        self.first_conflicts: list[str] = []
+
+    def close(self) -> None:
+        for each in self._sections.values():
+            each.close()
+
+    def build(
+        self,
+        old: TableReader,
+        new: TableReader,
+        only: Collection[TableName] | None = None,
+        progress: Progress | None = None,
+    ) -> list[TableDifference]:
+        """Compare both states, and return what differs. Raises CommandFailed if that cannot be undone."""
+        differences = compare(old, new, only, progress, self._add)
+        self._flush()
+        for each in differences:
+            if each.only_in == "old":
+                raise CommandFailed(f"{each.name} was dropped or renamed in that span. {_USE_RESTORE_TABLE}")
+            if each.only_in == "new":
+                raise CommandFailed(
+                    f"{each.name} was created in that span, and undo changes only rows. Choose other tables"
+                    " with --table"
+                )
+            if each.columns_differ:
+                raise CommandFailed(f"the columns of {each.name} changed in that span. {_USE_RESTORE_TABLE}")
+        if tables := [table for table, _ in self._tables]:
+            for statement in self._dialect.opening(tables):
+                self._write(_Section.OPENING, statement)
+            for statement in self._dialect.closing(tables):
+                self._write(_Section.CLOSING, statement)
+        return differences
+
+    def statements(self) -> Iterator[str]:
+        """Yield the script up to its COMMIT. An item may hold several statements."""
+        for section in self._sections.values():
+            section.seek(0)
+            yield from map(json.loads, section)
+
+    def text(self) -> Iterator[str]:
+        """Yield the whole script for a client program, or nothing if it would change no row."""
+        if self.rows:
+            yield "-- Run this with a client that stops at the first error, such as `sixfold sql < FILE`.\n"
+            yield from (f"{each};\n" for each in self.statements())
+            yield "COMMIT;\n"
+
+    def _write(self, section: _Section, statement: str) -> None:
+        self._sections[section].write(json.dumps(statement).encode() + b"\n")
+
+    def _add(self, table: Table, change: RowChange) -> None:
+        if not self._tables or self._tables[-1][0].name != table.name:
+            self._flush()
+            live = self._live_tables.get(table.name)
+            if live is None or (set(live.columns), set(live.key)) != (set(table.columns), set(table.key)):
+                raise CommandFailed(
+                    f"{table.name} no longer has the columns and the key that it had. {_USE_RESTORE_TABLE}"
+                )
+            self._tables.append((table, self._dialect.rules(live)))
+        self._batch.append(change)
+        self._batch_characters += sum(
+            len(value or "") for row in (change.old, change.new) if row for value in row.values
+        )
+        rows_max = _BATCH_ROWS if table.key else _BATCH_ROWS_WITHOUT_KEY
+        if len(self._batch) >= rows_max or self._batch_characters >= _BATCH_CHARACTERS:
+            self._flush()
+
+    def _flush(self) -> None:
+        if not self._batch:
+            return
+        table, rules = self._tables[-1]
+        batch = _Batch(self._dialect, table, rules, self._batch)
+        self.rows += sum(each.copies for each in self._batch)
+        self._batch, self._batch_characters = [], 0
+        for change in batch.remove_conflicts():
+            self.rows -= change.copies
+            self.conflicts += change.copies
+            if len(self.first_conflicts) < _CONFLICTS_NAMED:
+                self.first_conflicts.append(
+                    describe_row(table, change.row, table.key or table.names, width=40)
+                )
+        for section, statement in batch.statements():
+            if obstacle := rules.obstacles.get(section.name):
+                raise CommandFailed(
+                    f"cannot {section.name} rows of {table.name} safely, because of {obstacle}. Remove it until"
+                    " the undo is done, or choose other tables with --table"
+                )
+            self._write(section, statement)
+        for key in self._foreign_keys:
+            for statement in batch.foreign_key_checks(key):
+                self._write(_Section.FOREIGN_KEY_CHECKS, statement)
+
+
+class _Batch:
+    """The SQL for some changed rows of one table."""
+
+    def __init__(
+        self, dialect: UndoDialect, table: Table, rules: TableRules, changes: list[RowChange]
+    ) -> None:
+        self._sql, self._table, self._rules, self._changes = dialect, table, rules, changes
+        self._relation = dialect.relation(table)
+        self._position = {name: index for index, name in enumerate(table.names)}
+
+    def remove_conflicts(self) -> list[RowChange]:
+        """Remove and return the changes whose rows the live database does not have as the span left them."""
+        table, selected = self._table, self._selector(each.row for each in self._changes)
+        found = self._sql.query(
+            f"SELECT {self._sql.key_hash(table)}, {self._sql.checksum(table)}, count(*)"
+            f" FROM {self._relation} WHERE {selected} GROUP BY 1, 2"
+        )
+        present = Counter({checksum: count for _, checksum, count in found})
+        expected = {each.row.checksum for each in self._changes}
+        taken = {key_hash for key_hash, checksum, _ in found if checksum not in expected}
+        changes, self._changes, conflicts = self._changes, [], list[RowChange]()
+        for each in changes:
+            is_unchanged = (
+                present[each.row.checksum] == _copies_after(each) and each.row.key_hash not in taken
+            )
+            (self._changes if is_unchanged else conflicts).append(each)
+        return conflicts
+
+    def statements(self) -> Iterator[tuple[_Section, str]]:
+        # With a key, a deleted row needs no check: its INSERT fails if the key is in use again.
+        if checked := [each for each in self._changes if each.new or not self._table.key]:
+            yield _Section.ROW_CHECKS, self._row_check(checked)
+        deleted, updates, inserted = [], [], []
+        for old, new, copies, kept in self._changes:
+            if old and new and not any(name in self._rules.reinserted for name in self._changed(old, new)):
+                updates.append(self._update(old, new))
+                continue
+            if new:  # identical rows cannot be told apart, so all are deleted, and the kept ones inserted
+                deleted.append(new)
+                inserted.append((new, kept))
+            if old:
+                inserted.append((old, copies))
+        if deleted:
+            yield _Section.DELETE, f"DELETE FROM {self._relation} WHERE {self._selector(deleted)}"
+        if any(updates):
+            yield _Section.UPDATE, ";\n".join(filter(None, updates))
+        yield from ((_Section.INSERT, each) for each in self._inserts(inserted))
+
+    def foreign_key_checks(self, key: ForeignKey) -> Iterator[str]:
+        """Yield statements that fail if a restored row lacks its parent, or a removed row is still referenced."""
+        if key.child.table == self._table.name:
+            restored = self._key_values(key.child, ((each.old, each.new) for each in self._changes))
+            problem = f"a restored row of {key.child.table} refers to a missing row of {key.parent.table}"
+            yield from self._orphan_checks(key, key.child, restored, problem)
+        if key.parent.table == self._table.name:
+            removed = self._key_values(key.parent, ((each.new, each.old) for each in self._changes))
+            problem = f"{key.child.table} refers to a row of {key.parent.table} that would be removed"
+            yield from self._orphan_checks(key, key.parent, removed, problem)
+
+    def _key_values(
+        self, end: KeyEnd, pairs: Iterable[tuple[Row | None, Row | None]]
+    ) -> list[tuple[Value, ...]]:
+        """Return the complete key values that the first row of a pair has, and the second does not."""
+        found = (
+            self._values(row, end.columns)
+            for row, other in pairs
+            if row and (not other or self._values(row, end.columns) != self._values(other, end.columns))
+        )
+        return [values for values in dict.fromkeys(found) if None not in values]
+
+    def _orphan_checks(
+        self, key: ForeignKey, end: KeyEnd, values: list[tuple[Value, ...]], problem: str
+    ) -> Iterator[str]:
+        sql, own = self._sql, self._table.columns_named(end.columns)
+        columns = [each._replace(name=name) for each, name in zip(own, key.child.columns, strict=True)]
+        joined = " AND ".join(
+            f"p.{sql.name(name)} {sql.equals(each)} c.{sql.name(each.name)}"
+            for each, name in zip(columns, key.parent.columns, strict=True)
+        )
+        for start in range(0, len(values), _BATCH_ROWS):
+            orphans = (
+                f"SELECT 1 FROM {key.child.relation} c"
+                f" WHERE ({self._matching(columns, values[start : start + _BATCH_ROWS])})"
+                f" AND NOT EXISTS (SELECT 1 FROM {key.parent.relation} p WHERE {joined}{sql.shared_lock})"
+            )
+            message = f"{problem} (foreign key {key.name})"
+            yield sql.require(f"NOT EXISTS ({orphans}{sql.exclusive_lock})", message)
+
+    def _row_check(self, changes: list[RowChange]) -> str:
+        count = sum(map(_copies_after, changes))
+        total = sum(each.row.checksum * _copies_after(each) for each in changes)
+        return self._sql.require(
+            f"(SELECT count(*) = {count} AND coalesce(sum({self._sql.checksum(self._table)}), 0) = {total}"
+            f" FROM {self._relation} WHERE {self._selector(each.row for each in changes)}"
+            f"{self._sql.exclusive_lock})",
+            f"a row of {self._table.name} has changed since",
+        )
+
+    def _update(self, old: Row, new: Row) -> str:
+        """Return an UPDATE, or "" if only generated columns differ."""
+        names = {*self._changed(old, new), *self._rules.automatic}
+        assignments = ", ".join(
+            f"{self._sql.name(column.name)} = {self._sql.literal(column, value)}"
+            for column, value in zip(self._table.columns, old.values, strict=True)
+            if column.name in names and not column.generated
+        )
+        return assignments and f"UPDATE {self._relation} SET {assignments} WHERE {self._selector([new])}"
+
+    def _inserts(self, rows: list[tuple[Row, int]]) -> Iterator[str]:
+        columns = [each for each in self._table.columns if not each.generated]
+        names = [each.name for each in columns]
+        head = (
+            f"INSERT INTO {self._sql.name(*self._table.name)} ({', '.join(map(self._sql.name, names))})"
+            f"{self._sql.insert_options} VALUES\n"
+        )
+        lines, characters = [], 0
+        for row, copies in rows:
+            line = f"  ({', '.join(map(self._sql.literal, columns, self._values(row, names)))})"
+            for _ in range(copies):
+                lines.append(line)
+                characters += len(line)
+                if characters >= _BATCH_CHARACTERS:
+                    yield head + ",\n".join(lines)
+                    lines, characters = [], 0
+        if lines:
+            yield head + ",\n".join(lines)
+
+    def _changed(self, old: Row, new: Row) -> list[str]:
+        return [name for name, index in self._position.items() if old.values[index] != new.values[index]]
+
+    def _values(self, row: Row, names: Iterable[str]) -> tuple[Value, ...]:
+        return tuple(row.values[self._position[name]] for name in names)
+
+    def _selector(self, rows: Iterable[Row]) -> str:
+        """Return a condition for these rows: by their key, or else by their checksum."""
+        if key := self._table.key:
+            return self._matching(self._table.columns_named(key), [self._values(row, key) for row in rows])
+        return f"{self._sql.checksum(self._table)} IN ({', '.join(str(row.checksum) for row in rows)})"
+
+    def _matching(self, columns: Sequence[Column], rows: Sequence[Sequence[Value]]) -> str:
+        sql, first = self._sql, columns[0]
+        if len(rows) > 1 and len(columns) == 1 and sql.equals(first) == "=":
+            return f"{sql.name(first.name)} IN ({', '.join(sql.literal(first, value) for (value,) in rows)})"
+        return "\n  OR ".join(
+            " AND ".join(
+                f"{sql.name(column.name)} {sql.equals(column)} {sql.literal(column, value)}"
+                for column, value in zip(columns, values, strict=True)
+            )
+            for values in rows
+        )
+
+
+def _copies_after(change: RowChange) -> int:
+    """Return how many copies of the row existed at the end of the span."""
+    return change.kept + (change.copies if change.new else 0)

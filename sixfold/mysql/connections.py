@@ -1,0 +1,48 @@
+"""Connects PyMySQL to a server."""
+
+import os
+from typing import Any
+
+import pymysql
+from pymysql.constants import CLIENT, ER
+
+from runtime.addresses import host_and_port, is_loopback
+from runtime.tls.unverified import unverified_tls
+from sixfold.history.engine import Server
+
+
+def connect(server: Server) -> "pymysql.Connection[Any]":
+    """Connect without selecting a database, because the default one may not exist."""
+    password = os.environ.get("MYSQL_PWD", "")
+    try:
+        return _connect(server, password)
+    except pymysql.OperationalError as error:
+        # A secondary region stores its primary's password, which its own loopback account rejects.
+        if (
+            password
+            and error.args[0] == ER.ACCESS_DENIED_ERROR
+            and is_loopback(host_and_port(server.address)[0])
+        ):
+            return _connect(server, "")
+        raise
+
+
+def _connect(server: Server, password: str) -> "pymysql.Connection[Any]":
+    host, port = host_and_port(server.address)
+    return pymysql.connect(
+        host=host,
+        port=port,
+        user=server.login.user,
+        password=password.encode(),
+        ssl=unverified_tls() if password else None,
+        autocommit=True,
+        connect_timeout=30,
+        client_flag=CLIENT.MULTI_STATEMENTS,
+    )
+
+
+def execute(connection: "pymysql.Connection[Any]", statements: str) -> None:
+    with connection.cursor() as cursor:
+        cursor.execute(statements)
+        while cursor.nextset():
+            pass

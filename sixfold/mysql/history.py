@@ -1,0 +1,90 @@
+"""The MySQL implementation of `HistoryEngine` (sixfold/history/engine.py)."""
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import pymysql
+from pymysql.constants import ER
+
+from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
+from sixfold.mysql.connections import connect as connect
+from sixfold.mysql.connections import execute as execute
+from sixfold.mysql.restore_table import restore_table as restore_table
+from sixfold.mysql.table_reader import MysqlReader, decoded, quote_name
+from sixfold.mysql.undo_dialect import MysqlUndo
+
+ERROR: Final = pymysql.Error
+
+_NOT_ANSWERS: Final = {
+    *(ER.PARSE_ERROR, ER.EMPTY_QUERY, ER.SERVER_SHUTDOWN, ER.QUERY_INTERRUPTED, ER.LOCK_WAIT_TIMEOUT),
+    *(ER.OUTOFMEMORY, ER.OUT_OF_SORTMEMORY, ER.OUT_OF_RESOURCES, ER.RECORD_FILE_FULL, ER.GET_ERRNO),
+    1792,  # a write in a read-only transaction
+    ER.QUERY_TIMEOUT,
+    *range(2000, 3000),  # the client's errors
+    0,
+}
+"""Errors that say nothing about the data."""
+
+_OBJECTS: Final = """
+SELECT schema_name, '', 'DATABASE' FROM information_schema.schemata
+UNION ALL SELECT table_schema, table_name, IF(table_type = 'VIEW', 'VIEW', 'TABLE') FROM information_schema.tables
+UNION ALL SELECT trigger_schema, trigger_name, 'TRIGGER' FROM information_schema.triggers
+UNION ALL SELECT routine_schema, routine_name, routine_type FROM information_schema.routines
+UNION ALL SELECT event_schema, event_name, 'EVENT' FROM information_schema.events
+"""
+
+
+def error_text(error: Exception) -> str:
+    text = str(error.args[-1]) or "the connection was closed"
+    failed_check = re.fullmatch(r"Variable 'sql_notes' can't be set to the value of '(.*)'", text, re.S)
+    return failed_check[1] if failed_check else text
+
+
+def answer(server: Server, query: str) -> Answer:
+    with connect(server) as connection, connection.cursor() as cursor:
+        connection.decoders = {}  # every value stays text or bytes
+        execute(
+            connection, f"SET SESSION TRANSACTION READ ONLY; SET sql_select_limit = {ANSWER_ROWS_MAX + 1}"
+        )
+        try:
+            if server.login.database:
+                connection.select_db(server.login.database)
+            cursor.execute(query)
+            rows = cursor.fetchmany(ANSWER_ROWS_MAX + 1)
+            if cursor.nextset() or not cursor.description:
+                raise pymysql.ProgrammingError(0, "expected one statement that returns rows")
+        except pymysql.Error as error:
+            if error.args[0] in _NOT_ANSWERS:
+                raise
+            return Answer(error=error_text(error))
+        return Answer(tuple(map(decoded, rows)))
+
+
+@contextmanager
+def reader(server: Server) -> Iterator[MysqlReader]:
+    with connect(server) as connection:
+        yield MysqlReader(connection, [server.login.database] if server.only_database else ())
+
+
+def undo_dialect(old: MysqlReader, new: MysqlReader, live: MysqlReader) -> MysqlUndo:
+    return MysqlUndo(live)
+
+
+def other_databases(reader: MysqlReader) -> list[str]:
+    return []
+
+
+def schema_text(server: Server) -> str:
+    """Use SHOW CREATE, because mysqldump fails on a view whose table was dropped."""
+    with reader(server) as opened:
+        return "".join(f"{each};\n" for each in _definitions(opened))
+
+
+def _definitions(reader: MysqlReader) -> Iterator[str]:
+    for schema, name, kind in sorted(reader.query(_OBJECTS)):
+        if reader.sees(schema):
+            [row] = reader.query(f"SHOW CREATE {kind} {quote_name(*filter(None, [schema, name]))}")
+            definition = next(each for each in reversed(row) if str(each).startswith("CREATE "))
+            yield re.sub(r"(?m)^(\) .*ENGINE=\w+) AUTO_INCREMENT=\d+", r"\1", definition)

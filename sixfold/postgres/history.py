@@ -1,0 +1,86 @@
+"""The PostgreSQL implementation of `HistoryEngine` (sixfold/history/engine.py)."""
+
+import re
+import subprocess
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
+from itertools import islice
+from typing import Any, Final, cast
+
+import psycopg
+from psycopg.adapt import AdaptersMap
+from psycopg.types.string import TextLoader
+
+from sixfold.errors import CommandFailed
+from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
+from sixfold.postgres import connections
+from sixfold.postgres.restore_table import restore_table as restore_table
+from sixfold.postgres.table_reader import PostgresReader
+from sixfold.postgres.undo_dialect import PostgresUndo
+
+ERROR: Final = psycopg.Error
+undo_dialect: Final = PostgresUndo
+
+_NOT_ANSWERS: Final = ("08", "25", "53", "57", "58", "XX", "42601")
+"""SQLSTATEs that say nothing about the data: a lost connection, a write, a lack of resources, a syntax error."""
+
+_ONLY_TEXT: Final = AdaptersMap()
+_ONLY_TEXT.register_loader(0, TextLoader)  # the loader of unknown types, which here are all types
+
+_DUMP_NOISE: Final = re.compile(
+    r"^(--( (Name: |Dumped |PostgreSQL database dump).*)?|\\(un)?restrict \w+|SET \w+_timeout = 0;)?\n", re.M
+)
+
+
+def error_text(error: Exception) -> str:
+    assert isinstance(error, psycopg.Error)
+    return ". ".join(filter(None, [error.diag.message_primary or str(error), error.diag.message_detail]))
+
+
+def connect(server: Server) -> closing[psycopg.Connection[Any]]:
+    return closing(connections.connect(server))  # the driver's own context manager would commit
+
+
+def execute(connection: psycopg.Connection[Any], statements: str) -> None:
+    connection.execute(statements)
+
+
+def answer(server: Server, query: str) -> Answer:
+    try:
+        connection = connections.connect(server, _ONLY_TEXT)
+    except psycopg.OperationalError:
+        with connect(server._replace(login=server.login._replace(database="template1"))) as other:
+            if other.execute("SELECT FROM pg_database WHERE datname = %s", [server.login.database]).rowcount:
+                raise
+        return Answer(error=f'database "{server.login.database}" does not exist')
+    with closing(connection):
+        connection.execute("BEGIN READ ONLY")
+        try:
+            with closing(cast("Generator[Any]", connection.cursor().stream(query))) as rows:
+                return Answer(tuple(islice(rows, ANSWER_ROWS_MAX + 1)))
+        except psycopg.Error as error:
+            if not error.sqlstate or error.sqlstate.startswith(_NOT_ANSWERS):
+                raise
+            return Answer(error=error_text(error))
+
+
+@contextmanager
+def reader(server: Server) -> Iterator[PostgresReader]:
+    with connect(server) as connection:
+        yield PostgresReader(connection)
+
+
+def other_databases(reader: PostgresReader) -> list[str]:
+    found = reader.query(
+        "SELECT datname FROM pg_database"
+        " WHERE NOT datistemplate AND datname NOT IN ('postgres', current_database()) ORDER BY 1"
+    )
+    return [name for (name,) in found]
+
+
+def schema_text(server: Server) -> str:
+    words = [*connections.program_words("pg_dump", server), "--schema-only", "--encoding=UTF8"]
+    done = subprocess.run(words, capture_output=True, encoding="utf-8", errors="replace")
+    if done.returncode != 0:
+        raise CommandFailed(done.stderr)
+    return _DUMP_NOISE.sub("", done.stdout)

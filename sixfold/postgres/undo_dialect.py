@@ -1,0 +1,177 @@
+"""The PostgreSQL implementation of `UndoDialect` (sixfold/history/undo_dialect.py)."""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from sixfold.comparison.tables import Column, Table, TableName, Value
+from sixfold.history.undo_dialect import ForeignKey, KeyEnd, TableRules
+from sixfold.postgres.table_reader import SETTINGS, PostgresReader, hash_of, quote_name, relation
+
+_EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
+_NUMBER_TYPES: Final = re.compile(r"(smallint|integer|bigint|numeric(\([0-9,-]+\))?)")
+
+_KEY_END: Final = """(
+    SELECT ARRAY[n.nspname::text, root.relname::text, (CASE relation.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END) || relation.oid::regclass]
+        || (SELECT array_agg(attname::text ORDER BY position) FROM unnest({columns}) WITH ORDINALITY k (number, position)
+            JOIN pg_attribute ON attrelid = relation.oid AND attnum = k.number)
+    FROM pg_class relation
+    JOIN pg_class root ON root.oid = coalesce(pg_partition_root(relation.oid), relation.oid)
+    JOIN pg_namespace n ON n.oid = root.relnamespace WHERE relation.oid = {table}
+)"""
+_FOREIGN_KEYS: Final = f"""
+SELECT conname, {_KEY_END.format(table="conrelid", columns="conkey")}, {_KEY_END.format(table="confrelid", columns="confkey")}
+FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) -> 'conenforced' IS DISTINCT FROM 'false'
+ORDER BY 1
+"""
+_EXTENSION_OPERATORS: Final = """
+SELECT format_type(t.oid, NULL), o.oprnamespace::regnamespace::text
+FROM pg_operator o JOIN pg_type t ON o.oprleft IN (t.oid, t.typbasetype)
+WHERE o.oprname = '=' AND o.oprleft = o.oprright AND o.oprnamespace <> 'pg_catalog'::regnamespace
+"""
+
+# The following queries read `tree`: a table and its partitions.
+_REINSERTED: Final = """
+SELECT attname FROM pg_attribute a WHERE attrelid IN (TABLE tree) AND (attidentity = 'a' OR EXISTS (
+    SELECT FROM pg_index WHERE indrelid = attrelid AND (indisunique OR indisexclusion)
+        AND (attnum = ANY (indkey) OR indexprs IS NOT NULL OR indpred IS NOT NULL)
+))
+"""
+_OBSTACLES: Final = """
+SELECT format('the trigger %I, which is enabled on replicas', tgname), tgtype & 4 > 0, tgtype & 16 > 0, tgtype & 8 > 0
+FROM pg_trigger WHERE tgrelid IN (TABLE tree) AND tgenabled IN ('A', 'R')
+UNION ALL
+SELECT format('the rule %I, which is enabled on replicas', rulename), ev_type = '3', ev_type = '2', ev_type = '4'
+FROM pg_rewrite WHERE ev_class IN (TABLE tree) AND ev_enabled IN ('A', 'R')
+UNION ALL
+SELECT format('the deferrable exclusion constraint %I', conname), true, false, false
+FROM pg_constraint JOIN pg_index ON indexrelid = conindid
+WHERE conrelid IN (TABLE tree) AND contype <> 'f' AND condeferrable AND indisexclusion
+UNION ALL
+SELECT format('the temporal foreign key %I', conname), true, true, true FROM pg_constraint c
+WHERE contype = 'f' AND to_jsonb(c) -> 'conperiod' = 'true' AND (conrelid IN (TABLE tree) OR confrelid IN (TABLE tree))
+"""
+_DEFERRABLE_KEYS: Final = """
+SELECT conname, (SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END FROM pg_class WHERE oid = conrelid) || conrelid::regclass,
+    (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey)),
+    pg_get_constraintdef(oid) LIKE 'UNIQUE NULLS NOT DISTINCT%'
+FROM pg_constraint WHERE conrelid IN (TABLE tree) AND contype IN ('p', 'u') AND condeferrable AND conparentid = 0
+"""
+_OWNED_SEQUENCES: Final = """
+SELECT seqrelid::regclass::text, attname, coalesce(pg_sequence_last_value(seqrelid), seqstart - 1)
+FROM pg_sequence JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = seqrelid AND deptype IN ('a', 'i')
+JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
+WHERE refobjid IN (TABLE tree) AND seqincrement > 0 AND atttypid = ANY ('{int2,int4,int8}'::regtype[])
+"""
+
+
+def quote_text(text: str) -> str:
+    """Quote a string. Control characters are escaped, so that printing the script is safe."""
+    quoted = "'" + text.replace("'", "''") + "'"
+    escaped = re.sub(r"[\\\x00-\x1f\x7f-\x9f]", _escape, quoted)
+    return quoted if escaped == quoted else f"E{escaped}"
+
+
+def _escape(found: re.Match[str]) -> str:
+    return {"\\": r"\\", "\n": r"\n", "\t": r"\t"}.get(found[0]) or rf"\u{ord(found[0]):04x}"
+
+
+def with_partitions(name: TableName, query: str) -> str:
+    """Let the query read `tree`, which has the OIDs of the table and its partitions."""
+    oid = f"{quote_text(quote_name(*name))}::regclass"
+    return f"WITH tree AS (SELECT {oid}::oid UNION SELECT relid::oid FROM pg_partition_tree({oid})) {query}"
+
+
+def _block(body: str) -> str:
+    tag = "$undo$"
+    while tag in body:
+        tag = f"{tag[:-1]}_$"
+    return f"DO {tag} #variable_conflict use_column\nBEGIN\n  {body};\nEND {tag}"
+
+
+class PostgresUndo:
+    """The SQL for one undo. `old` and `new` are the ends of the span."""
+
+    insert_options = " OVERRIDING SYSTEM VALUE"
+    exclusive_lock = ""  # the script locks whole tables
+    shared_lock = " FOR KEY SHARE"
+    name = staticmethod(quote_name)
+    relation = staticmethod(relation)
+
+    def __init__(self, old: PostgresReader, new: PostgresReader, live: PostgresReader) -> None:
+        self._old, self._new = old, new
+        self.query = live.query
+        self._operator_schemas = dict(self.query(_EXTENSION_OPERATORS))
+
+    def foreign_keys(self) -> list[ForeignKey]:
+        return [
+            ForeignKey(name, *(KeyEnd(TableName(*end[:2]), end[2], tuple(end[3:])) for end in ends))
+            for name, *ends in self.query(_FOREIGN_KEYS)
+        ]
+
+    def rules(self, table: Table) -> TableRules:
+        obstacles = {
+            event: obstacle
+            for obstacle, *applies in self.query(with_partitions(table.name, _OBSTACLES))
+            for event, does_apply in zip(_EVENTS, applies, strict=True)
+            if does_apply
+        }
+        return TableRules(
+            {name for (name,) in self.query(with_partitions(table.name, _REINSERTED))}, (), obstacles
+        )
+
+    def literal(self, column: Column, value: Value) -> str:
+        if value is None:
+            return "NULL"
+        if _NUMBER_TYPES.fullmatch(column.type) and re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):
+            return value
+        # Only types outside pg_catalog are qualified. A composite value cannot be compared without its type.
+        return quote_text(value) + (f"::{column.type}" if "." in column.type else "")
+
+    def equals(self, column: Column) -> str:
+        schema = self._operator_schemas.get(re.sub(r"\([^()]*\)$", "", column.type))
+        return f"OPERATOR({schema}.=)" if schema else "="
+
+    def key_hash(self, table: Table) -> str:
+        return hash_of(table, table.key or table.names)
+
+    def checksum(self, table: Table) -> str:
+        return hash_of(table, table.names)
+
+    def require(self, condition: str, message: str) -> str:
+        return _block(f"IF NOT {condition}\n  THEN RAISE USING MESSAGE = {quote_text(message)}; END IF")
+
+    def opening(self, tables: Sequence[Table]) -> list[str]:
+        settings = (*SETTINGS, "lock_timeout = '10s'", "session_replication_role = replica")
+        return [
+            "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE",
+            "; ".join(f"SET LOCAL {each}" for each in settings),
+            f"LOCK TABLE {', '.join(map(relation, tables))} IN EXCLUSIVE MODE",
+        ]
+
+    def closing(self, tables: Sequence[Table]) -> list[str]:
+        # A rollback does not undo setval, so the sequences come last.
+        return [each for step in (self._unique_checks, self._sequences) for it in tables for each in step(it)]
+
+    def _unique_checks(self, table: Table) -> Iterator[str]:
+        """Verify the deferrable keys, which are enforced by triggers, and so not during the script."""
+        for name, source, columns, nulls_are_equal in self.query(
+            with_partitions(table.name, _DEFERRABLE_KEYS)
+        ):
+            where = "" if nulls_are_equal else f" WHERE num_nulls({columns}) = 0"
+            yield self.require(
+                f"NOT EXISTS (SELECT FROM {source}{where} GROUP BY {columns} HAVING count(*) > 1)",
+                f"a restored row of {table.name} would be a duplicate (constraint {name})",
+            )
+
+    def _sequences(self, table: Table) -> Iterator[str]:
+        """Advance the sequences that the span has restarted, or they would repeat the restored values."""
+        query = with_partitions(table.name, _OWNED_SEQUENCES)
+        old, new = ({name: last for name, _, last in each.query(query)} for each in (self._old, self._new))
+        for name, column, _ in self.query(query):
+            if name in old and name in new and new[name] < old[name]:
+                sequence, highest = quote_text(name), f"max({quote_name(column)})"
+                yield _block(
+                    f"PERFORM setval({sequence}, {highest}) FROM {relation(table)}"
+                    f" HAVING {highest} > coalesce(pg_sequence_last_value({sequence}), {new[name]})"
+                )

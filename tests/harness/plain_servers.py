@@ -1,0 +1,59 @@
+"""A PostgreSQL or MySQL server on the local disk, without Sixfold."""
+
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from cluster.engine import EngineName
+from db_instance.engines.programs import MYSQL, POSTGRES
+from sixfold.testing.drivers import DRIVERS
+from tests.harness.ports import free_ports
+from tests.harness.waiting import wait_until
+
+
+def _postgres(port: int) -> tuple[list, list, str]:
+    programs = POSTGRES.installed.resolve() / "bin"
+    create = [programs / "initdb", "-D", "data", "-U", "sixfold", "-E", "UTF8", "--locale=C", "--no-sync"]
+    serve = [programs / "postgres", "-D", "data", "-p", str(port), "-h", "127.0.0.1", "-k", "", "-F"]
+    return create, serve, f"postgresql://sixfold@127.0.0.1:{port}/postgres"
+
+
+def _mysql(port: int, folder: Path) -> tuple[list, list, str]:
+    common = [MYSQL.installed / "bin/mysqld", "--no-defaults", f"--datadir={folder / 'data'}"]
+    common += ["--innodb-flush-log-at-trx-commit=0", "--innodb-flush-method=nosync", "--skip-log-bin"]
+    common += [
+        "--character-set-server=utf8mb4",
+        "--collation-server=utf8mb4_0900_ai_ci",
+        "--performance-schema=OFF",
+    ]
+    serve = [*common, f"--port={port}", "--bind-address=127.0.0.1", "--mysqlx=OFF", "--socket=mysql.sock"]
+    return [*common, "--initialize-insecure"], serve, f"mysql://root@127.0.0.1:{port}/"
+
+
+@contextmanager
+def plain_server(engine: EngineName) -> Iterator[str]:
+    """Run a new server, and yield its superuser's URL."""
+    user, port = "nobody" if os.geteuid() == 0 else None, free_ports(1)
+    with tempfile.TemporaryDirectory(prefix="sixfold-plain-") as name:
+        if user:
+            shutil.chown(name, user)
+        is_postgres = engine is EngineName.POSTGRES
+        create, serve, url = _postgres(port) if is_postgres else _mysql(port, Path(name))
+        subprocess.run(create, cwd=name, user=user, check=True, capture_output=True)
+        with subprocess.Popen(serve, cwd=name, user=user, stderr=subprocess.DEVNULL) as server:
+            try:
+                wait_until(lambda: _answers(engine, url), f"{engine.label} to start")
+                yield url
+            finally:
+                server.send_signal(signal.SIGQUIT if is_postgres else signal.SIGKILL)
+
+
+def _answers(engine: EngineName, url: str) -> bool:
+    with suppress(DRIVERS[engine].error), DRIVERS[engine].connect(url):
+        return True
+    return False

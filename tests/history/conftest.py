@@ -1,0 +1,38 @@
+"""A plain server of each engine. Open snapshots stand for the clones that the commands read."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from cluster.engine import EngineName
+from tests.harness.plain_database import PlainDatabase
+from tests.harness.plain_servers import plain_server
+
+
+@pytest.fixture(scope="session")
+def postgres_url() -> Iterator[str]:
+    with plain_server(EngineName.POSTGRES) as url:
+        yield url
+
+
+@pytest.fixture(scope="session")
+def mysql_url() -> Iterator[str]:
+    with plain_server(EngineName.MYSQL) as url:
+        yield url
+
+
+@pytest.fixture
+def postgres(postgres_url: str) -> Iterator[PlainDatabase]:
+    with PlainDatabase.opened(EngineName.POSTGRES, postgres_url) as database:
+        yield database
+
+
+@pytest.fixture
+def mysql(mysql_url: str) -> Iterator[PlainDatabase]:
+    with PlainDatabase.opened(EngineName.MYSQL, mysql_url) as database:
+        yield database
+
+
+@pytest.fixture(params=["postgres", pytest.param("mysql", marks=pytest.mark.long)])
+def database(request: pytest.FixtureRequest) -> PlainDatabase:
+    return request.getfixturevalue(request.param)

@@ -1,0 +1,30 @@
+"""After an undo, the data equals that of a run without the bad transaction."""
+
+import pytest
+
+from tests.harness.random_histories import RandomHistory, run_transactions
+
+
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 60), marks=pytest.mark.long)], ids=str)
+@pytest.mark.timeout(900)
+def test_undo_equals_a_run_without_the_bad_transaction(database, seeds: range) -> None:
+    for seed in seeds:
+        database.drop_schema("s")
+        without = RandomHistory(database.name, seed, "s")
+        run_transactions(database.session, without.setup, *without.earlier, *without.later)
+        expected = without.contents(database.session)
+        database.drop_schema("s")
+
+        history = RandomHistory(database.name, seed, "s")
+        run_transactions(database.session, history.setup, *history.earlier)
+        span = database.mistake("BEGIN", *history.bad, "COMMIT")
+        run_transactions(database.session, *history.later)
+        assert history.contents(database.session) != expected
+        script = database.undo_script(*span)
+        assert script.conflicts == 0, (seed, script.first_conflicts)
+        apply = database.apply if seed % 2 else database.apply_text
+        assert apply(script) == "", seed
+        assert history.contents(database.session) == expected, seed
+
+        assert apply(script) != "", seed  # a second run finds other rows
+        assert history.contents(database.session) == expected, seed

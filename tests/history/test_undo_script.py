@@ -1,0 +1,142 @@
+"""What the undo script handles, and what it refuses."""
+
+import pytest
+
+from sixfold.errors import CommandFailed
+
+_SHOP = (
+    "CREATE TABLE customers (id int PRIMARY KEY, email varchar(20) UNIQUE, name text)",
+    "CREATE TABLE orders (id int PRIMARY KEY, customer int,"
+    " CONSTRAINT buyer FOREIGN KEY (customer) REFERENCES customers (id) ON DELETE CASCADE)",
+    "INSERT INTO customers VALUES (1, 'a', 'Ann'), (2, 'b', 'Bob')",
+    "INSERT INTO orders VALUES (10, 1), (20, 2)",
+)
+
+
+def _shop(database) -> list[list[tuple]]:
+    return [database.rows(f"SELECT * FROM {name} ORDER BY id") for name in ("customers", "orders")]
+
+
+def test_swapped_unique_values_return_without_a_cascade(database) -> None:
+    database.run(*_SHOP)
+    before = _shop(database)
+    span = database.mistake(
+        "UPDATE customers SET email = NULL",
+        "UPDATE customers SET email = CASE id WHEN 1 THEN 'b' ELSE 'a' END",
+    )
+    assert database.apply(database.undo_script(*span)) == ""
+    assert _shop(database) == before
+
+
+def test_rows_that_changed_again_are_named_and_left_out(database) -> None:
+    database.run(*_SHOP)
+    span = database.mistake("UPDATE customers SET name = 'x'", "DELETE FROM orders")
+    database.run("UPDATE customers SET email = 'new' WHERE id = 1", "INSERT INTO orders VALUES (20, 1)")
+    script = database.undo_script(*span)
+    assert script.first_conflicts == ["s.customers (id = '1')", "s.orders (id = '20')"]
+    assert (script.rows, database.apply(script)) == (2, "")
+    assert _shop(database) == [[(1, "new", "x"), (2, "b", "Bob")], [(10, 1), (20, 1)]]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "later", "error"),
+    [
+        (
+            "UPDATE customers SET name = 'x'",
+            "UPDATE customers SET name = 'X' WHERE id = 2",
+            "s.customers has changed",
+        ),
+        (
+            "DELETE FROM orders",
+            "DELETE FROM customers WHERE id = 2",
+            "a missing row of s.customers (foreign key buyer)",
+        ),
+        (
+            "INSERT INTO customers (id) VALUES (3)",
+            "INSERT INTO orders VALUES (30, 3)",
+            "removed (foreign key buyer)",
+        ),
+        ("DELETE FROM customers", "INSERT INTO customers VALUES (3, 'b', '')", "email"),
+    ],
+)
+def test_a_later_change_fails_the_whole_script(database, mistake: str, later: str, error: str) -> None:
+    database.run(*_SHOP)
+    script = database.undo_script(*database.mistake(mistake))
+    database.run(later)
+    before = _shop(database)
+    assert error in database.apply(script)
+    assert error in database.apply_text(script)
+    assert _shop(database) == before
+
+
+@pytest.mark.long
+def test_an_open_transaction_cannot_slip_past_the_checks(database) -> None:
+    database.run(*_SHOP)
+    script = database.undo_script(*database.mistake("DELETE FROM orders"))
+    database.run("BEGIN", "DELETE FROM customers WHERE id = 2")
+    assert "timeout" in database.apply(script)
+
+
+def test_many_rows_in_a_cycle_of_foreign_keys(database) -> None:
+    database.run(
+        "CREATE TABLE t (id int PRIMARY KEY, next int, FOREIGN KEY (next) REFERENCES t (id) ON DELETE SET NULL)",
+        f"INSERT INTO t (id) VALUES {', '.join(f'({n})' for n in range(1100))}",
+        "UPDATE t SET next = mod(id + 1, 1100)",
+    )
+    script = database.undo_script(*database.mistake("DELETE FROM t WHERE mod(id, 3) > 0"))
+    assert (script.rows, database.apply(script)) == (1100, "")
+    assert database.rows("SELECT count(*) FROM t WHERE next = mod(id + 1, 1100)") == [(1100,)]
+
+
+def test_a_table_with_other_columns_now_is_refused(postgres) -> None:
+    postgres.run(*_SHOP)
+    span = postgres.mistake("DELETE FROM orders")
+    postgres.run("ALTER TABLE orders ADD note text")
+    with pytest.raises(CommandFailed, match=r"s\.orders no longer has the columns"):
+        postgres.undo_script(*span)
+
+
+def test_triggers_do_not_fire_and_their_rows_are_undone(postgres) -> None:
+    postgres.run(
+        *_SHOP,
+        "CREATE TABLE audit (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event text)",
+        "CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql"
+        " AS 'BEGIN INSERT INTO s.audit (event) VALUES (TG_OP); RETURN NULL; END'",
+        "CREATE TRIGGER audited AFTER INSERT OR DELETE ON orders FOR EACH ROW EXECUTE FUNCTION audit()",
+        "INSERT INTO orders VALUES (30, 1)",
+    )
+    span = postgres.mistake("DELETE FROM audit", "DELETE FROM customers")
+    assert postgres.apply(postgres.undo_script(*span)) == ""
+    assert postgres.rows("TABLE audit") == [(1, "INSERT")]
+
+    postgres.run("ALTER TABLE orders ENABLE ALWAYS TRIGGER audited")
+    with pytest.raises(CommandFailed, match="the trigger audited"):
+        postgres.undo_script(*postgres.mistake("DELETE FROM orders"))
+
+
+def test_a_deferrable_key_is_still_enforced(postgres) -> None:
+    postgres.run(
+        "CREATE TABLE t (id int PRIMARY KEY, place int UNIQUE DEFERRABLE)", "INSERT INTO t VALUES (1, 1)"
+    )
+    script = postgres.undo_script(*postgres.mistake("DELETE FROM t"))
+    postgres.run("INSERT INTO t VALUES (2, 1)")
+    assert "t_place_key" in postgres.apply(script)
+
+
+def test_keys_of_extension_and_user_types_and_inherited_tables(postgres) -> None:
+    postgres.run(
+        "CREATE EXTENSION ltree; CREATE TYPE pair AS (a int, b text); CREATE TYPE mood AS ENUM ('ok')",
+        "CREATE TABLE t (path ltree, p pair, m mood, a int[], v int, PRIMARY KEY (path, p, m, a))",
+        "CREATE TABLE heir () INHERITS (t)",
+        "INSERT INTO t VALUES ('a.b', (1, NULL), 'ok', '{1}', 1); INSERT INTO heir TABLE t",
+    )
+    assert postgres.apply(postgres.undo_script(*postgres.mistake("UPDATE ONLY t SET v = 2"))) == ""
+    assert postgres.rows("SELECT v FROM t") == [(1,), (1,)]
+
+
+@pytest.mark.long
+def test_mysql_refuses_only_the_triggers_that_would_fire(mysql) -> None:
+    mysql.run(*_SHOP, "CREATE TRIGGER stamped BEFORE INSERT ON orders FOR EACH ROW SET NEW.id = NEW.id")
+    assert mysql.apply(mysql.undo_script(*mysql.mistake("UPDATE orders SET customer = 1"))) == ""
+    with pytest.raises(CommandFailed, match="the trigger stamped"):
+        mysql.undo_script(*mysql.mistake("DELETE FROM orders"))
