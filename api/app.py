@@ -16,7 +16,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from api import cloudwatch, sts
+from api import autoscaling, cloudwatch, sts
 from api.console.routes import BrowserConsole, host_of
 from api.control_client import Caller, ControlClient
 from api.current_request import REQUEST_ID, REQUEST_REGION
@@ -47,6 +47,7 @@ VolumeError.
 def make_app(control: ControlClient, keys: AccessKey) -> Starlette:
     console = BrowserConsole(control, read_body)
     services: dict[str, SignedService] = {
+        autoscaling.SERVICE: autoscaling.answer,
         "console": console.new_code,
         "monitoring": cloudwatch.answer,
         "rds": dispatch.answer,
@@ -100,7 +101,8 @@ class _SignedRequests:
     async def _route(
         self, control: ControlClient, request: Request, body: bytes, signed: SignatureScope
     ) -> Response:
-        if signed.service not in self._services:
+        is_foreign = signed.service == autoscaling.SERVICE and not autoscaling.is_for_rds(body)
+        if is_foreign or signed.service not in self._services:
             return await self._fallback.forward(control, request, body, f"the service {signed.service[:64]}")
         if signed.service == "monitoring" and (action := cloudwatch.foreign_action(request, body)):
             return await self._fallback.forward(control, request, body, f"cloudwatch:{action}")

@@ -15,6 +15,7 @@ from api.errors import ApiError
 
 _TYPES: Final[dict[str, tuple[str, tuple[type, ...]]]] = {
     "structure": ("an object", (dict,)),
+    "map": ("an object", (dict,)),
     "list": ("a list", (list,)),
     "string": ("a string", (str,)),
     "blob": ("a string in base64", (str,)),
@@ -60,6 +61,11 @@ def _checked(shape: Shape, value: Any, name: str) -> Any:
         raise _BadBody(f"{name} must be {expected}")
     if kind == "structure":
         return _checked_members(shape, value, name)
+    if kind == "map":
+        return {
+            _checked(shape.key, key, f"each key of {name}"): _checked(shape.value, each, f"each of {name}")
+            for key, each in value.items()
+        }
     if kind == "list":
         return [_checked(shape.member, each, f"each of {name}") for each in value]
     if isinstance(value, str):

@@ -13,7 +13,8 @@ from api.control_client import ControlClient
 from api.errors import invalid
 from api.rds.descriptions import BACKUP_WINDOW, DAY_S
 from api.rds.inventory import Inventory, is_automated
-from api.records import ApiRecord, Fields
+from api.rds.snapshots import snapshot_record
+from api.records import ApiRecord, Fields, put_records
 from api.schedules import new_schedule_record, schedule_record, with_schedule
 from cluster.schedule_expressions import next_time_s
 from cluster.schedules import Job, Schedule
@@ -42,8 +43,8 @@ async def changed_schedule(control: ControlClient, cluster: Fields, given: Field
     if not given.keys() & {_WINDOW, "BackupRetentionPeriod"}:
         return []
     record = await schedule_record(control, cluster["DBClusterIdentifier"], AUTOMATED)
-    window = given.get(_WINDOW, cluster[_WINDOW])
-    days = given.get("BackupRetentionPeriod", cluster["BackupRetentionPeriod"])
+    window: str = given.get(_WINDOW, cluster[_WINDOW])
+    days: int = given.get("BackupRetentionPeriod", cluster["BackupRetentionPeriod"])
     if record.version and window == cluster[_WINDOW]:
         return [record.with_fields({"keep_s": days * DAY_S}).saved()]
     # An earlier release has stored any text as the window.
@@ -72,8 +73,17 @@ def _parsed(window: str) -> tuple[int, int] | None:
     return (start_s, length_s) if (length_s := (end_s - start_s) % DAY_S) >= _WINDOW_S_MIN else None
 
 
-async def delete_automated_snapshots(control: ControlClient, inventory: Inventory, cluster: str) -> None:
+async def release_automated_snapshots(
+    control: ControlClient, inventory: Inventory, cluster: str, *, keep: bool
+) -> None:
+    """Delete the snapshots of a deleted cluster, or store the fields that they had from it.
+
+    `inventory` is from before the deletion.
+    """
     for each in inventory.snapshots.values():
         if is_automated(each) and each.source == cluster:
             with suppress(InvalidRequest):  # it has just expired, or it is being copied and expires later
-                await control.change(DeleteClusterRequest(name=each.name))
+                if keep:
+                    await put_records(control, snapshot_record(inventory, each).saved())
+                else:
+                    await control.change(DeleteClusterRequest(name=each.name))

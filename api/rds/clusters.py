@@ -5,7 +5,7 @@ from typing import Final
 from api.arns import kind_and_name, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
-from api.rds.automated_snapshots import changed_schedule, delete_automated_snapshots, first_schedule
+from api.rds.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
 from api.rds.engines import ENGINES, engine_named, version_for_new_cluster
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS, joining
@@ -18,7 +18,7 @@ from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
 from api.rds.published import default_port
 from api.rds.renaming import new_cluster_name, rename_cluster
 from api.rds.serverless import SCALING, capacity_change
-from api.rds.snapshots import make_final_snapshot
+from api.rds.snapshots import make_final_snapshot, snapshot_record
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import tags_in
 from api.rds.upgrades import start_upgrade, upgrade_target
@@ -102,8 +102,10 @@ def new_cluster(
 
 
 def _inherited(inventory: Inventory, source: pb.Cluster) -> Fields:
-    fields = inventory.record("cluster-snapshot" if source.is_snapshot else "cluster", source.name).fields
-    return pick(fields, "EngineVersion", RUNS_AS, "KmsKeyId", "StorageEncrypted")
+    record = (
+        snapshot_record(inventory, source) if source.is_snapshot else inventory.record("cluster", source.name)
+    )
+    return pick(record.fields, "EngineVersion", RUNS_AS, "KmsKeyId", "StorageEncrypted")
 
 
 def _admin(given: Fields) -> pb.Admin:
@@ -199,16 +201,16 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     fields = cluster_fields(inventory, cluster)
     check_unprotected(cluster.name, fields)  # the control plane would refuse only after the final snapshot
-    if cluster.instance and not given.get("DeleteDBInstances"):
-        names = ", ".join(each.name for each in cluster.instance)
+    names = ", ".join(each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
+    if names and not given.get("DeleteDBInstances"):
         raise invalid_cluster_state(f"{cluster.name} still has instances: delete {names} first")
     if bool(given.get("SkipFinalSnapshot")) == bool(given.get("FinalDBSnapshotIdentifier")):
         raise invalid_combination("specify either FinalDBSnapshotIdentifier or SkipFinalSnapshot")
     if given.get("FinalDBSnapshotIdentifier"):
         await make_final_snapshot(control, inventory, cluster, given["FinalDBSnapshotIdentifier"])
     await control.change(control_pb2.DeleteClusterRequest(name=cluster.name))
-    if given.get("DeleteAutomatedBackups", True):
-        await delete_automated_snapshots(control, inventory, cluster.name)
+    keep = not given.get("DeleteAutomatedBackups", True)
+    await release_automated_snapshots(control, inventory, cluster.name, keep=keep)
     return {"DBCluster": fields | {"Status": "deleting"}}
 
 

@@ -47,5 +47,5 @@ async def _describe(action: str, control: ControlClient, given: Fields) -> Field
         (await read_inventory(control)).instance(given["DBInstanceIdentifier"])
     if given.get("DBClusterIdentifier") and "DBClusterNotFoundFault" in codes:
         (await read_inventory(control)).cluster(given["DBClusterIdentifier"])
-    empty = {"list": [], "structure": {}}
+    empty: Fields = {"list": [], "structure": {}}
     return {name: empty.get(shape.type_name) for name, shape in model.output_shape.members.items()}

@@ -52,7 +52,7 @@ async def modify_db_proxy_endpoint(control: ControlClient, given: Fields) -> Fie
     _, proxies = await read_proxies(control)
     proxy, record = _find(proxies, given[_NAME])
     record = record.with_fields(pick(given, "VpcSecurityGroupIds"))
-    if (name := given.get("NewDBProxyEndpointName", given[_NAME])).lower() != record.fields[_NAME]:
+    if (name := str(given.get("NewDBProxyEndpointName", given[_NAME]))).lower() != record.fields[_NAME]:
         record = record.with_fields({_NAME: _free_name(proxies, name)})
     await put_records(control, record.saved())
     return {"DBProxyEndpoint": _fields(proxy, record)}

@@ -136,17 +136,22 @@ async def _answer(control: ControlClient, name: str) -> Fields:
     return {"DBClusterSnapshot": _fields(inventory, inventory.snapshot(name))}
 
 
+def snapshot_record(inventory: Inventory, snapshot: pb.Cluster) -> ApiRecord:
+    """Return the snapshot's record. An automated one, or one of the command line, has its cluster's fields."""
+    record, source = inventory.record(_KIND, snapshot.name), inventory.clusters.get(snapshot.source)
+    if source is None or "DBClusterIdentifier" in record.fields:
+        return record
+    return record.with_fields(_fields_from_cluster(inventory, source, []) | {"TagList": []} | record.fields)
+
+
 def _fields(inventory: Inventory, snapshot: pb.Cluster) -> Fields:
-    source = inventory.clusters.get(snapshot.source)
     usual = {
         "DBClusterIdentifier": snapshot.source,
         "LicenseModel": license_of(snapshot.engine),
         "TagList": [],
         "VpcId": VPC_ID,
     }
-    record = inventory.record(_KIND, snapshot.name).fields
-    if source and "DBClusterIdentifier" not in record:  # automated, or created on the command line
-        usual |= _fields_from_cluster(inventory, source, []) | {"TagList": []}
+    record = snapshot_record(inventory, snapshot).fields
     real = {
         "DBClusterSnapshotIdentifier": inventory.identifier(snapshot.name),
         "DBClusterSnapshotArn": inventory.arn(_KIND, snapshot.name),

@@ -45,7 +45,7 @@ async def list_secrets(control: ControlClient, given: Fields) -> Fields:
 
 async def list_secret_version_ids(control: ControlClient, given: Fields) -> Fields:
     secret = (await existing_secret(control, given)).fields
-    found = (
+    found: Iterable[Fields] = (
         pick(each, "VersionId", "VersionStages")
         | {
             "CreatedDate": each["VersionCreatedDate"],

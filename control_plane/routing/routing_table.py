@@ -15,11 +15,11 @@ from cluster.endpoint import (
 )
 from cluster.phase import PAUSED_PHASES
 from cluster.ports import GATEWAY_PORT
-from cluster.proxy_routes import PROXY_ROUTE_PREFIX, parse_proxy_route
 from cluster.regions import GlobalTopology
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
 from control_plane.state.cluster_specs import idle_reason
+from control_plane.state.proxies import proxy_endpoints
 from control_plane.state.state import State
 from control_plane.state.upgrades import lineage_of
 from runtime.addresses import address_at, host_and_port
@@ -76,7 +76,8 @@ class RoutingTable:
                 found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
             else:
                 found += self._to_writer(state, replace(each, spread=BalancingPolicy.WRITER))
-        found += _proxy_endpoints(state, found)
+        has_gateway = {each.cluster for each in found if each.name == GATEWAY_ENDPOINT}
+        found += [each for each in proxy_endpoints(state) if each.cluster in has_gateway]
         return [
             it if it.cluster == PRIMARY_REGION else replace(it, engine=state.engine_of(it.cluster))
             for it in found
@@ -123,19 +124,3 @@ class RoutingTable:
     def note_change(self) -> None:
         self.version += 1
         self.changed.set()
-
-
-def _proxy_endpoints(state: State, others: Sequence[Endpoint]) -> list[Endpoint]:
-    """Return the endpoints of RDS Proxies, for the clusters that the gateway serves on one machine."""
-    served = {each.cluster for each in others if each.name == GATEWAY_ENDPOINT and not state.machines}
-    ports = {it.cluster: host_and_port(it.address)[1] for it in state.endpoints if it.name == WRITER_ENDPOINT}
-    found = []
-    for key, record in state.memos.items():
-        if key.startswith(PROXY_ROUTE_PREFIX) and record.cluster in served:
-            route = parse_proxy_route(record.json)
-            for host in (*route.writer_hosts, *route.reader_hosts):
-                writes = host in route.writer_hosts
-                policy = BalancingPolicy.WRITER if writes else BalancingPolicy.READERS
-                name, address = f"~proxy-{host.rpartition('.')[2]}", address_at(host, ports[record.cluster])
-                found.append(Endpoint(name, address, cluster=record.cluster, spread=policy, gateway=writes))
-    return found

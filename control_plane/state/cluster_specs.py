@@ -14,6 +14,7 @@ from cluster.phase import STOPPED_PHASES, Phase, Transition
 from control_plane.state.clones import is_staging
 from control_plane.state.imports import import_of
 from control_plane.state.model import Instance
+from control_plane.state.proxies import proxy_endpoints
 from control_plane.state.rules import change_spec, put_endpoints, put_nodes, transition
 from control_plane.state.software import requested_software
 from control_plane.state.state import State
@@ -182,7 +183,7 @@ def as_configured(state: State, configured: Instance) -> Instance:
 def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assignment:
     """Return the assignment of a cluster's instances, with the writer and the engine's configuration."""
     instances = state.instances_of(name)
-    endpoints = [each.address for each in state.endpoints if each.cluster == name]
+    endpoints = [each.address for each in (*state.endpoints, *proxy_endpoints(state)) if each.cluster == name]
     if state.machines:  # every machine listens on the endpoints' ports, also on loopback
         ports = sorted(int(each.rpartition(":")[2]) for each in endpoints)
         endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]

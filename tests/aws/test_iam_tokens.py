@@ -2,6 +2,7 @@
 
 import datetime
 import json
+from contextlib import suppress
 from unittest.mock import patch
 
 import psycopg
@@ -43,6 +44,23 @@ def test_a_token_opens_every_endpoint_and_instance(own, rds):
     for host in (found["Endpoint"], found["ReaderEndpoint"], *own.hosts(), custom["Endpoint"]):
         assert _admits(own, host, user="jane", password=_token(own, host=host)), host
         assert not _admits(own, host, user="jane", password=""), host
+
+
+def test_a_token_opens_a_proxy(own, rds):
+    named = {"DBProxyName": "tokens"}
+    proxy = rds.create_db_proxy(**named, EngineFamily="POSTGRESQL", RoleArn="a" * 20, VpcSubnetIds=["a"])
+    rds.register_db_proxy_targets(**named, DBClusterIdentifiers=[own.name])
+    host = proxy["DBProxy"]["Endpoint"]
+
+    def admits():
+        with suppress(
+            psycopg.OperationalError
+        ):  # the gateway and the writer learn of the proxy a moment later
+            return _admits(own, host, user="jane", password=_token(own, host=host))
+
+    own.cluster.until(admits)
+    assert not _admits(own, host, user="jane", password=_token(own, "joe", host))
+    rds.delete_db_proxy(**named)
 
 
 def test_everything_else_is_refused(own, aws):

@@ -1,5 +1,6 @@
 """Terraform and AWS's own provider use the API. Nearly all of the time goes to the provider's waits of 30 s."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -51,6 +52,8 @@ def check_production_example(cluster, tmp_path):
     assert orders["arn"] == "arn:aws:rds:eu-west-1:000000000000:cluster:orders"
     assert orders["key"].startswith("arn:aws:kms:eu-west-1:000000000000:")
     assert sorted(orders["zones"]) == ["eu-west-1a", "eu-west-1b", "eu-west-1c"]
+    scaling = json.loads(cluster.must("autoscale", "--cluster", "orders", "--json"))["scaling"]
+    assert (scaling["min_readers"], scaling["max_readers"], scaling["target"]) == (1, 3, 80)
     account = {"user": login["username"], "password": login["password"], "dbname": "orders"}
     with psycopg.connect(host=orders["proxy"], port=orders["port"], **account) as connection:
         assert connection.execute("SHOW log_min_duration_statement").fetchone() == ("300ms",)

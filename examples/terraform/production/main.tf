@@ -185,6 +185,25 @@ resource "aws_appautoscaling_target" "readers" {
   max_capacity       = 3
 }
 
+resource "aws_appautoscaling_policy" "readers" {
+  name               = "connections"
+  policy_type        = "TargetTrackingScaling"
+  service_namespace  = aws_appautoscaling_target.readers.service_namespace
+  scalable_dimension = aws_appautoscaling_target.readers.scalable_dimension
+  resource_id        = aws_appautoscaling_target.readers.resource_id
+  depends_on         = [aws_rds_cluster_instance.orders]
+
+  target_tracking_scaling_policy_configuration {
+    target_value       = 80
+    scale_in_cooldown  = 300
+    scale_out_cooldown = 60
+
+    predefined_metric_specification {
+      predefined_metric_type = "RDSReaderAverageDatabaseConnections"
+    }
+  }
+}
+
 # The master password, and a secret of the application.
 
 resource "aws_secretsmanager_secret_rotation" "master" {
