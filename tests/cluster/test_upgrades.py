@@ -53,7 +53,8 @@ def _state(cluster, *options):
 
 
 def _names(cluster):
-    return sorted(each["name"] for each in json.loads(cluster.must("clusters", "--json")))
+    listed = json.loads(cluster.must("clusters", "--json"))
+    return sorted(each["name"] for each in listed if "~" not in each["name"])
 
 
 @pytest.mark.parametrize(("engine", "old", "new"), [(EngineName.POSTGRES, 17, 18), (EngineName.MYSQL, 8, 9)])
@@ -163,3 +164,19 @@ def test_an_upgrade_survives_the_loss_of_the_control_plane_and_of_the_writer(tmp
         for victim in ("control", "writer"):
             upgrade, problems = run_round(cluster, "upgrading", victim, random.Random(1))
             assert (upgrade.step, problems) == ("done", [])
+
+
+def test_mysql_moves_one_series_at_a_time_and_keeps_its_accounts(tmp_path):
+    with _deployment(tmp_path, EngineName.MYSQL, "--engine-version", "8.0") as cluster:
+        cluster.must("sql", "CREATE TABLE marks (n int PRIMARY KEY); INSERT INTO marks VALUES (1)")
+        cluster.must("sql", "CREATE USER app IDENTIFIED WITH mysql_native_password BY 'secret'")
+        assert "upgrade to 8.4 first" in cluster.run("upgrade", "9").stderr
+        assert "'app'@'%'" in cluster.run("clone", "try", "--upgrade", "8.4").stderr
+        assert _names(cluster) == ["main"]
+        cluster.must("sql", "ALTER USER app IDENTIFIED WITH caching_sha2_password BY 'secret'")
+        cluster.must("clone", "try", "--upgrade", "8.4")
+        cluster.must("add-reader", "--cluster", "try")
+        assert _value(cluster, "SELECT version() FROM marks", "--cluster", "try").startswith("8.4.")
+        assert (
+            _value(cluster, "SELECT count(*) FROM mysql.user WHERE user = 'app'", "--cluster", "try") == "1"
+        )

@@ -105,8 +105,9 @@ class PgUpgrade:
             initdb.append("--data-checksums")
         elif self._sandbox.binaries.major >= 18:
             initdb.append("--no-data-checksums")
-        # Users' views may refer to our functions, so these must exist before the schema is restored.
-        folder.write("template.sql", f"{INSTALL}\nSELECT pg_switch_wal()\n".encode())
+        # Users' views may refer to our functions, so these must exist before the schema is restored. Their rows
+        # must be frozen: `pg_upgrade` replaces the commit log, and relies on `template0` not needing it.
+        folder.write("template.sql", f"{INSTALL}\nVACUUM FREEZE\nSELECT pg_switch_wal()\n".encode())
         single = f"postgres --single -F -D {made} -c wal_recycle=off -c exit_on_error=on"
         await self._sandbox.run(
             f"rm -rf {made} && {shlex.join(initdb)} && {single} template0 <{LOCAL}/template.sql >/dev/null"
