@@ -87,17 +87,17 @@ class Instance:
         """Keep an engine running until a stop is requested (returns None) or another writer opens the volume."""
         assert self.volume is not None and self._volume_files is not None
         emptying = empty_free_pages(self.volume, self._volume_files, self._clock)
-        work = [
-            asyncio.create_task(each)
-            for each in (self._volume_files.run(), self._supervise_engine(), emptying)
-        ]
+        flushing = asyncio.create_task(self._volume_files.run())
+        work = [flushing, *map(asyncio.create_task, (self._supervise_engine(), emptying))]
         stop = asyncio.create_task(self._stopping.wait())
         await asyncio.wait([self.volume.fenced, stop, *work], return_when=asyncio.FIRST_COMPLETED)
-        for task in (*work, stop):
+        for task in (*work[1:], stop):
             task.cancel()
-        await asyncio.wait(work)
+        await asyncio.wait(work[1:])
         if self.engine is not None:
-            await self.engine.kill()
+            await self.engine.kill()  # as on a real mount, its last write may wait for the background flush
+        flushing.cancel()
+        await asyncio.wait([flushing])
         for task in work:
             if not task.cancelled() and not isinstance(task.exception(), VolumeError | None):
                 task.result()
