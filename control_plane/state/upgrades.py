@@ -18,7 +18,7 @@ from control_plane.state.model import WriterTerm
 from control_plane.state.software import request_software, requested_software
 from control_plane.state.state import State
 from control_plane.state.upgrade_model import Step, Upgrade
-from volume.errors import InvalidRequest, StaleEpoch
+from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy
 from volume.ids import VolumeId
 
 ATTEMPTS_MAX: Final = 3
@@ -71,7 +71,11 @@ def forks_of(state: State, cluster: str) -> list[str]:
 
 def has_work(state: State, upgrade: Upgrade) -> bool:
     """Is the upgrade running, or has it left forks or a clone that must be deleted?"""
-    return upgrade.is_running or bool(forks_of(state, upgrade.cluster)) or state.has_volume(upgrade.rehearsal)
+    return upgrade.is_running or bool(upgrade.rehearsal or forks_of(state, upgrade.cluster))
+
+
+def is_cleaning_up(state: State, cluster: str) -> bool:
+    return any(it.cluster == cluster and not it.is_running and has_work(state, it) for it in state.upgrades)
 
 
 def check_versions(engine: EngineName, running: str, wanted: str) -> bool:
@@ -106,6 +110,8 @@ def begin(
 ) -> State:
     """Start an upgrade from the release that the writer runs. This also forgets those of deleted clusters."""
     check_startable(state, cluster)
+    if is_cleaning_up(state, cluster):
+        raise VolumeBusy(f"the last upgrade of {cluster} is still deleting its copies; try again")
     is_major = check_versions(state.engine_of(cluster), running, wanted)
     _check_topology(state, cluster, is_major=is_major)
     if is_major:

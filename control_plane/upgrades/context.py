@@ -68,8 +68,8 @@ class UpgradeContext:
             raise Waiting(f"the instances download version {upgrade.to_version}")
         if version_key(download.release) < version_key(upgrade.to_version):
             raise InvalidRequest(
-                f"the deployment uses your own binaries, of version {download.release}; install newer ones there,"
-                " and restart it"
+                f"the available binaries are of version {download.release}; if they are your own, replace them"
+                " and restart the deployment"
             )
 
     async def check_writer(self, upgrade: Upgrade) -> UpgradeCheck:

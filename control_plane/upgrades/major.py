@@ -28,8 +28,7 @@ async def rehearse(context: UpgradeContext, upgrade: Upgrade) -> None:
     """Upgrade a temporary clone with these same steps, and then stop the writer."""
     state = await context.metadata.state()
     if upgrade.rehearsal_s is not None:
-        await delete_rehearsal(context, upgrade)
-        return await stop_writer(context, upgrade)
+        return await (delete_rehearsal if upgrade.rehearsal else stop_writer)(context, upgrade)
     if not state.has_volume(upgrade.rehearsal):
         return await _create_clone(context, state, upgrade)
     trial = upgrades.upgrade_of(state, upgrade.rehearsal)
@@ -66,11 +65,13 @@ async def _start_trial(context: UpgradeContext, state: State, upgrade: Upgrade) 
 
 
 async def delete_rehearsal(context: UpgradeContext, upgrade: Upgrade) -> None:
+    """Delete the clone, and then forget its name, which a user's cluster may get later."""
     if (await context.metadata.state()).has_volume(upgrade.rehearsal):
         try:
             await context.clusters.delete(upgrade.rehearsal)
         except InvalidRequest as error:  # one of its own forks is still being created
             raise VolumeBusy(str(error)) from error
+    await context.metadata.change(upgrades.advance, upgrade, rehearsal="")
 
 
 async def stop_writer(context: UpgradeContext, upgrade: Upgrade) -> None:

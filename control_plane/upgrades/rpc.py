@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from functools import partial
+from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
@@ -13,9 +14,13 @@ from control_plane.status.upgrade_status import upgrade_status
 from control_plane.upgrades.context import UpgradeContext
 from control_plane.upgrades.controller import UpgradeController
 from proto import upgrades_pb2 as pb
+from runtime.loops import poll_until
 from runtime.uninterrupted import uninterrupted
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
+
+_CLEANUP_S: Final = 15.0
+"""How long a new upgrade waits until the last one has deleted its clone and forks."""
 
 
 class UpgradeHandlers:
@@ -40,6 +45,9 @@ class UpgradeHandlers:
     async def _start(self, name: str, request: pb.StartUpgradeRequest) -> None:
         context = self._context
         async with context.clusters.awake(name, "an upgrade"):
+            await poll_until(
+                lambda: not upgrades.is_cleaning_up(context.metadata.known, name), 0.1, _CLEANUP_S
+            )
             state = await context.metadata.state()
             upgrades.check_startable(state, name)
             running = context.report_of(context.serving_writer(state, name).id).engine_version

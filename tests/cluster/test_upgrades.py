@@ -180,3 +180,19 @@ def test_mysql_moves_one_series_at_a_time_and_keeps_its_accounts(tmp_path):
         assert (
             _value(cluster, "SELECT count(*) FROM mysql.user WHERE user = 'app'", "--cluster", "try") == "1"
         )
+
+
+def test_postgis_and_statistics_reach_a_version_whose_pg_upgrade_keeps_none(tmp_path):
+    with _deployment(tmp_path, EngineName.POSTGRES, "--engine-version", "16") as cluster:
+        cluster.must("extensions", "add", "postgis")
+        cluster.must("sql", "CREATE EXTENSION IF NOT EXISTS postgis")
+        cluster.must("sql", "CREATE TABLE places AS SELECT ST_Point(3, 4) AS at FROM generate_series(1, 10)")
+        cluster.must("clone", "try", "--upgrade", "17")
+        with cluster.writer_of("try")() as session:
+            assert session.execute("SELECT max(ST_Distance(at, ST_Point(0, 0))) FROM places").fetchone() == (
+                5,
+            )
+            cluster.until(
+                lambda: bool(session.execute("SELECT 1 FROM pg_stats WHERE tablename = 'places'").fetchall())
+            )
+        assert cluster.damage("try") == []

@@ -15,7 +15,7 @@ from control_plane.state.model import Instance, Origin, WriterGroup, WriterTerm
 from control_plane.state.software import requested_software
 from control_plane.state.state import State
 from control_plane.state.upgrade_model import Step
-from volume.errors import InvalidRequest, StaleEpoch
+from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy
 from volume.timeline import EMPTY_TIMELINE
 
 POSTGRES, MYSQL = EngineName.POSTGRES, EngineName.MYSQL
@@ -141,6 +141,8 @@ def test_a_failure_gives_the_old_volume_back_to_the_writer_in_a_new_term():
     assert upgrades.writer_assignment(state, "main") is None and state.writer_terms("main")[0].term == 2
     assert state.volume("main").id == serving().volume("main").id
     assert upgrades.has_work(state, of_main(state))
+    with pytest.raises(VolumeBusy, match="still deleting"):
+        begun(state)
     (fork,) = upgrades.forks_of(state, "main")
     assert not upgrades.has_work(rules.delete_volume(state, fork), of_main(state))
 
