@@ -12,6 +12,7 @@ from tests.aws.aws_tools import url_of
 from tests.aws.browser import Browser
 from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.control_port import ControlPort
+from tests.aws.load_tools import SECRET, TABLE, blocked_update, check_load, check_table_browser
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -113,6 +114,9 @@ def test_sql_on_mysql(cluster, do):
     cluster.must("create", "console-my", "--engine", "mysql")
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT * FROM n"
     check_sql(do, "console-my", f"{numbers} UNION ALL SELECT 0")
+    with blocked_update(cluster, "console-my", "mysql") as statement:
+        check_table_browser(do, "console-my", "main")
+        check_load(cluster, "console-my", statement, "Lock:row")
     assert do("delete", cluster="console-my") == {}
 
 
@@ -124,6 +128,13 @@ def run_sql(page, statement, expected):
 def choose(page, name):
     page.one(f'#tree [data-key="{name}"] > a').send_keys(Keys.ENTER)
     page.sees("#summary h1", name)
+
+
+def open_page(page, title):
+    page.until(lambda: next((each for each in page.all("#tabs a") if each.text == title), None)).send_keys(
+        Keys.ENTER
+    )
+    page.sees("#tabs [aria-current]", title)
 
 
 def test_the_cookie_is_kept_from_scripts(cluster, page):
@@ -163,6 +174,42 @@ def test_text_stays_text(page):
     assert "name" in page.confirm(MARKUP)
     page.one("dialog input").send_keys(Keys.ESCAPE)
     assert not page.all("main img, dialog img")
+
+
+def test_load_and_tables_of_postgres(cluster, aws, do, page):
+    def db_load():
+        found = aws("cloudwatch").get_metric_statistics(
+            Namespace="AWS/RDS",
+            MetricName="DBLoadNonCPU",
+            Dimensions=[{"Name": "DBClusterIdentifier", "Value": "main"}],
+            StartTime=time.time() - 60,
+            EndTime=time.time() + 60,
+            Period=60,
+            Statistics=["Maximum"],
+        )
+        return any(each["Maximum"] for each in found["Datapoints"])
+
+    with blocked_update(cluster, "main", "postgres") as statement:
+        check_table_browser(do, "main", "public")
+        check_load(cluster, "main", statement, "Lock:transactionid")
+        open_page(page, "Load")
+        try:
+            page.sees("#statements", statement)
+            page.sees("#load-caption", "Lock:transactionid")
+            page.sees("#locks", "idle in transaction")
+            page.sees("#sessions", statement)
+            assert SECRET not in page.driver.page_source
+            page.screenshot("load")
+            open_page(page, "Tables")
+            page.type("#tables-filter", TABLE)
+            page.one("#table-list button").click()
+            page.sees("#table-content h2", TABLE)
+            page.press("Next")
+            page.sees("#table-content", "Rows 51 to 60")
+        finally:
+            open_page(page, "Overview")
+        cluster.until(db_load)
+    page.sees("#connection-string", f"postgresql://sixfold@{cluster.spec().endpoint}/main")
 
 
 def test_clone_snapshot_backtrack_and_delete(cluster, page):
@@ -216,6 +263,7 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
     page.sees("#summary .state", f"writer {added}")
     page.sees("#charts figure:last-child .value", "MiB")
     page.sees("#chart-transactions", added)
+    page.one('#chart-transactions [data-failovers]:not([data-failovers="0"])')
     page.screenshot("light")
 
     az = cluster.spec().process(added).az
@@ -224,6 +272,7 @@ def test_readers_and_a_killed_zone(cluster, rds, page):
     assert not page.confirm()
     try:
         page.sees("#copies", "4 of 6")
+        page.sees("#health", "degraded: 4 of 6 copies")
         page.sees("#failovers li:first-child", f"{added} →")
         page.sees("#summary .state", "writer ")
         page.press("Dark theme")
