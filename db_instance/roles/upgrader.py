@@ -64,8 +64,7 @@ class Upgrader(Writer):
         self._report(UpgradeProgress(volume.id, volume.epoch), "waiting for a fork of the volume")
         await self._assigned.until(lambda: self._work.fork and self._work.epoch == volume.epoch)
         try:
-            with self.context.capacity_controller.unlimited():
-                await self._upgrade_fork(await self._open(self._work.fork))
+            await self._upgrade_fork(await self._open(self._work.fork))
         except EngineKilled as error:
             raise VolumeBusy(str(error)) from error
         except EngineError as error:
