@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from cluster.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
-from endpoints.sockets import enable_fast_keepalive, host_of
+from endpoints.sockets import connect_for, enable_fast_keepalive, host_of, may_connect
 from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
@@ -218,9 +218,9 @@ class Relay:
             for each in self._clients[client.host]
             if each.startup.hides_cancel_requests and each.target
         ]
-        targets = self._choose(self.connections)
-        if not is_loopback(client.host):  # an engine asks for no password on loopback
-            targets = [each for each in targets if not is_loopback(host_and_port(each.sql)[0])]
+        targets = [
+            it for it in self._choose(self.connections) if may_connect(client.host, host_and_port(it.sql)[0])
+        ]
         return prefer_awaited(targets, sessions)
 
     async def _connect(self, client: _ClientConnection) -> None:
@@ -245,9 +245,7 @@ class Relay:
         self._assign(client, target)
         try:
             async with asyncio.timeout(_CONNECT_S):
-                _, server = await asyncio.get_running_loop().create_connection(
-                    _InstanceConnection, host, port
-                )
+                server = await connect_for(client.host, _InstanceConnection, host, port)
             if server.transport.is_closing():
                 raise ConnectionResetError("the instance has ended the connection at once")
         except (OSError, TimeoutError):

@@ -1,11 +1,44 @@
-"""Socket addresses and options of a transport. A peer may disconnect at any time, so no function raises."""
+"""Connections to engines, and the addresses and options of a transport.
+
+A peer may disconnect at any time, so no function that takes a transport raises.
+"""
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
+
+from runtime.addresses import is_loopback
+from runtime.endpoint_network import is_proxy
+
+P = TypeVar("P", bound=asyncio.Protocol)
 
 _PROBES: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 5}
+_IP_BIND_ADDRESS_NO_PORT: Final = 24
+"""Without this option, each connection from a chosen address would block a local port for a minute after it is closed."""
+
+
+def may_connect(client_host: str, engine_host: str) -> bool:
+    """Return False for a remote client and an engine on loopback, where it would need no password."""
+    return not is_loopback(engine_host) or is_loopback(client_host) or is_proxy(client_host)
+
+
+async def connect_for(client_host: str, protocol: Callable[[], P], host: str, port: int) -> P:
+    """Connect on behalf of a client. Raises OSError.
+
+    A client of the container's proxy keeps the proxy's source address, so that the engine asks for its password.
+    """
+    loop = asyncio.get_running_loop()
+    if not (is_proxy(client_host) and is_loopback(host)):
+        return (await loop.create_connection(protocol, host, port))[1]
+    with socket.socket() as connection:
+        connection.setblocking(False)
+        connection.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.bind((client_host, 0))
+        await loop.sock_connect(connection, (host, port))
+        return (await loop.create_connection(protocol, sock=connection.dup()))[1]
 
 
 def host_of(transport: asyncio.BaseTransport, end: Literal["peername", "sockname"]) -> str:

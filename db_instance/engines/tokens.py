@@ -12,6 +12,7 @@ from pathlib import Path
 from clients.access import AccessClient
 from cluster.roles import Action, Principal, denial_reason, is_allowed, key_id_in
 from runtime.aws_signature import AccessKey, BadSignature, check_token, read_access_key
+from runtime.endpoint_network import published
 from volume.errors import VolumeError
 
 
@@ -51,7 +52,10 @@ class TokenCheck:
 
     def _check(self, keys: AccessKey, user: str, token: str) -> None:
         address = check_token(keys, token, user, time.time())
-        if address.replace("localhost:", "127.0.0.1:") not in self.reached_at:
+        if address.replace("localhost:", "127.0.0.1:") not in {
+            *self.reached_at,
+            *map(published, self.reached_at),
+        }:
             raise BadSignature(
                 "AccessDenied", f"the token is for {address}, which is not an address of this cluster"
             )

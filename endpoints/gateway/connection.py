@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final, cast
 
-from endpoints.sockets import enable_fast_keepalive, host_of
+from endpoints.sockets import connect_for, enable_fast_keepalive, host_of, may_connect
 from runtime.addresses import host_and_port, is_loopback
 from runtime.tls.layer import TlsLayer
 
@@ -224,10 +224,10 @@ async def connect_to_engine(address: str, client_host: str) -> Connection:
     Engines require no password on loopback, so a remote client is never connected to a loopback address.
     """
     host, port = host_and_port(address)
-    if is_loopback(host) and not is_loopback(client_host):
+    if not may_connect(client_host, host):
         raise PermissionError("the writer listens on loopback, and serves only clients of its own machine")
     async with asyncio.timeout(_CONNECT_S):
-        _, connection = await asyncio.get_running_loop().create_connection(Connection, host, port)
+        connection = await connect_for(client_host, Connection, host, port)
     if not is_loopback(host):
         enable_fast_keepalive(connection.transport)
     return connection

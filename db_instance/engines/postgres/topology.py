@@ -15,6 +15,7 @@ from cluster.parameters import Sibling
 from db_instance.engines.engine import DesiredParameters
 from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.sessions import Sessions, has_rows
+from runtime.endpoint_network import published
 
 INSTALLED: Final = "aurora-functions"
 """A file in the data directory with the edition of the objects that all databases have."""
@@ -59,7 +60,7 @@ _LOW_IMPACT: Final = "SET lock_timeout = '200ms'; SET session_replication_role =
 
 
 def topology_settings(desired: DesiredParameters) -> dict[str, str]:
-    hosts = dict(desired.siblings)
+    hosts = {name: published(host) for name, host in desired.siblings}
     return {
         "rds.extensions": "aurora_stat_utils",
         "sixfold.host": hosts.get(desired.own, ""),
@@ -77,7 +78,9 @@ def as_next_writer(desired: DesiredParameters) -> DesiredParameters:
     """
     siblings = desired.siblings
     with suppress(ValueError, KeyError):
-        siblings += (Sibling(f"{desired.own} again", str(int(IPv4Address(dict(siblings)[desired.own])))),)
+        siblings += (
+            Sibling(f"{desired.own} again", str(int(IPv4Address(published(dict(siblings)[desired.own]))))),
+        )
     return desired._replace(writer=desired.own, siblings=siblings)
 
 
