@@ -17,6 +17,7 @@ from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.model import WINDOW_S
 from db_instance.files import superblock
+from db_instance.load import files as load_files
 from db_instance.roles import reader
 from launcher import data_directory, etcd_files
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
@@ -149,6 +150,7 @@ def format_rows() -> Rows:
         ("timeline", "manifest, network", timeline, "TIMELINE_FORMAT"),
         ("file system", "pages of the volume", superblock, "_VERSION"),
         ("local cache (discarded if its format differs)", "`db1/cache/`", index, "INDEX_FORMAT"),
+        ("database load (ignored if its format differs)", "`db1/load/`", load_files, "LOAD_FORMAT"),
         ("backup index", "[backup location](../operate/backup.md)", envelope, "INDEX_FORMAT"),
         ("base backup and log chunk", "backup location", envelope, "ARCHIVE_FORMAT"),
         ("credentials for object stores", "`object-keys.json`", keyring, "_FORMAT"),
