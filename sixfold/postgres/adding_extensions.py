@@ -91,13 +91,11 @@ class ExtensionInstaller:
             return
         problem = f"the package is built for PostgreSQL {release}, which is older than the running {running}"
         if self._status.HasField("regions"):
-            raise CommandFailed(
-                f"{problem}, and all regions of a global database need the same collation library"
-            )
+            raise CommandFailed(f"{problem}, and all regions of a global database need the same release")
         if not allows_older:
             raise CommandFailed(
-                f"{problem}. It lacks later fixes and may use another collation library, after which text indexes"
-                " need `sixfold reindex`. Accept that with --allow-older, or upgrade to a newer major version first"
+                f"{problem} and lacks its fixes."
+                " Accept that with --allow-older, or upgrade to a newer major version first"
             )
 
 

@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from proto.clusters_pb2 import ChangeClusterRequest
+from sixfold.options import connect
 from tests.aws.aws_tools import refused, wait
 
 NEW = {"Engine": "aurora-postgresql", "MasterUsername": "keeper", "MasterUserPassword": "a password"}
@@ -60,6 +62,24 @@ def test_a_real_version_that_is_not_offered_runs_the_default(cluster, rds):
     assert "EngineVersion 13.12, but this cluster runs 17." in cluster.must("status", "--cluster", "v13")
     assert reported(rds, "v13") == "13.12"
     cluster.must("delete", "v13")
+
+
+@pytest.mark.long
+def test_iam_authentication_never_breaks_a_version_that_cannot_check_tokens(cluster, rds):
+    tokens = {"EnableIAMDatabaseAuthentication": True}
+    rds.create_db_cluster(DBClusterIdentifier="iam", EngineVersion="16.4", **tokens, **NEW)
+    assert start(cluster, rds, "iam")["instances"][0]["engine_version"].startswith("17.")
+    cluster.must("create", "plain", "--engine-version", "16")
+    with refused("InvalidParameterCombination", "IAM"):
+        rds.modify_db_cluster(DBClusterIdentifier="plain", **tokens)
+    with connect(cluster.folder.path) as client:
+        client.change(ChangeClusterRequest(name="plain", tokens=True))
+    cluster.must("stop-cluster", "plain")
+    cluster.must("start-cluster", "plain")
+    cluster.until(lambda: "without LDAP" in cluster.must("status", "--json", "--cluster", "plain"))
+    cluster.must("sql", "--cluster", "plain", "SELECT 1")
+    for name in ("iam", "plain"):
+        cluster.must("delete", name)
 
 
 @pytest.mark.long

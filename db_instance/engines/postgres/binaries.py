@@ -33,6 +33,8 @@ class Binaries:
     """The version of the ICU collation library; empty if the programs were built without ICU."""
     release: str = ""
     """The full version, such as "17.10"."""
+    has_ldap: bool = True
+    """PostgreSQL passes IAM tokens to its instance through LDAP."""
 
     def program(self, name: str) -> str:
         return str(self.folder / name)
@@ -74,8 +76,9 @@ def find_binaries(folder: Path | None) -> Binaries:
         raise EngineError(
             f"--postgres {server.parent}: this is PostgreSQL {major}; version {_OLDEST_MAJOR} or newer is needed"
         )
+    icu, has_ldap = _libraries_of(server)
     # `postgres` may be a link into another directory. The libraries are beside the real file.
-    return Binaries(server.resolve().parent, major, _icu_of(server), version[1])
+    return Binaries(server.resolve().parent, major, icu, version[1], has_ldap)
 
 
 async def data_version(read: Callable[[str], Awaitable[bytes | None]]) -> str | None:
@@ -86,11 +89,11 @@ async def data_version(read: Callable[[str], Awaitable[bytes | None]]) -> str | 
     return text or None
 
 
-def _icu_of(server: Path) -> str:
-    """Return the server's ICU version, which is the suffix of the names of ICU's functions."""
+def _libraries_of(server: Path) -> tuple[str, bool]:
+    """Return the server's ICU version, which is the suffix of the names of ICU's functions, and whether it uses LDAP."""
     with server.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as program:
         found = re.search(rb"ucol_open_(\d+)", program)
-        return found[1].decode() if found else ""
+        return found[1].decode() if found else "", program.find(b"ldap_simple_bind_s") >= 0
 
 
 def check_settings(binaries: Binaries, settings: Mapping[str, str]) -> None:
