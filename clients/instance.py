@@ -99,6 +99,8 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         group=group_message(assignment.group) if assignment.group else None,
         options=options_message(assignment.parameters),
         restarts=assignment.restarts,
+        aurora_defaults=assignment.aurora_defaults,
+        native_verifier=assignment.native_verifier,
         sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
         reached_at=assignment.reached_at,
         capacity=capacity_message(assignment.capacity),
@@ -136,6 +138,8 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         is_staging=request.is_staging,
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
+        aurora_defaults=request.aurora_defaults,
+        native_verifier=request.native_verifier,
     )
 
 

@@ -1,6 +1,6 @@
 """The role and configuration that the control plane assigns to an instance."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from cluster.capacity import NO_CAPACITY, Capacity
 from cluster.engine import NO_DATABASE, Database
@@ -54,3 +54,7 @@ class Assignment:
     importing: Import | None = None
     is_staging: bool = False
     """A script prepares a clone in this cluster, so its engine admits only administrators."""
+    aurora_defaults: bool = False
+    """If the volume is empty, its database is created with Aurora's defaults."""
+    native_verifier: str = field(default="", repr=False)
+    """The admin's verifier for mysql_native_password, which a database with Aurora's defaults prefers."""

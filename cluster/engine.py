@@ -61,13 +61,16 @@ class LoginRules(NamedTuple):
     has_tls: bool
     max_connections: int
     verifier: str = ""
-    """The verifier of the requested role. It can check a client's proof, but is not enough to log in."""
+    """The verifier of the requested role. It can check a client's proof, but is not enough to log in. For MySQL: those
+    of mysql_native_password, separated by spaces."""
     tls_versions: str = ""
     """Comma-separated, as in "TLSv1.2,TLSv1.3". A gateway accepts those versions, and the ones between them."""
     tls_ciphers: str = ""
     """A cipher list of OpenSSL, for TLS 1.2 and older."""
     tls_curve: str = ""
     """Each of these three is empty if the engine has its default, or is of an older release."""
+    has_native_passwords: bool = False
+    """MySQL only: the server has the plugin mysql_native_password."""
 
 
 class StaleIndex(NamedTuple):

@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from cluster import mysql_settings, postgres_settings
+from cluster.aurora_parameters import is_left_out
 from cluster.engine import EngineName, Login
+from cluster.formulas import InstanceSize, evaluate, is_formula
 from cluster.passwords import is_one_line, verifier_of
 from volume.errors import InvalidRequest
 
@@ -73,29 +75,49 @@ class Sibling(NamedTuple):
     """A name or an address that clients can connect to."""
 
 
+class ListedSetting(NamedTuple):
+    """One of an engine's settings, and its default. None means that the engine does not tell."""
+
+    name: str
+    value: str | None = None
+    is_set_by_sixfold: bool = False
+    description: str | None = None
+    data_type: str | None = None
+    allowed: str | None = None
+    needs_restart: bool | None = None
+
+
 def validate_settings(engine: EngineName, settings: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Validate settings, and return them sorted, with canonical names. Only the engine can check the values. Raises
     InvalidRequest."""
     if len(settings) > SETTINGS_MAX:
         raise InvalidRequest(f"a cluster has at most {SETTINGS_MAX} settings")
-    normal = mysql_settings.normal if engine is EngineName.MYSQL else str.lower
-    found = {normal(name.strip()): value for name, value in settings.items()}
+    found = {canonical_name(engine, name): value for name, value in settings.items()}
     for name, value in found.items():
-        if reason := _refusal(engine, name, value):
+        if reason := why_refused(engine, name, value):
             raise InvalidRequest(f"the setting {name[:80]!r} cannot be changed: {reason}")
+        if is_formula(value) and not is_left_out(engine, name, value):
+            evaluate(value, InstanceSize())
     return tuple(sorted(found.items()))
 
 
-def _refusal(engine: EngineName, name: str, value: str) -> str | None:
+def canonical_name(engine: EngineName, name: str) -> str:
+    return mysql_settings.normal(name) if engine is EngineName.MYSQL else name.strip().lower()
+
+
+def why_refused(engine: EngineName, name: str, value: str) -> str | None:
+    """Return why a user may not choose this parameter; None if it is allowed. `name` must be canonical."""
     if not _SETTING.fullmatch(name):
         return "a name has only letters, digits and underscores, and at most one dot"
     if len(value) > VALUE_LENGTH_MAX or not value.isprintable():
         return f"a value is one line of at most {VALUE_LENGTH_MAX} characters"
+    if is_left_out(engine, name, value):
+        return None
     if name in postgres_settings.FILES | mysql_settings.FILES:
         return "only `sixfold up --set` can name a file"
     if engine is EngineName.MYSQL:
         return mysql_settings.refused(name, value)
-    if _OWN_SETTINGS.fullmatch(name):
+    if _OWN_SETTINGS.fullmatch(name) and name != postgres_settings.REQUIRE_PASSWORDS:
         return "readers, regions and clones rely on Sixfold's own value"
     return postgres_settings.refused(name)
 

@@ -55,6 +55,11 @@ def verifier_of(engine: EngineName, password: str, salt: bytes) -> str:
     return _scram(password, salt, _SCRAM_ROUNDS)
 
 
+def native_verifier_of(password: str) -> str:
+    """Compute a password's verifier for mysql_native_password."""
+    return "*" + hashlib.sha1(hashlib.sha1(password.encode()).digest()).hexdigest().upper()
+
+
 def is_scram_of(verifier: str, password: str, rounds_max: float = 999_999) -> bool:
     """Is this the password's SCRAM verifier? To bound the CPU time, one above `rounds_max` never matches."""
     found = re.match(r"SCRAM-SHA-256\$([1-9]\d{0,9}):((?:[A-Za-z\d+/=]{4})+)\$", verifier)

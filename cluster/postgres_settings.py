@@ -24,6 +24,9 @@ FIXED: Final[Mapping[str, str]] = {
     "recovery_target_xid": "",
 }
 
+REQUIRE_PASSWORDS: Final = "sixfold.require_passwords"
+"""Sixfold's own setting: every role but the superusers needs its password on loopback, too."""
+
 _INSTANCE: Final = frozenset(
     (
         "config_file",

@@ -13,6 +13,7 @@ from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
 from control_plane.machines.process_rules import managed_ids
 from control_plane.metadata.metadata import Metadata
+from control_plane.state.aurora import request_aurora_defaults
 from control_plane.state.cluster_specs import as_configured, move_to_port
 from control_plane.state.machine_model import LOOPBACK, Machine, SharedSettings
 from control_plane.state.model import Node, NodeId
@@ -47,6 +48,8 @@ async def record_processes(config: Config, metadata: Metadata) -> SharedSettings
     if config.engine_version and not state.has_volume(MAIN_VOLUME):
         software = Software(parse_version(settings.engine, config.engine_version))
         await metadata.change(request_software, MAIN_VOLUME, software)
+    if config.aurora_defaults and not state.has_volume(MAIN_VOLUME):
+        await metadata.change(request_aurora_defaults, MAIN_VOLUME)
     if config.reader_endpoint:
         await metadata.change(put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
     if config.machine:

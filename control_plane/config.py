@@ -8,7 +8,7 @@ from pathlib import Path
 from cluster.engine import EngineName
 from control_plane.probes.health import RepairTimeouts
 from control_plane.state.model import Instance, Node, NodeId
-from launcher.data_directory import AWAITS_RESTORE, ENGINE_VERSION, ProcessSpec
+from launcher.data_directory import AURORA_DEFAULTS, AWAITS_RESTORE, ENGINE_VERSION, ProcessSpec
 from runtime.addresses import address_argument
 from runtime.deployment import add_deployment_option
 from runtime.encryption.master_key import add_encryption_option
@@ -37,6 +37,7 @@ class Config:
     """The engine of `main`. A loopback deployment has it in cluster.json."""
     engine_version: str = ""
     """The version of `main`, when its volume is created; empty for the default."""
+    aurora_defaults: bool = False
     encryption: Path | None = None
     tls: Tls | None = None
     machine: Path | None = None
@@ -63,6 +64,7 @@ def parse(words: Sequence[str] | None = None) -> Config:
         help="of the cluster `main`, when its volume is created (default %(default)s)",
     )
     parser.add_argument(ENGINE_VERSION, default="", metavar="VERSION", help="likewise, such as 16 or 8.4")
+    parser.add_argument(AURORA_DEFAULTS, action="store_true", help="create `main` with Aurora's defaults")
     parser.add_argument("--segment-size", type=int, default=SEGMENT_SIZE_BYTES, metavar="BYTES")
     parser.add_argument(
         "--replace-after",

@@ -1,8 +1,12 @@
 """What an assignment means for an instance: its role, and the parameters of its engine."""
 
+from dataclasses import replace
 from enum import StrEnum
 
 from cluster.assignment import Assignment
+from cluster.aurora_parameters import translate
+from cluster.engine import EngineName
+from cluster.formulas import InstanceSize
 from db_instance.engines.engine import DesiredParameters
 
 
@@ -15,18 +19,24 @@ class Role(StrEnum):
     READER = "reader"
 
 
-def desired_parameters(assignment: Assignment, instance: str) -> DesiredParameters:
+def desired_parameters(
+    assignment: Assignment, instance: str, engine: EngineName, size: InstanceSize
+) -> DesiredParameters:
+    settings, without_effect = translate(engine, assignment.parameters.settings, size)
     # In a multi-writer cluster only one member creates accounts, because the same statement on two would
     # conflict.
     group = assignment.group
     account_creator = group.peers[0].id if group and group.peers else assignment.writer
     return DesiredParameters(
-        assignment.parameters,
+        replace(assignment.parameters, settings=settings),
         instance,
         assignment.writer,
         assignment.siblings,
         assignment.reached_at,
         makes_accounts=account_creator == instance,
         awaits_accounts=not assignment.database.region_state.follows,
+        aurora_defaults=assignment.aurora_defaults,
+        native_verifier=assignment.native_verifier,
+        without_effect=without_effect,
         is_staging=assignment.is_staging,
     )

@@ -20,6 +20,7 @@ from typing import Any
 
 from cluster.assignment import Assignment
 from cluster.engine import UpgradeCheck
+from cluster.formulas import size_on_machine
 from cluster.load import ClientSession
 from cluster.software import series_of
 from db_instance.assignment import Role, desired_parameters
@@ -43,6 +44,7 @@ from db_instance.software import Installations
 from db_instance.tasks import until_first_ends
 from db_instance.usage_counters import UsageCounters
 from runtime.addresses import host_and_port
+from runtime.cgroups import usable_cpus
 from runtime.clock import Clock
 from runtime.encryption.ciphers import Key
 from runtime.loops import Signal
@@ -133,8 +135,10 @@ class DbInstance:
         if assignment.term >= self.assignment.term and assignment != self.assignment:
             self.assignment = assignment
             self.installations.requested = assignment.software
-            self.parameter_applier.take(desired_parameters(assignment, self.config.id), assignment.restarts)
             self.capacity_controller.take(assignment.capacity)
+            size = size_on_machine(self.capacity_controller.least_bytes, usable_cpus())
+            desired = desired_parameters(assignment, self.config.id, self.config.engine, size)
+            self.parameter_applier.take(desired, assignment.restarts)
             self._assigned.set()
 
     async def until_changed(self, known_version: int, longest_s: float) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
+from cluster.aurora_parameters import Settings
 from db_instance.engines.engine import (
     AppliedParameters,
     DesiredParameters,
@@ -22,7 +23,6 @@ from runtime.logs import get_logger
 
 events = get_logger("instance")
 
-Settings = tuple[tuple[str, str], ...]
 Check = Callable[[Mapping[str, str]], None]
 """Raises EngineError if the engine refuses these settings. It blocks while it runs a program."""
 
@@ -125,7 +125,10 @@ class ParameterApplier:
                 self._report(self.applied._replace(problem=str(error) or "the engine does not answer"))
             return False
         problems = (*refusals, self._failed.get(good, ""), applied.problem)
-        applied = applied._replace(problem="; ".join(filter(None, problems)))
+        applied = applied._replace(
+            problem="; ".join(filter(None, problems)),
+            without_effect=desired.without_effect + applied.without_effect,
+        )
         if applied != self.applied:
             events.info("options.applied", **applied._asdict())
         self._report(applied)

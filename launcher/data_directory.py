@@ -52,6 +52,8 @@ of clones.
 
 ENGINE_VERSION: Final = "--engine-version"
 """The control plane's option with the version of a new `main`."""
+AURORA_DEFAULTS: Final = "--aurora-defaults"
+"""An option of the control plane: `main` is created with Aurora's defaults."""
 AWAITS_RESTORE: Final = "--awaits-restore"
 """An option of the control plane: `main` is restored from a backup."""
 

@@ -401,6 +401,7 @@ class MakeClusterRequest(_message.Message):
     OWN_OPTIONS_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
+    AURORA_DEFAULTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty cluster"""
@@ -417,6 +418,8 @@ class MakeClusterRequest(_message.Message):
     """settings and tokens are those of `options`, even if they are empty"""
     engine_version: _builtins.str
     """of an empty cluster: a series or a release; empty for the default"""
+    aurora_defaults: _builtins.bool
+    """create the database with Aurora's defaults; a copy of a database keeps its own"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
@@ -445,10 +448,11 @@ class MakeClusterRequest(_message.Message):
         own_options: _builtins.bool = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
         engine_version: _builtins.str = ...,
+        aurora_defaults: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "engine", b"engine", "engine_version", b"engine_version", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "engine", b"engine", "engine_version", b"engine_version", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -696,11 +700,32 @@ class MakeInstanceRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class SettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     AZ_FIELD_NUMBER: _builtins.int
     TIER_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     name: _builtins.str
     az: _builtins.str
@@ -708,6 +733,10 @@ class MakeInstanceRequest(_message.Message):
     tier: _builtins.int
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    @_builtins.property
+    def settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """they override the cluster's on this instance"""
+
     def __init__(
         self,
         *,
@@ -716,10 +745,11 @@ class MakeInstanceRequest(_message.Message):
         az: _builtins.str = ...,
         tier: _builtins.int | None = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
+        settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "tier", b"tier"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "az", b"az", "cluster", b"cluster", "name", b"name", "record", b"record", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "az", b"az", "cluster", b"cluster", "name", b"name", "record", b"record", "settings", b"settings", "tier", b"tier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__tier: _TypeAlias = _typing.Literal["tier"]  # noqa: Y015
     _WhichOneofArgType__tier: _TypeAlias = _typing.Literal["_tier", b"_tier"]  # noqa: Y015
@@ -736,6 +766,7 @@ class ChangeInstanceRequest(_message.Message):
     RESTART_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
     NEW_NAME_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     tier: _builtins.int
     restart: _builtins.bool
@@ -744,6 +775,8 @@ class ChangeInstanceRequest(_message.Message):
     """restarts all instances of its cluster; it goes with no other change than `record`"""
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
+    @_builtins.property
+    def settings(self) -> Global___ChangeClusterRequest.Settings: ...
     def __init__(
         self,
         *,
@@ -752,10 +785,11 @@ class ChangeInstanceRequest(_message.Message):
         restart: _builtins.bool = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
         new_name: _builtins.str = ...,
+        settings: Global___ChangeClusterRequest.Settings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "tier", b"tier"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "settings", b"settings", "tier", b"tier"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "name", b"name", "new_name", b"new_name", "record", b"record", "restart", b"restart", "tier", b"tier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_tier", b"_tier", "name", b"name", "new_name", b"new_name", "record", b"record", "restart", b"restart", "settings", b"settings", "tier", b"tier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__tier: _TypeAlias = _typing.Literal["tier"]  # noqa: Y015
     _WhichOneofArgType__tier: _TypeAlias = _typing.Literal["_tier", b"_tier"]  # noqa: Y015

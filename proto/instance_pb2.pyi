@@ -73,6 +73,7 @@ class GetLoginReply(_message.Message):
     TLS_VERSIONS_FIELD_NUMBER: _builtins.int
     TLS_CIPHERS_FIELD_NUMBER: _builtins.int
     TLS_CURVE_FIELD_NUMBER: _builtins.int
+    HAS_NATIVE_PASSWORDS_FIELD_NUMBER: _builtins.int
     is_users_own: _builtins.bool
     has_tls: _builtins.bool
     max_connections: _builtins.int
@@ -80,6 +81,7 @@ class GetLoginReply(_message.Message):
     tls_versions: _builtins.str
     tls_ciphers: _builtins.str
     tls_curve: _builtins.str
+    has_native_passwords: _builtins.bool
     def __init__(
         self,
         *,
@@ -90,10 +92,11 @@ class GetLoginReply(_message.Message):
         tls_versions: _builtins.str = ...,
         tls_ciphers: _builtins.str = ...,
         tls_curve: _builtins.str = ...,
+        has_native_passwords: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_tls", b"has_tls", "is_users_own", b"is_users_own", "max_connections", b"max_connections", "tls_ciphers", b"tls_ciphers", "tls_curve", b"tls_curve", "tls_versions", b"tls_versions", "verifier", b"verifier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_native_passwords", b"has_native_passwords", "has_tls", b"has_tls", "is_users_own", b"is_users_own", "max_connections", b"max_connections", "tls_ciphers", b"tls_ciphers", "tls_curve", b"tls_curve", "tls_versions", b"tls_versions", "verifier", b"verifier"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -129,6 +132,8 @@ class AttendRequest(_message.Message):
     IS_STAGING_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     SOFTWARE_FIELD_NUMBER: _builtins.int
+    AURORA_DEFAULTS_FIELD_NUMBER: _builtins.int
+    NATIVE_VERIFIER_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """the writer term: an assignment with an older one is ignored"""
     writer: _builtins.str
@@ -152,6 +157,9 @@ class AttendRequest(_message.Message):
     """when this number increases, the instance restarts its engine, in the same role"""
     is_staging: _builtins.bool
     """a script prepares a clone here, so the engine admits only administrators"""
+    aurora_defaults: _builtins.bool
+    """cluster/assignment.py explains these two fields"""
+    native_verifier: _builtins.str
     @_builtins.property
     def database(self) -> Global___Database: ...
     @_builtins.property
@@ -204,10 +212,12 @@ class AttendRequest(_message.Message):
         is_staging: _builtins.bool = ...,
         upgrade: Global___UpgradeAssignment | None = ...,
         software: Global___Software | None = ...,
+        aurora_defaults: _builtins.bool = ...,
+        native_verifier: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "options", b"options", "software", b"software", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "native_verifier", b"native_verifier", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1094,6 +1104,7 @@ class StatusReply(_message.Message):
     DB_LOAD_CPU_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     EXTENSIONS_FIELD_NUMBER: _builtins.int
+    WITHOUT_EFFECT_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first assignment"""
@@ -1199,6 +1210,10 @@ class StatusReply(_message.Message):
     def extensions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the packages that were added to those binaries"""
 
+    @_builtins.property
+    def without_effect(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """a sentence about each parameter that is accepted, but changes nothing"""
+
     def __init__(
         self,
         *,
@@ -1248,10 +1263,11 @@ class StatusReply(_message.Message):
         db_load_cpu: _builtins.float = ...,
         engine_version: _builtins.str = ...,
         extensions: _abc.Iterable[_builtins.str] | None = ...,
+        without_effect: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "importing", b"importing", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes", "without_effect", b"without_effect"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

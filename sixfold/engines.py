@@ -94,6 +94,13 @@ EngineOption = Annotated[
 _OFFERS: Final = " ".join(
     f"{it.label}: {', '.join(OFFERED[it])} (default {DEFAULT_SERIES[it]})." for it in EngineName
 )
+AuroraDefaults = Annotated[
+    bool,
+    typer.Option(
+        "--aurora-defaults",
+        help="Create the database with Aurora's default settings, roles and functions, as the RDS API does.",
+    ),
+]
 EngineVersion = Annotated[
     str | None,
     typer.Option(

@@ -136,15 +136,6 @@ async def describe_certificates(control: ControlClient, given: Fields) -> Fields
     return {"Certificates": [certificate], "DefaultCertificateForNewLaunches": name}
 
 
-async def describe_engine_default_parameters(control: ControlClient, given: Fields) -> Fields:
-    """Return no parameters, because the engine shows its defaults in SQL."""
-    engine_named(given["DBParameterGroupFamily"])
-    return {"EngineDefaults": {"DBParameterGroupFamily": given["DBParameterGroupFamily"], "Parameters": []}}
-
-
-describe_engine_default_cluster_parameters = describe_engine_default_parameters
-
-
 async def describe_pending_maintenance_actions(control: ControlClient, given: Fields) -> Fields:
     return {"PendingMaintenanceActions": []}
 

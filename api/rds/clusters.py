@@ -14,7 +14,7 @@ from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.master_secret import password_change, secret_of
 from api.rds.model import fields_to_store
-from api.rds.parameter_groups import CLUSTER_GROUPS, settings_in
+from api.rds.parameter_groups import CLUSTER_GROUPS
 from api.rds.published import default_port
 from api.rds.renaming import new_cluster_name, rename_cluster
 from api.rds.serverless import SCALING, capacity_change
@@ -83,13 +83,15 @@ def new_cluster(
         window_s=window_s_of(record.fields),
         record=records,
     )
-    request.own_options = True
+    request.own_options = request.aurora_defaults = True
     request.record.extend([] if is_branch else [first_schedule(record)])
     if given.get(SCALING):
         request.capacity.CopyFrom(capacity_change(given[SCALING]))
     request.options.tokens = given.get("EnableIAMDatabaseAuthentication", False)
     if "DBClusterParameterGroupName" in given:
-        request.options.settings.update(_use_group(inventory, given, engine, request))
+        request.options.settings.update(
+            CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], engine, request)
+        )
     if source is None:
         request.engine, request.engine_version = engine, version
         request.options.admin.CopyFrom(_admin(given | {"MasterUserPassword": password}))
@@ -139,16 +141,6 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
     return record.with_fields(fields)
 
 
-def _use_group(
-    inventory: Inventory, given: Fields, engine: str, request: pb.MakeClusterRequest | pb.ChangeClusterRequest
-) -> dict[str, str]:
-    """Returns the group's settings. The request fails if the group changes meanwhile."""
-    group = CLUSTER_GROUPS.for_engine(inventory, given["DBClusterParameterGroupName"], engine)
-    if group.version:
-        request.record.append(group.saved())
-    return settings_in(group.fields)
-
-
 async def describe_db_clusters(control: ControlClient, given: Fields) -> Fields:
     inventory, name = await read_inventory(control), given.get("DBClusterIdentifier")
     clusters = [inventory.cluster(name)] if name else inventory.clusters.values()
@@ -184,7 +176,9 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         request.window_s = window_s_of(record.fields | {"BackupRetentionPeriod": days})
     if "DBClusterParameterGroupName" in given:
         request.settings.SetInParent()
-        request.settings.all.update(_use_group(inventory, given, cluster.engine, request))
+        request.settings.all.update(
+            CLUSTER_GROUPS.attach(inventory, given["DBClusterParameterGroupName"], cluster.engine, request)
+        )
     request.record.extend(await changed_schedule(control, cluster_fields(inventory, cluster), given))
     await control.change(request)
     for each in cluster.instance if (group := given.get("DBInstanceParameterGroupName")) else ():

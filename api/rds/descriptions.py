@@ -182,7 +182,9 @@ def instance_fields(inventory: Inventory, cluster: pb.Cluster, instance: pb.Inst
         "DBName": of_cluster["DatabaseName"],
         "DBSubnetGroup": inventory.record("subgrp", of_cluster["DBSubnetGroup"]).fields
         | {"DBSubnetGroupName": of_cluster["DBSubnetGroup"]},
-        "DBParameterGroups": [{"DBParameterGroupName": group, "ParameterApplyStatus": "in-sync"}],
+        "DBParameterGroups": [
+            {"DBParameterGroupName": group, "ParameterApplyStatus": _apply_status(instance)}
+        ],
         "CertificateDetails": CERTIFICATE,
         "StorageType": of_cluster.get("StorageType", "aurora"),
         "MultiAZ": False,
@@ -213,7 +215,7 @@ def instance_status(cluster: pb.Cluster, instance: pb.Instance) -> str:
         return cluster_status(cluster)
     # A reader may only be waiting for its writer.
     if instance.failure and (instance.serves or instance.writes):
-        return "incompatible-parameters" if cluster.options.settings else "failed"
+        return "incompatible-parameters" if cluster.options.settings or instance.serves else "failed"
     if not instance.has_served:
         return "creating"
     if instance.restarting or not (instance.serves or is_resuming(cluster)):
@@ -238,13 +240,16 @@ def resource_id(prefix: str, *identity: object) -> str:
     return f"{prefix}-{b32encode(hashlib.sha256(repr(identity).encode()).digest()).decode()[:26]}"
 
 
+def _apply_status(instance: pb.Instance) -> str:
+    return "applying" if instance.applying else "pending-reboot" if instance.needs_restart else "in-sync"
+
+
 def _member(instance: pb.Instance) -> Fields:
-    waiting = "pending-reboot" if instance.needs_restart else "in-sync"
     return {
         "DBInstanceIdentifier": instance.name,
         "IsClusterWriter": instance.writes,
         "PromotionTier": instance.tier,
-        "DBClusterParameterGroupStatus": "applying" if instance.applying else waiting,
+        "DBClusterParameterGroupStatus": _apply_status(instance),
     }
 
 

@@ -2,15 +2,19 @@
 
 import asyncio
 import sys
+from pathlib import Path
 from typing import Final
 
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid
+from cluster.aurora_parameters import translate
 from cluster.engine import EngineName
+from cluster.formulas import size_on_machine
 from cluster.parameters import validate_settings
 from cluster.software import DEFAULT_SERIES, OFFERED
 from db_instance.engines.programs import Package, package_of
 from launcher.data_directory import DataDirectory
+from runtime.cgroups import usable_bytes, usable_cpus
 from runtime.installation import module_name
 from runtime.logs import get_logger
 
@@ -81,7 +85,9 @@ async def check_parameters(control: ControlClient, family: str, parameters: dict
     Another version than the default is downloaded only for parameters that the default does not accept.
     """
     engine = engine_named(family)
-    arguments = [f"{name}={value}" for name, value in validate_settings(engine, parameters)]
+    size = size_on_machine(usable_bytes(), usable_cpus())
+    settings = translate(engine, validate_settings(engine, parameters), size).settings
+    arguments = [f"{name}={value}" for name, value in settings]
     series = family.lower().removeprefix(ENGINES[engine])
     package = package_of(engine, series if series in OFFERED[engine] else "")
     bindir, problem = _bindir(control, engine), ""
@@ -106,6 +112,19 @@ async def _refusal(engine: EngineName, bindir: str, settings: list[str]) -> str:
         raise ApiError(
             "ServiceUnavailable", "checking the parameters took too long: try again", 503
         ) from None
+
+
+def binaries_of_family(control: ControlClient, family: str) -> tuple[str, Path]:
+    """Return the family's series, and the directory of its binaries. Nothing is downloaded, so they may be missing."""
+    engine = engine_named(family)
+    series = family.lower().removeprefix(ENGINES[engine])
+    series = series if series in OFFERED[engine] else DEFAULT_SERIES[engine]
+    installed = (
+        each.installed / "bin"
+        for each in (package_of(engine, series), package_of(engine))
+        if each.is_in(each.installed)
+    )
+    return series, Path(_bindir(control, engine) or next(installed, package_of(engine).installed / "bin"))
 
 
 def _bindir(control: ControlClient, engine: EngineName) -> str:

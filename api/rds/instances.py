@@ -10,7 +10,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.descriptions import ZONES, cluster_fields, instance_answer, instance_fields
 from api.rds.engines import ENGINES, engine_named
-from api.rds.inventory import Inventory, read_inventory
+from api.rds.inventory import read_inventory
 from api.rds.listing import filtered, paged
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import INSTANCE_GROUPS
@@ -55,7 +55,7 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         raise invalid_cluster_state(f"{cluster.name} is not currently in the available state")
     _check_shared(cluster_fields(inventory, cluster), given)
     record = replace(inventory.record("db", name), cluster=cluster.name, instance=name)
-    record = _changed(inventory, record, given, cluster.engine).with_fields(
+    record = _changed(record, given).with_fields(
         {"InstanceCreateTime": time.time(), "TagList": tags_in(given)}
     )
     request = pb.MakeInstanceRequest(
@@ -65,6 +65,8 @@ async def create_db_instance(control: ControlClient, given: Fields) -> Fields:
         tier=given.get("PromotionTier"),
         record=[record.saved()],
     )
+    if group := given.get("DBParameterGroupName"):
+        request.settings.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
     await control.change(request)
     return await instance_answer(control, name)
 
@@ -94,7 +96,7 @@ def _zone(name: str) -> str:
     return ZONES[(ord(found[1]) - ord("a")) % len(ZONES)] if found else name
 
 
-def _changed(inventory: Inventory, record: ApiRecord, given: Fields, engine: str) -> ApiRecord:
+def _changed(record: ApiRecord, given: Fields) -> ApiRecord:
     """Validate the request's parameters, and return the instance's record with them applied."""
     for name in _OF_THE_CLUSTER:
         if given.get(name):
@@ -105,7 +107,6 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields, engine: str
         raise invalid("DBInstanceClass is a name such as db.r6g.large or db.serverless")
     fields = fields_to_store(given, "DBInstance", record.fields)
     if group := given.get("DBParameterGroupName"):
-        INSTANCE_GROUPS.for_engine(inventory, group, engine)
         fields["DBParameterGroupName"] = name_in(group)
     return record.with_fields(fields)
 
@@ -122,10 +123,13 @@ async def modify_db_instance(control: ControlClient, given: Fields) -> Fields:
     cluster, instance = inventory.instance(given["DBInstanceIdentifier"])
     name = new_instance_name(inventory, instance, given)
     _check_shared(cluster_fields(inventory, cluster), given)
-    record = _changed(inventory, inventory.record("db", instance.name), given, cluster.engine)
+    record = _changed(inventory.record("db", instance.name), given)
     request = pb.ChangeInstanceRequest(
         name=instance.name, tier=given.get("PromotionTier"), record=[record.saved()]
     )
+    if group := given.get("DBParameterGroupName"):
+        request.settings.SetInParent()
+        request.settings.all.update(INSTANCE_GROUPS.attach(inventory, group, cluster.engine, request))
     await control.change(request)
     if name != instance.name:
         await rename_instance(control, instance.name, name)

@@ -1,4 +1,4 @@
-"""Parameter groups. A cluster's group becomes its engine's settings. An instance's group is only stored."""
+"""Parameter groups. A cluster's group becomes its engine's settings, and an instance's group overrides them."""
 
 import re
 from dataclasses import dataclass
@@ -7,14 +7,20 @@ from typing import Final
 from api.arns import name_in, new_arn
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_combination
+from api.rds.default_parameters import defaults_of_family
 from api.rds.descriptions import default_group
 from api.rds.engines import ENGINES, check_parameters, engine_named
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
 from api.rds.tags import tags_in
 from api.records import ApiRecord, Fields, put_records
+from cluster.aurora_parameters import why_no_effect
+from cluster.engine import EngineName
+from cluster.parameters import canonical_name
 from cluster.software import OFFERED
 from proto import clusters_pb2 as pb
+
+_Request = pb.MakeClusterRequest | pb.ChangeClusterRequest | pb.MakeInstanceRequest | pb.ChangeInstanceRequest
 
 
 def settings_in(group: Fields) -> dict[str, str]:
@@ -50,6 +56,13 @@ class _Groups:
             raise invalid_combination(f"{identifier} is not a group for {ENGINES[engine]}")
         return group
 
+    def attach(self, inventory: Inventory, identifier: str, engine: str, request: _Request) -> dict[str, str]:
+        """Return the group's settings, and make the request fail if the group changes meanwhile."""
+        group = self.for_engine(inventory, identifier, engine)
+        if group.version:
+            request.record.append(group.saved())
+        return settings_in(group.fields)
+
     async def create(self, control: ControlClient, given: Fields, parameters: Fields | None = None) -> Fields:
         name, family = given[f"{self.shape}Name"].lower(), given["DBParameterGroupFamily"]
         if not re.fullmatch(r"(?!default\.)[a-z][a-z0-9.-]{0,254}", name):
@@ -84,18 +97,22 @@ class _Groups:
         return paged(given, f"{self.shape}s", found, f"{self.shape}Name")
 
     async def parameters(self, control: ControlClient, given: Fields) -> Fields:
-        """List only the parameters that a user has set. The engine shows the others in SQL."""
-        group = self.find(await read_inventory(control), given[f"{self.shape}Name"])
-        found = group.fields.get("Parameters", {}).values() if given.get("Source", "user") == "user" else ()
-        return paged(given, "Parameters", found, "ParameterName")
+        group = self.find(await read_inventory(control), given[f"{self.shape}Name"]).fields
+        family, source = group["DBParameterGroupFamily"], given.get("Source")
+        found = {} if source == "user" else await defaults_of_family(control, family)
+        for name, each in group.get("Parameters", {}).items():
+            found[name] = (
+                found.get(name, {}) | each | _note(engine_named(family), name, each["ParameterValue"])
+            )
+        listed = (each for each in found.values() if source in (None, each["Source"]))
+        return paged(given, "Parameters", listed, "ParameterName")
 
     async def modify(self, control: ControlClient, given: Fields) -> Fields:
         changes = {each["ParameterName"]: each for each in map(_parameter, given["Parameters"])}
         inventory = await read_inventory(control)
         group = self._own(inventory, given)
         group = group.with_fields({"Parameters": group.fields["Parameters"] | changes})
-        if self is CLUSTER_GROUPS:
-            await check_parameters(control, group.fields["DBParameterGroupFamily"], settings_in(group.fields))
+        await check_parameters(control, group.fields["DBParameterGroupFamily"], settings_in(group.fields))
         return await self._save(control, await read_inventory(control), group)
 
     async def reset(self, control: ControlClient, given: Fields) -> Fields:
@@ -122,8 +139,9 @@ class _Groups:
         and clients retry.
         """
         settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
-        for cluster in self._users(inventory, group) if self is CLUSTER_GROUPS else ():
-            await control.change(pb.ChangeClusterRequest(name=cluster, settings=settings))
+        change = pb.ChangeClusterRequest if self is CLUSTER_GROUPS else pb.ChangeInstanceRequest
+        for user in self._users(inventory, group):
+            await control.change(change(name=user, settings=settings))
         await put_records(control, group.saved())
         return group.fields
 
@@ -144,6 +162,20 @@ class _Groups:
             "DBParameterGroupFamily": family,
             "Description": description,
         }
+
+
+def _note(engine: EngineName, name: str, value: str) -> Fields:
+    reason = why_no_effect(engine, canonical_name(engine, name), value)
+    return {"Description": f"It has no effect: {reason}."} if reason else {}
+
+
+async def describe_engine_default_parameters(control: ControlClient, given: Fields) -> Fields:
+    family = given["DBParameterGroupFamily"]
+    page = paged(given, "Parameters", (await defaults_of_family(control, family)).values(), "ParameterName")
+    return {"EngineDefaults": {"DBParameterGroupFamily": family} | page}
+
+
+describe_engine_default_cluster_parameters = describe_engine_default_parameters
 
 
 def _parameter(given: Fields) -> Fields:

@@ -10,11 +10,12 @@ from google.protobuf.message_factory import GetMessageClass
 from cluster.clone_records import SCRIPT_PREFIX
 from cluster.imports import RECORD_PREFIX
 from cluster.roles import METHODS, TOKEN, Action
+from control_plane.state.aurora import DEFAULTS_PREFIX
 from proto.clusters_pb2 import GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
 
-_SECRETS: Final = ("arn:aws:secretsmanager:", RECORD_PREFIX, SCRIPT_PREFIX)
-"""The key prefixes of the API records that may contain secrets: of Secrets Manager, imports and masking scripts."""
+_SECRETS: Final = ("arn:aws:secretsmanager:", RECORD_PREFIX, SCRIPT_PREFIX, DEFAULTS_PREFIX)
+"""The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
 
 _SHOWN: Final = {
     *(

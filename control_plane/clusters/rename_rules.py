@@ -46,7 +46,7 @@ def _moved(record: ApiRecord, old: str, new: str) -> ApiRecord:
     if record.cluster != old:
         return record
     kind, _, name = record.key.partition("/")
-    is_own = kind.startswith("sixfold:") and name == old
+    is_own = kind.startswith("sixfold:") and name == old and not record.instance
     return replace(record, key=f"{kind}/{new}" if is_own else record.key, cluster=new)
 
 
@@ -90,9 +90,17 @@ def rename_instance(state: State, old: str, new: str) -> State:
             for each in state.endpoints
         ),
         holds=tuple(each for each in state.holds if each.process != old),
-        memos={key: replace(each, instance=renamed(each.instance)) for key, each in state.memos.items()},
+        memos={it.key: it for it in (_moved_to_instance(each, old, new) for each in state.memos.values())},
     )
     return rules.put_nodes(state, (), [replace(instance, id=new)])
+
+
+def _moved_to_instance(record: ApiRecord, old: str, new: str) -> ApiRecord:
+    """Sixfold's own records of an instance, such as its settings, have the key sixfold:KIND/INSTANCE."""
+    if record.instance != old:
+        return record
+    kind = record.key.partition("/")[0]
+    return replace(record, key=f"{kind}/{new}" if kind.startswith("sixfold:") else record.key, instance=new)
 
 
 def _check_restartable(state: State, cluster: str, action: str) -> None:

@@ -1,7 +1,7 @@
 """The RPC handlers of proto/clusters.proto. A change runs to completion even if its caller disconnects."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, replace
 
 from clients.capacity import capacity_from
@@ -25,7 +25,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, put_custom
-from control_plane.state import clones, cluster_specs, rules
+from control_plane.state import aurora, clones, cluster_specs, rules
 from control_plane.state.api_records import put_api_records
 from control_plane.state.fork_points import RestorePoint
 from control_plane.state.model import ApiRecord, Instance, WriterTerm
@@ -87,6 +87,9 @@ class ClusterHandlers:
             state = rules.change_spec(state, name, port=request.port)
             state = cluster_specs.set_parameters(state, name, options)
             state = request_software(state, name, software)
+            if request.aurora_defaults or aurora.wants_aurora_defaults(state, source):
+                state = aurora.request_aurora_defaults(state, name)
+            state = aurora.note_password(state, name, request.options.admin.password)
             state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
             state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
@@ -148,6 +151,7 @@ class ClusterHandlers:
         def rule(state: State) -> State:
             options = _changed_parameters(state.engine_of(name), state.spec(name).options, request)
             state = cluster_specs.set_parameters(state, name, options)
+            state = aurora.note_password(state, name, request.password)
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
                 state = cluster_specs.set_stopped(state, name, request.stopped)
@@ -196,7 +200,9 @@ class ClusterHandlers:
             added = await start_instance(
                 *(self._metadata, self._machines, name, request.az, tier),
                 id=request.name,
-                finish=lambda state: with_records(state, request.record),
+                finish=lambda state: with_records(
+                    _with_settings(state, request.name, request.settings), request.record
+                ),
             )
         self._clusters.wake()
         return added
@@ -210,6 +216,8 @@ class ClusterHandlers:
         def rule(state: State) -> State:
             if request.HasField("tier"):
                 state = cluster_specs.change_instance(state, id, tier=request.tier)
+            if request.HasField("settings"):
+                state = _with_settings(state, id, request.settings.all)
             if request.restart:
                 state = cluster_specs.restart_instance(state, id)
             return with_records(state, request.record)
@@ -288,6 +296,13 @@ def _renaming(request: pb.ChangeClusterRequest | pb.ChangeInstanceRequest) -> tu
             f"cannot rename {request.name} together with other changes: make them separately"
         )
     return request.name, request.new_name, lambda state: with_records(state, request.record)
+
+
+def _with_settings(state: State, id: str, settings: Mapping[str, str]) -> State:
+    if settings and not id:
+        raise InvalidRequest("an instance with its own settings needs a name")
+    valid = validate_settings(state.instance(id).engine, settings) if settings else ()
+    return aurora.set_instance_settings(state, id, valid)
 
 
 def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:

@@ -30,6 +30,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import rules, upgrades
+from control_plane.state.aurora import assignment_for
 from control_plane.state.cluster_specs import assignment_of, change_instance
 from control_plane.state.model import Instance, WriterTerm
 from control_plane.state.software import record_release
@@ -289,9 +290,10 @@ class FailoverController:
         assignment = assignment_of(state, self._cluster, writer, newest.term)
         assignment = replace(assignment, alone=alone, renews=renews, database=database, writer_serves=serves)
         of_readers = replace(database, volume=upgrades.volume_of_readers(state, self._cluster))
+        assignments = dict.fromkeys(instances, replace(assignment, database=of_readers))
+        assignments[writer] = replace(assignment, upgrade=upgrades.writer_assignment(state, self._cluster))
         self.instance_watch.assign_each(
-            dict.fromkeys(instances, replace(assignment, database=of_readers))
-            | {writer: replace(assignment, upgrade=upgrades.writer_assignment(state, self._cluster))}
+            {it: assignment_for(state, self._cluster, it.id, each) for it, each in assignments.items()}
         )
         if not self._instance_health.writes(newest.writer, newest.term):
             return

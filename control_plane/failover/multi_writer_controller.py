@@ -31,6 +31,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.routing_table import RoutingTable
 from control_plane.state import multi_writer, rules
+from control_plane.state.aurora import assignment_for
 from control_plane.state.cluster_specs import assignment_of
 from control_plane.state.fork_points import Bound, RestorePoint
 from control_plane.state.model import GroupMember, Instance, WriterTerm
@@ -143,6 +144,7 @@ class MultiWriterController:
             str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
         )
         assignment = assignment_of(state, self._cluster, instance, group.generation)
+        assignment = assignment_for(state, self._cluster, instance.id, assignment)
         # `alone` is True because no other instance ever opens this member's volume.
         return replace(assignment, alone=True, database=state.database(member.volume), group=of_group)
 

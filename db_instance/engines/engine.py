@@ -124,6 +124,11 @@ class DesiredParameters(NamedTuple):
     """True if this instance creates the accounts. Otherwise they arrive through replication."""
     awaits_accounts: bool = True
     """False in a secondary region, which has the primary's accounts regardless of its own parameters."""
+    aurora_defaults: bool = False
+    native_verifier: str = ""
+    """cluster/assignment.py describes these two."""
+    without_effect: tuple[str, ...] = ()
+    """A sentence about each parameter that the translation to the engine's settings has left out."""
     is_staging: bool = False
     """True if the engine must admit only administrators. It never changes while the engine runs."""
 
@@ -134,6 +139,8 @@ class AppliedParameters(NamedTuple):
     version: int = 0
     needs_restart: tuple[str, ...] = ()
     problem: str = ""
+    without_effect: tuple[str, ...] = ()
+    """A sentence about each parameter that is accepted, but changes nothing."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,14 @@ from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
 from sixfold.display.output import console, print_lines
-from sixfold.engines import EngineVersion, fetch_for, parse_engine, running_version, writer_connection_lines
+from sixfold.engines import (
+    AuroraDefaults,
+    EngineVersion,
+    fetch_for,
+    parse_engine,
+    running_version,
+    writer_connection_lines,
+)
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, wait_for_writer
 from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, connect
@@ -51,6 +58,7 @@ def create(
         ),
     ] = None,
     engine_version: EngineVersion = None,
+    aurora_defaults: AuroraDefaults = False,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     gateway: Gateway = None,
@@ -67,7 +75,9 @@ def create(
         version = "" if engine_version is None else parse_version(chosen, engine_version)
         if control is None:
             fetch_for(DataDirectory(dir), chosen, version)
-        request = MakeClusterRequest(name=new, engine=chosen, engine_version=version, capacity=spec)
+        request = MakeClusterRequest(
+            name=new, engine=chosen, engine_version=version, aurora_defaults=aurora_defaults, capacity=spec
+        )
         created = make_cluster(client, request)
         status = wait_for_new_cluster(client, created.instance, new, dir, control)
     if version and series_of(chosen, running_version(status)) != series_of(chosen, version):

@@ -9,6 +9,7 @@ import typer
 
 from clients.capacity import capacity_from
 from cluster.ports import BASE_PORT_MAX
+from cluster.postgres_settings import REQUIRE_PASSWORDS
 from cluster.writer_group import MEMBERS_MAX
 from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
@@ -23,7 +24,7 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.engines import EngineOption, EngineVersion
+from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
 from sixfold.local.layout import parse_size
@@ -38,6 +39,7 @@ from sixfold.local.options import (
     engine_options,
     network_option,
 )
+from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir
@@ -110,6 +112,14 @@ Locale = Annotated[
         " Default: language-neutral.",
     ),
 ]
+RequirePasswords = Annotated[
+    bool,
+    engine_option(
+        "--require-passwords",
+        help="PostgreSQL: check the password of every role but the superusers on loopback, too. It is saved"
+        f" until --set {REQUIRE_PASSWORDS}= removes it.",
+    ),
+]
 LocalCache = Annotated[
     int | None,
     _storage_option(
@@ -165,12 +175,14 @@ def up(
     dir: Dir = DEFAULT_DIR,
     engine: EngineOption = None,
     engine_version: EngineVersion = None,
+    aurora_defaults: AuroraDefaults = False,
     readers: Readers = 0,
     writers: Writers = None,
     detach: Detach = False,
     existing: Existing = False,
     segment_size: SegmentSize = None,
     set: Set = None,
+    require_passwords: RequirePasswords = False,
     postgres: Postgres = None,
     mysql: MySql = None,
     locale: Locale = None,
@@ -206,6 +218,7 @@ def up(
         engine_options(set, postgres, mysql),
         engine=engine,
         engine_version=engine_version,
+        aurora_defaults=aurora_defaults,
         segment_size=segment_size,
         base_port=base_port,
         readers=readers,
@@ -219,6 +232,8 @@ def up(
         listen=own_address(written.host) if written else None,
         az=az,
     )
+    if require_passwords:
+        settings = requiring_passwords(DataDirectory(dir), settings)
     spec = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
     _check_spec(spec, DataDirectory(dir), writers or 1)
     use_master_key(DataDirectory(dir), key_source(master_key_file, master_key_command))

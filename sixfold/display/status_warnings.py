@@ -99,6 +99,8 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
         yield Text(f"{instance.id} needs a restart to apply {waiting}.", style="dim")
     if report.options_problem:
         yield Text(f"{instance.id}: {report.options_problem}", style="yellow")
+    for note in report.without_effect:
+        yield Text(f"{instance.id}: {note}.", style="dim")
     if stale := report.stale_indexes:
         names = ", ".join(
             f"{index.database}.{index.schema}.{index.name}" for index in stale[:INDEXES_SHOWN_MAX]

@@ -9,10 +9,11 @@ from dataclasses import dataclass, replace
 
 from cluster.engine import EngineName
 from cluster.ports import BASE_PORTS
+from cluster.postgres_settings import REQUIRE_PASSWORDS
 from cluster.processes import DesiredState
 from cluster.software import DEFAULT_SERIES, DEFAULT_SOFTWARE, Software, parse_version, series_of
 from db_instance.engines.programs import package_of
-from launcher.data_directory import ENGINE_VERSION, DataDirectory, DeploymentSpec
+from launcher.data_directory import AURORA_DEFAULTS, ENGINE_VERSION, DataDirectory, DeploymentSpec
 from runtime.addresses import host_and_port
 from runtime.aws_signature import AccessKey
 from runtime.installation import module_name
@@ -43,6 +44,8 @@ class Settings:
     engine: EngineName | None = None
     engine_version: str | None = None
     """The version of a new `main`."""
+    aurora_defaults: bool = False
+    """Whether a new `main` gets Aurora's defaults."""
     mysql: str | None = None
     """The directory of MySQL's binaries."""
     writers: int | None = None
@@ -98,6 +101,29 @@ def software_of_main(folder: DataDirectory, settings: Settings) -> Software:
     return found
 
 
+def check_aurora_defaults(folder: DataDirectory, settings: Settings) -> None:
+    """Raise CommandFailed if the settings ask for Aurora's defaults, but the deployment was created without them."""
+    options = (it.options for it in saved_or_new_spec(folder, settings).of_role("control"))
+    if settings.aurora_defaults and not any(AURORA_DEFAULTS in each for each in options):
+        raise CommandFailed(
+            f"--aurora-defaults applies only to a new cluster, and {folder.path} already contains one. Choose another"
+            f" directory with --dir, or add a cluster: `{command('create', 'NAME', '--aurora-defaults', dir=folder.path)}`"
+        )
+
+
+def requiring_passwords(folder: DataDirectory, settings: Settings) -> Settings:
+    """Add the setting that --require-passwords stands for. Raises CommandFailed."""
+    if engine_for(folder, settings) is EngineName.MYSQL:
+        raise CommandFailed(
+            "MySQL always checks passwords: omit --require-passwords. For a PostgreSQL cluster in this deployment,"
+            f" set the parameter {REQUIRE_PASSWORDS}=on"
+        )
+    setting = f"{REQUIRE_PASSWORDS}=on"
+    if folder.exists() and setting in folder.load().settings:
+        return settings  # so a repeated `up` changes nothing
+    return replace(settings, engine_settings=(*settings.engine_settings, setting))
+
+
 def check_engines(folder: DataDirectory, settings: Settings) -> None:
     """Raise CommandFailed if an engine would not start with these settings, so that only valid ones are
     saved.
@@ -147,10 +173,10 @@ def newer_mysql(folder: DataDirectory, settings: Settings) -> str:
 def new_spec(engine: EngineName, settings: Settings) -> DeploymentSpec:
     base_port = settings.base_port or BASE_PORTS[engine]
     spec = cluster_spec(base_port, settings.segment_size or SEGMENT_SIZE_BYTES, engine)
-    if settings.engine_version is None:
-        return spec
-    option = f"{ENGINE_VERSION}={parse_version(engine, settings.engine_version)}"
-    control = replace(spec.control, options=(option,))
+    options = [AURORA_DEFAULTS] if settings.aurora_defaults else []
+    if settings.engine_version is not None:
+        options.append(f"{ENGINE_VERSION}={parse_version(engine, settings.engine_version)}")
+    control = replace(spec.control, options=tuple(options))
     return replace(spec, processes=tuple(control if it.id == control.id else it for it in spec.processes))
 
 

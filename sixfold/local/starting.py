@@ -21,6 +21,7 @@ from sixfold.local.settings import (
     Settings,
     changes,
     check_api,
+    check_aurora_defaults,
     check_engines,
     check_ports,
     newer_mysql,
@@ -96,6 +97,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     software_of_main(
         folder, settings
     )  # first, because `sixfold down` would not help with another engine or version
+    check_aurora_defaults(folder, settings)
     before = saved_or_new_spec(folder, settings)
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
@@ -145,7 +147,7 @@ def _needs_restart(folder: DataDirectory, before: DeploymentSpec, settings: Sett
         return changes(before, replace(settings, readers=0))
     writers = settings.writers and writers_of(before)
     same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
-    same = replace(same, engine_version=settings.engine_version)
+    same = replace(same, engine_version=settings.engine_version, aurora_defaults=settings.aurora_defaults)
     return replace(settings, aws_fallback=None, access_key=None, allows_weak_key=False) != same
 
 

@@ -202,7 +202,10 @@ def test_a_bad_parameter_is_refused(rds, family, name, value):
     add_group(rds, "bad", family)
     with refused("InvalidParameterValue", name):
         set_parameter(rds, "bad", name, value)
-    assert rds.describe_db_cluster_parameters(DBClusterParameterGroupName="bad")["Parameters"] == []
+    assert (
+        rds.describe_db_cluster_parameters(DBClusterParameterGroupName="bad", Source="user")["Parameters"]
+        == []
+    )
     rds.delete_db_cluster_parameter_group(DBClusterParameterGroupName="bad")
 
 

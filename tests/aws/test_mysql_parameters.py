@@ -53,6 +53,40 @@ def test_settings_apply_at_once_or_after_a_reboot(own):
     assert _everywhere(own, asked) == {(262144, "SYSTEM", 500)}
 
 
+def test_a_production_group_is_accepted(own, rds):
+    own.choose(
+        binlog_format="ROW",
+        performance_schema="1",
+        character_set_client="utf8mb4",
+        aurora_parallel_query="OFF",
+        tmp_table_size="LEAST({DBInstanceClassMemory/4},20971520)",
+    )
+    assert _everywhere(own, "SELECT @@tmp_table_size") == {(20 << 20,)}
+    assert [own.state_of(each) for each in own.instances] == ["available"] * 2
+    listed = rds.describe_db_cluster_parameters(DBClusterParameterGroupName=own.name, Source="user")[
+        "Parameters"
+    ]
+    idle = [each["ParameterName"] for each in listed if "no effect" in each.get("Description", "")]
+    assert idle == ["aurora_parallel_query", "character_set_client"]
+
+
+def test_the_admin_has_the_defaults_and_procedures_of_aurora(own):
+    _sql(own, "CREATE USER capture IDENTIFIED BY 'a password'")
+    _sql(own, "GRANT SELECT, RELOAD, SHOW DATABASES, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO capture")
+    methods = f"SELECT group_concat(DISTINCT plugin) FROM mysql.user WHERE user IN ('capture', '{ADMIN}')"
+    assert _sql(own, methods) == ("mysql_native_password",)
+    assert _sql(own, "SELECT @@sql_mode, aurora_version() = @@version") == ("", 1)
+    _sql(own, "CREATE TABLE words (word text, FULLTEXT (word)) ENGINE=MyISAM")
+    engine = "SELECT engine FROM information_schema.tables WHERE table_name = 'words'"
+    own.cluster.until(lambda: _everywhere(own, engine) == {("InnoDB",)})
+    _sql(own, "CALL mysql.rds_set_configuration('binlog retention hours', 48)")
+    assert _sql(own, "CALL mysql.rds_show_configuration")[:2] == ("binlog retention hours", 48)
+    own.cluster.until(lambda: _sql(own, "SELECT @@binlog_expire_logs_seconds") == (48 * 3600,))
+    _sql(own, "CALL mysql.rds_rotate_slow_log")
+    with pytest.raises(pymysql.OperationalError, match="interrupted"):
+        _sql(own, "CALL mysql.rds_kill_query(connection_id())")
+
+
 def test_a_setting_that_is_fixed_at_creation_is_ignored(own):
     own.choose(lower_case_table_names="1")
     own.fail_over()

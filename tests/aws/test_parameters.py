@@ -28,6 +28,80 @@ def test_the_admin_needs_its_password_and_can_do_what_auroras_can(own):
         own.sql("ALTER SYSTEM SET work_mem = '1MB'")
 
 
+def test_the_admin_has_the_roles_and_functions_of_aurora(own):
+    own.sql("CREATE ROLE capture LOGIN; GRANT rds_replication, rds_password TO capture")
+    own.sql("SET session_replication_role = replica; ALTER ROLE capture SET log_statement = 'all'")
+    own.sql(
+        "CREATE EXTENSION IF NOT EXISTS pg_stat_statements; SELECT pg_stat_statements_reset(), pg_stat_reset()"
+    )
+    own.sql("CREATE EXTENSION postgres_fdw; CREATE SERVER other FOREIGN DATA WRAPPER postgres_fdw")
+    assert own.sql("SELECT count(*) FROM pg_stat_statements") > 0
+    assert own.sql("SELECT aurora_version()") == own.sql("SHOW server_version").split()[0] + ".0"
+    replicates = "SELECT rolreplication FROM pg_roles WHERE rolname = 'capture'"
+    own.cluster.until(lambda: own.sql(replicates))
+    own.sql("REVOKE rds_replication FROM capture")
+    own.cluster.until(lambda: not own.sql(replicates))
+
+
+def test_every_password_is_checked_on_request(own):
+    own.sql("CREATE ROLE web LOGIN PASSWORD 'right'")
+    assert own.sql("SELECT 1", user="web", password="wrong") == 1
+    own.choose(**{"sixfold.require_passwords": "1"})
+    assert own.sql("SELECT 1", user="web", password="right") == 1
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        own.sql("SELECT 1", user="web", password="wrong")
+    own.choose()
+
+
+def test_a_missing_library_and_a_parameter_of_aurora_are_only_reported(own):
+    unchanged = {"max_connections": own.sql("SHOW max_connections")}
+    libraries = "pg_stat_statements, absent"
+    own.choose(
+        **unchanged,
+        shared_preload_libraries=libraries,
+        apg_ccm_enabled="1",
+        work_mem="{DBInstanceVCPU*0+5120}",
+    )
+    assert _everywhere(own, "SHOW work_mem") == {"5MB"}
+    for report in own.reports():
+        assert (report["options_problem"], report["needs_restart"]) == ("", [])
+        assert [each.split()[0] for each in report["without_effect"]] == ["apg_ccm_enabled", "absent"]
+    own.choose(**unchanged)
+
+
+def test_the_group_of_an_instance_overrides_that_of_its_cluster(own, rds):
+    group, first = {"DBParameterGroupName": "of-one"}, {"DBInstanceIdentifier": own.instances[0]}
+
+    def set_in_group(value):
+        parameter = {"ParameterName": "work_mem", "ParameterValue": value, "ApplyMethod": "immediate"}
+        rds.modify_db_parameter_group(**group, Parameters=[parameter])
+
+    def sizes():
+        own.until_available()
+        return [own.sql("SHOW work_mem", host) for host in own.hosts()]
+
+    own.choose(work_mem="6MB", max_connections=own.sql("SHOW max_connections"))
+    rds.create_db_parameter_group(**group, DBParameterGroupFamily="aurora-postgresql17", Description="tests")
+    set_in_group("8MB")
+    rds.modify_db_instance(**first, **group)
+    assert sizes() == ["8MB", "6MB"]
+    set_in_group("10MB")
+    assert sizes() == ["10MB", "6MB"]
+    rds.modify_db_instance(**first, DBParameterGroupName="default.aurora-postgresql17")
+    assert sizes() == ["6MB", "6MB"]
+    rds.delete_db_parameter_group(**group)
+
+
+def test_a_default_group_lists_its_parameters(rds):
+    pages = rds.get_paginator("describe_db_cluster_parameters").paginate(
+        DBClusterParameterGroupName="default.aurora-postgresql17"
+    )
+    found = {each["ParameterName"]: each for each in pages.build_full_result()["Parameters"]}
+    assert found["shared_preload_libraries"]["ParameterValue"] == "pg_stat_statements"
+    assert (found["work_mem"]["ApplyType"], found["work_mem"]["IsModifiable"]) == ("dynamic", True)
+    assert not found["fsync"]["IsModifiable"]
+
+
 def test_a_password_of_sql_stays_until_the_api_sets_one(own):
     own.sql(f"ALTER ROLE {ADMIN} PASSWORD 'by-sql-123'")
     own.choose(log_statement="all")
@@ -54,11 +128,11 @@ def test_settings_apply_at_once_or_after_a_reboot(own):
 def test_a_setting_that_stops_the_start_is_left_out(own):
     writer = own.writer()
     unchanged = own.sql("SHOW max_connections")
-    own.choose(work_mem="7MB", max_connections=unchanged, shared_preload_libraries="missing")
+    own.choose(work_mem="7MB", max_connections=unchanged, superuser_reserved_connections="9999")
     own.fail_over()
     assert own.writer() != writer
     assert _everywhere(own, "SHOW work_mem") == {"7MB"}
-    assert all('"missing"' in each["options_problem"] for each in own.reports())
+    assert all("superuser_reserved_connections" in each["options_problem"] for each in own.reports())
     own.choose()
     assert _everywhere(own, "SHOW work_mem") == {"4MB"}
     assert [each["options_problem"] for each in own.reports()] == ["", ""]

@@ -30,12 +30,15 @@ ADMIN_MARK: Final = (
 """An expression for the mark of the parameters that the admin was created from. No user can change the mark, and it
 reaches readers after the account."""
 
+HAS_NATIVE_PASSWORDS: Final = """EXISTS (SELECT 1 FROM information_schema.plugins
+  WHERE plugin_name = 'mysql_native_password' AND plugin_status = 'ACTIVE')"""
+
 _WRITING: Final = (
     "INSERT, UPDATE, DELETE, CREATE, DROP, ALTER, INDEX, REFERENCES, CREATE VIEW, CREATE ROUTINE, ALTER ROUTINE,"
     " TRIGGER, CREATE TEMPORARY TABLES"
 )
 
-# RELOAD is withheld, too: it allows RESET BINARY LOGS AND GTIDS, after which readers would skip new transactions.
+# RELOAD allows RESET BINARY LOGS AND GTIDS, so it comes only with Aurora's defaults (binlog_keeper.py).
 _ADMINISTERING: Final = (
     f"{_WRITING}, SELECT, EVENT, EXECUTE, LOCK TABLES, SHOW VIEW, SHOW DATABASES, SHOW_ROUTINE, PROCESS, CREATE TABLESPACE,"
     " CREATE USER, CREATE ROLE, DROP ROLE, ROLE_ADMIN, APPLICATION_PASSWORD_ADMIN,"
@@ -49,7 +52,13 @@ _BEFORE_8_4: Final = "SET_USER_ID"
 Series = tuple[int, int]
 
 
-def first_statements(password: str, replica_password: str, series: Series) -> list[str]:
+def privileges_of(series: Series, *, aurora_defaults: bool) -> str:
+    """Return the privileges of an administrator."""
+    of_series = _SINCE_8_4 if series >= (8, 4) else _BEFORE_8_4
+    return f"{_ADMINISTERING}, {of_series}" + ", RELOAD" * aurora_defaults
+
+
+def first_statements(password: str, replica_password: str, privileges: str) -> list[str]:
     """Return the statements that initialise a database.
 
     `password` is the administrator's, for clients on other machines. Without it, only loopback is admitted.
@@ -66,17 +75,17 @@ def first_statements(password: str, replica_password: str, series: Series) -> li
         f"ALTER USER {ROOT}@localhost PASSWORD EXPIRE NEVER",
     ]
     for account, identified in accounts.items():
-        statements += [f"CREATE USER {account} {identified}", *_grants(account, series)]
+        statements += [f"CREATE USER {account} {identified}", *grants(account, privileges)]
     return statements
 
 
-def password_statements(password: str, series: Series) -> list[str]:
+def password_statements(password: str, privileges: str) -> list[str]:
     """Return idempotent statements that admit the administrator from other machines, with this password."""
     account, identified = f"{Login().user}@'%'", _identified_by(password)
     return [
         f"CREATE USER IF NOT EXISTS {account} {identified}",
         f"ALTER USER {account} {identified}",
-        *_grants(account, series),
+        *grants(account, privileges),
     ]
 
 
@@ -88,19 +97,27 @@ def proxy_statements(proxy_host: str) -> list[str]:
     return [f"CREATE USER IF NOT EXISTS {Login().user}@'{proxy_host}' ACCOUNT LOCK"] if proxy_host else []
 
 
-def admin_statements(admin: Admin, series: Series, *, is_new: bool) -> list[str]:
-    """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names."""
+def admin_statements(admin: Admin, native_verifier: str, privileges: str, *, is_new: bool) -> list[str]:
+    """Return idempotent statements that create or update the admin. cluster/parameters.py has checked the names.
+
+    With a `native_verifier`, the admin uses mysql_native_password. The last statement stores the mark.
+    """
     account = f"`{admin.user}`@'%'"
-    identified = f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}"
+    identified, mark = f"IDENTIFIED WITH caching_sha2_password AS {escape_str(admin.verifier)}", admin.mark
+    if native_verifier:
+        identified, mark = (
+            f"IDENTIFIED WITH mysql_native_password AS {escape_str(native_verifier)}",
+            f"{mark} native {admin.user}",
+        )
     statements = (
-        [f"CREATE USER IF NOT EXISTS {account} {identified}", *_grants(account, series)] if is_new else []
+        [f"CREATE USER IF NOT EXISTS {account} {identified}", *grants(account, privileges)] if is_new else []
     )
     if is_new and admin.database:
         statements.append(f"CREATE DATABASE IF NOT EXISTS `{admin.database}`")
     return [
         *statements,
         f"ALTER USER {account} {identified} ACCOUNT UNLOCK",
-        f"ALTER USER {REPLICA} COMMENT {escape_str(admin.mark)}",
+        f"ALTER USER {REPLICA} COMMENT {escape_str(mark)}",
     ]
 
 
@@ -116,9 +133,8 @@ def _identified_by(password: str) -> str:
     return f"IDENTIFIED WITH caching_sha2_password AS {escape_str(verifier)} REQUIRE SSL"
 
 
-def _grants(account: str, series: Series) -> list[str]:
-    of_series = _SINCE_8_4 if series >= (8, 4) else _BEFORE_8_4
+def grants(account: str, privileges: str) -> list[str]:
     return [
-        f"GRANT {_ADMINISTERING}, {of_series} ON *.* TO {account} WITH GRANT OPTION",
+        f"GRANT {privileges} ON *.* TO {account} WITH GRANT OPTION",
         f"REVOKE {_WRITING} ON mysql.* FROM {account}",
     ]

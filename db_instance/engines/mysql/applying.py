@@ -8,7 +8,14 @@ from typing import Final
 from cluster.parameters import Admin
 from db_instance.engines.engine import AppliedParameters, DesiredParameters, NotYet
 from db_instance.engines.local_directory import LocalDirectory
-from db_instance.engines.mysql.accounts import ADMIN_MARK, Series, admin_statements
+from db_instance.engines.mysql import aurora
+from db_instance.engines.mysql.accounts import (
+    ADMIN_MARK,
+    HAS_NATIVE_PASSWORDS,
+    Series,
+    admin_statements,
+    privileges_of,
+)
 from db_instance.engines.mysql.process import Mysqld
 from db_instance.engines.mysql.sessions import SqlError, SqlSession, root_session
 
@@ -36,7 +43,9 @@ class MysqlParameters:
             name: value for name, value in desired.parameters.settings if name not in self._chosen
         }
 
-    async def apply(self, desired: DesiredParameters, defaults: Mapping[str, str]) -> AppliedParameters:
+    async def apply(
+        self, desired: DesiredParameters, defaults: Mapping[str, str], *, aurora_defaults: bool
+    ) -> AppliedParameters:
         """Apply the changes. `defaults` has the values for settings that the parameters no longer name."""
         parameters, wanted = desired.parameters, dict(desired.parameters.settings)
         problems = [f"--set overrides {name}" for name in wanted if name in self._chosen]
@@ -53,7 +62,9 @@ class MysqlParameters:
                     else:
                         raise
             if parameters.admin and desired.awaits_accounts:
-                await _ensure_admin(session, parameters.admin, self._series, makes=desired.makes_accounts)
+                await _ensure_admin(
+                    session, parameters.admin, self._series, desired, aurora_defaults=aurora_defaults
+                )
         return AppliedParameters(parameters.version, tuple(waiting), "; ".join(problems))
 
     async def _change(self, session: SqlSession, name: str, value: str | None, default: str | None) -> None:
@@ -78,15 +89,27 @@ def _typed(text: str) -> int | float | str:
     return float(text) if re.fullmatch(r"[0-9]*\.[0-9]+", text) else text
 
 
-async def _ensure_admin(session: SqlSession, admin: Admin, series: Series, *, makes: bool) -> None:
+async def _ensure_admin(
+    session: SqlSession, admin: Admin, series: Series, desired: DesiredParameters, *, aurora_defaults: bool
+) -> None:
     mark = await session.value(ADMIN_MARK) or ""
-    if mark == admin.mark:
+    if not desired.makes_accounts:
+        if not mark.startswith(admin.mark):
+            raise NotYet("the writer's accounts have not arrived yet")
         return
-    if not makes:
-        raise NotYet("the writer's accounts have not arrived yet")
+    has_native = aurora_defaults and await session.value(HAS_NATIVE_PASSWORDS)
+    native_verifier = desired.native_verifier if has_native else ""
+    # A copy knows only the other verifier, and its admin keeps the method until it gets a new password.
+    if mark.startswith(admin.mark) if has_native else mark == admin.mark:
+        return
     exists = await session.query("SELECT 1 FROM mysql.user WHERE user = %s AND host = '%%'", admin.user)
+    is_new = not (exists and admin.was_created(mark))
+    privileges = privileges_of(series, aurora_defaults=aurora_defaults)
+    *statements, marking = admin_statements(admin, native_verifier, privileges, is_new=is_new)
+    if is_new and aurora_defaults and admin.database:
+        statements.append(aurora.version_function(admin.database))
     try:
-        for statement in admin_statements(admin, series, is_new=not (exists and admin.was_created(mark))):
+        for statement in (*statements, marking):
             await session.query(statement)
     except SqlError as error:
         if error.number == _READ_ONLY:

@@ -47,10 +47,21 @@ async def abandon_replicas(data: MysqlData) -> None:
 
 async def refusing_old_replicas(data: MysqlData) -> list[str]:
     """Return the statements that add the purged GTID. A writer runs them at each start, before it admits clients."""
-    if not (gtid := await data.read_marker(_PURGED)):
-        return []
+    return purging(gtid) if (gtid := await purged_gtid(data)) else []
+
+
+async def purged_gtid(data: MysqlData) -> str:
+    return await data.read_marker(_PURGED)
+
+
+def purging(gtid: str) -> list[str]:
+    """Return the statements that add the GTID if the server lacks it.
+
+    They add a new one with it, because replicas still have the first if RESET BINARY LOGS AND GTIDS has removed it.
+    """
+    missing = f"+{gtid},{uuid.uuid4()}:1"
     return [
-        f"SET GLOBAL gtid_purged = if(gtid_subset('{gtid}', @@global.gtid_executed), '+', '+{gtid}')",
+        f"SET GLOBAL gtid_purged = if(gtid_subset('{gtid}', @@global.gtid_executed), '+', '{missing}')",
         "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS",  # the next reader must find the GTID on the volume
     ]
 

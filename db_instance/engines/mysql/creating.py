@@ -8,7 +8,8 @@ from typing import Final
 
 from db_instance.engines.data_directory import move_to_volume, output_of
 from db_instance.engines.engine import EngineEnvironment, EngineError
-from db_instance.engines.mysql.accounts import PASSWORD_FILE, first_statements
+from db_instance.engines.mysql import aurora
+from db_instance.engines.mysql.accounts import PASSWORD_FILE, first_statements, privileges_of
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.sandbox import MysqlSandbox
 from db_instance.engines.mysql.settings import options, with_defaults
@@ -32,13 +33,16 @@ _FIXED_AT_CREATION: Final = ("character_set_server", "collation_server", "lower_
 """The user's settings that must be known when a database is created."""
 
 
-async def create_database(env: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str]) -> None:
+async def create_database(
+    env: EngineEnvironment, sandbox: MysqlSandbox, chosen: Mapping[str, str], *, aurora_defaults: bool
+) -> None:
     """Run `mysqld --initialize-insecure`, and move the result to the volume. After an interruption, call this again."""
     replica_password = secrets.token_hex(16)  # MySQL takes up to 32 characters for replication
+    privileges = privileges_of(sandbox.binaries.version.series, aurora_defaults=aurora_defaults)
     statements = "".join(
-        f"{each};\n"
-        for each in first_statements(env.password, replica_password, sandbox.binaries.version.series)
+        f"{each};\n" for each in first_statements(env.password, replica_password, privileges)
     )
+    statements += aurora.script(privileges) if aurora_defaults else ""
     script = sandbox.folder.write("new.sql", (statements + await _time_zones(sandbox.binaries)).encode())
     at_creation = {name: value for name, value in with_defaults(chosen).items() if name in _FIXED_AT_CREATION}
     server = [

@@ -4,11 +4,13 @@ token."""
 import asyncio
 import hmac
 import json
+import re
 from typing import Final
 
 from cluster.engine import EngineName, LoginRules, SessionDetails
 from cluster.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.engine import DesiredParameters, NotYet
+from db_instance.engines.mysql.accounts import HAS_NATIVE_PASSWORDS
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.sessions import SqlSession
 from db_instance.engines.tokens import TokenCheck
@@ -54,6 +56,11 @@ SELECT isolation_level AS level, access_mode AS mode FROM performance_schema.eve
  WHERE state = 'ACTIVE' AND thread_id = ps_thread_id(%s)
 """
 
+_NATIVE_VERIFIERS: Final = """
+SELECT plugin, upper(concat_ws(' ', authentication_string, user_attributes->>'$.additional_password')) AS verifiers
+  FROM mysql.user WHERE user = %s
+"""
+
 
 class MysqlGatewaySupport:
     """Implements `engine.GatewaySupport` with a root session. All methods may raise EngineError."""
@@ -71,12 +78,29 @@ class MysqlGatewaySupport:
     def close(self) -> None:
         self._session.close()
 
-    async def login_rules(self, *, has_own_certificate: bool) -> LoginRules:
+    async def login_rules(self, user: str, *, has_own_certificate: bool) -> LoginRules:
         (row,) = await self._session.query(
-            "SELECT @@max_connections AS connections, @@tls_version AS versions, @@ssl_cipher AS ciphers"
+            "SELECT @@max_connections AS connections, @@tls_version AS versions, @@ssl_cipher AS ciphers,"
+            f" {HAS_NATIVE_PASSWORDS} AS has_native"
         )
         versions, ciphers = row["versions"], row["ciphers"] or ""
-        return LoginRules(has_own_certificate, bool(versions), row["connections"], "", versions, ciphers)
+        verifiers = await self._native_verifiers(user) if user else ""
+        return LoginRules(
+            has_own_certificate,
+            bool(versions),
+            row["connections"],
+            verifiers,
+            versions,
+            ciphers,
+            has_native_passwords=bool(row["has_native"]),
+        )
+
+    async def _native_verifiers(self, user: str) -> str:
+        """Return the verifiers of the user's accounts if all of them use mysql_native_password; otherwise none."""
+        rows = await self._session.query(_NATIVE_VERIFIERS, user)
+        if any(row["plugin"] != "mysql_native_password" for row in rows):
+            return ""
+        return " ".join(re.findall(r"\*[0-9A-F]{40}", " ".join(row["verifiers"] for row in rows)))
 
     async def inspect_session(self, id: int, *, only_transaction: bool) -> SessionDetails:
         rows = await self._session.query(_TRANSACTION if only_transaction else _OBSTACLES, id)

@@ -8,6 +8,7 @@ from typing import Final
 from cluster.engine import EngineUpgrade, Login, LoginRules, UpgradeCheck
 from cluster.load import ACTIVE_S
 from cluster.mysql_settings import normal
+from db_instance.engines.aurora_defaults import AuroraDefaults
 from db_instance.engines.engine import (
     Activity,
     AppliedParameters,
@@ -22,10 +23,11 @@ from db_instance.engines.engine import (
 )
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import proxy_host
-from db_instance.engines.mysql import copies, upgrading
-from db_instance.engines.mysql.accounts import password_statements, proxy_statements
+from db_instance.engines.mysql import aurora, copies, upgrading
+from db_instance.engines.mysql.accounts import password_statements, privileges_of, proxy_statements
 from db_instance.engines.mysql.applying import MysqlParameters
 from db_instance.engines.mysql.binaries import MysqlBinaries
+from db_instance.engines.mysql.binlog_keeper import BinlogKeeper
 from db_instance.engines.mysql.conflicts import ApplierWatch
 from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
@@ -89,6 +91,7 @@ class Mysql:
         self._clock = clock
         self._data = MysqlData(env.volume / "data", env.read)
         self._name_case = TableNameCase(self._data)
+        self._aurora_defaults = AuroraDefaults(env)
         self._sandbox = MysqlSandbox(binaries, env)
         self._server = Mysqld(env, self._sandbox, clock)
         self.ended = self._server.ended
@@ -114,12 +117,30 @@ class Mysql:
         return {**self._parameters.in_effect, **self._chosen}
 
     @property
+    def _defaults(self) -> dict[str, str]:
+        """The defaults that depend on how the database came to be."""
+        if not self._aurora_defaults.are_on:
+            return {**self._of_copy}
+        return {
+            **aurora.default_settings(self._sandbox.binaries.version.series, self._of_user),
+            **self._of_copy,
+        }
+
+    @property
     def _settings(self) -> dict[str, str]:
         overrides = copies.without_federated(self._of_user) if self._of_copy else {}
-        return {**self._of_copy, **self._of_user, **overrides, **self._name_case.settings, **self._of_staging}
+        return {
+            **self._defaults,
+            **self._of_user,
+            **overrides,
+            **self._name_case.settings,
+            **self._of_staging,
+        }
 
     async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
+        is_empty = not await self._data.replica_password()
+        await self._aurora_defaults.load(is_empty=is_empty, requested=desired.aurora_defaults)
         self._of_staging = {"offline_mode": "ON"} if desired.is_staging else {}
         self._parameters.prepare(desired)
         self.gateway_support.take(desired)
@@ -127,7 +148,9 @@ class Mysql:
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
         self.gateway_support.take(desired)
         applied = await self._parameters.apply(
-            desired, with_defaults({**of_machine(self._env), **self._of_copy})
+            desired,
+            with_defaults({**of_machine(self._env), **self._defaults}),
+            aurora_defaults=self._aurora_defaults.are_on,
         )
         return self._name_case.reported(
             applied, {**dict(desired.parameters.settings), **self._chosen}.get(SETTING)
@@ -143,7 +166,12 @@ class Mysql:
         await upgrading.note_upgrade(self._data, upgrade)
 
     async def check_upgrade(self, new: MysqlBinaries, *, is_major: bool) -> UpgradeCheck:
-        return UpgradeCheck(tuple(await upgrade_obstacles(self._sandbox.folder)) if is_major else ())
+        if not is_major:
+            return UpgradeCheck(())
+        keeps_native = self._aurora_defaults.are_on and new.version.major < 9
+        return UpgradeCheck(
+            tuple(await upgrade_obstacles(self._sandbox.folder, keeps_native_passwords=keeps_native))
+        )
 
     async def upgrade_from(self, old: MysqlBinaries, desired: DesiredParameters) -> None:
         await self.prepare(desired)
@@ -153,11 +181,14 @@ class Mysql:
         return await incompatible_tables(self._sandbox.folder)
 
     async def login_rules(self, user: str) -> LoginRules:
-        return await self.gateway_support.login_rules(has_own_certificate="ssl_cert" in self._settings)
+        return await self.gateway_support.login_rules(user, has_own_certificate="ssl_cert" in self._settings)
 
     async def initialise(self) -> None:
         if not await self._data.replica_password():
-            await create_database(self._env, self._sandbox, self._settings)
+            await self._aurora_defaults.record()
+            await create_database(
+                self._env, self._sandbox, self._settings, aurora_defaults=self._aurora_defaults.are_on
+            )
 
     async def take_over(self, owner: int, histories_used: int, alone: UntilSoleWriter) -> None:
         """Give a clone, or a cluster after a backtrack, a new UUID, because no GTID may identify two transactions."""
@@ -178,6 +209,8 @@ class Mysql:
         await self.shipping.forget_final_position()
         await self._server.start(self._settings, self.shipping.primary_settings)
         await alone()
+        if self._aurora_defaults.are_on and not await copies.purged_gtid(self._data):
+            await copies.abandon_replicas(self._data)  # there are none yet; BinlogKeeper needs the GTID
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.
         resets_password = (
@@ -186,8 +219,10 @@ class Mysql:
         )
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
-        series = self._sandbox.binaries.version.series
-        passwords = password_statements(self._env.password, series) if resets_password else ()
+        privileges = privileges_of(
+            self._sandbox.binaries.version.series, aurora_defaults=self._aurora_defaults.are_on
+        )
+        passwords = password_statements(self._env.password, privileges) if resets_password else ()
         await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
@@ -260,6 +295,8 @@ class Mysql:
                 is_copy=bool(self._of_copy),
                 refuses_replicas=self._refuses_replicas,
             )
+            if self._aurora_defaults.are_on:
+                await self._keep_binary_log()
         while self._is_reader and self._replication is not None:
             try:
                 state = await self._replication.state()
@@ -270,6 +307,16 @@ class Mysql:
             if state.is_connected:
                 return
             await self._clock.sleep(_POLL_S)
+
+    async def _keep_binary_log(self) -> None:
+        is_only_source = self._applier is None
+        keeper = BinlogKeeper(
+            root_session(self._sandbox.folder),
+            self._clock,
+            lambda: with_defaults({**self._of_user, **self._server.of_role}),
+            await copies.purged_gtid(self._data) if is_only_source else "",
+        )
+        self._server.run_in_background(keeper.run())
 
     async def activity(self) -> Activity:
         # This comes first, because the next query may wait behind a blocked applier.

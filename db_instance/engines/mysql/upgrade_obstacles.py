@@ -4,23 +4,27 @@ from contextlib import closing
 from typing import Final
 
 from db_instance.engines.local_directory import LocalDirectory
+from db_instance.engines.mysql.accounts import ADMIN_MARK
 from db_instance.engines.mysql.sessions import root_session
 
 _NAMES_MAX: Final = 10
 
 _OLD_ACCOUNTS: Final = f"""
 SELECT concat(quote(user), '@', quote(host)) AS name FROM mysql.user
- WHERE plugin = 'mysql_native_password' AND account_locked = 'N' ORDER BY 1 LIMIT {_NAMES_MAX}
+ WHERE plugin = 'mysql_native_password' AND account_locked = 'N'
+   AND NOT (host = '%' AND {ADMIN_MARK} <=> concat(substring_index({ADMIN_MARK}, ' ', 2), ' native ', user))
+ ORDER BY 1 LIMIT {_NAMES_MAX}
 """
+"""The admin is left out if its instance has chosen that method, because the instance will also change it."""
 
 
-async def upgrade_obstacles(folder: LocalDirectory) -> list[str]:
+async def upgrade_obstacles(folder: LocalDirectory, *, keeps_native_passwords: bool) -> list[str]:
     """Return a sentence for each kind of obstacle, with the way out. Raises SqlError."""
     with closing(root_session(folder)) as session:
         accounts = [row["name"] for row in await session.query(_OLD_ACCOUNTS)]
         prepared = len(await session.query("XA RECOVER CONVERT XID"))
     found = []
-    if accounts:
+    if accounts and not keeps_native_passwords:
         found.append(
             f"the accounts {', '.join(accounts)} could no longer log in with mysql_native_password: run ALTER USER"
             " ... IDENTIFIED WITH caching_sha2_password BY ... for each"

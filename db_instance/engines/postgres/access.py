@@ -40,11 +40,14 @@ class HbaRules(NamedTuple):
     bind_port: int = 0
     """The port of the LDAP server that checks IAM tokens; 0 if they are disabled."""
     needs_tls: bool = False
+    needs_passwords: bool = False
     only_superusers: bool = False
 
     @property
     def tightens(self) -> bool:
-        return bool(self.admin or self.bind_port or self.needs_tls or self.only_superusers)
+        return bool(
+            self.admin or self.bind_port or self.needs_tls or self.needs_passwords or self.only_superusers
+        )
 
 
 def usual_rules(*, remote: bool, proxy_host: str = "") -> str:
@@ -71,6 +74,8 @@ def _lines_before(access: HbaRules, kind: str, databases: str, address: str, met
             ldap = f'ldap ldapserver=127.0.0.1 ldapport={access.bind_port} ldapprefix="{BIND_PREFIX}"'
             lines.append(("hostssl", f"+{TOKEN_ROLE}", ldap))
         lines.append((kind, f"+{TOKEN_ROLE}", "reject"))
+    if access.needs_passwords and method.startswith("trust"):
+        lines.append((kind, "all", "scram-sha-256"))
     return "".join(f"{kind} {databases} {user} {address} {method}\n" for kind, user, method in lines)
 
 

@@ -20,8 +20,8 @@ EXTENSIONS: Final = (
 )
 """Aurora's master user may create these extensions, in addition to PostgreSQL's trusted ones."""
 
-_ADMIN_ROLE: Final = "rds_superuser"
-_PREDEFINED_ROLES: Final = (
+ADMIN_ROLE: Final = "rds_superuser"
+PREDEFINED_ROLES: Final = (
     *("pg_monitor", "pg_signal_backend", "pg_checkpoint", "pg_read_all_data", "pg_write_all_data"),
     *("pg_create_subscription", "pg_use_reserved_connections", "pg_maintain"),
 )
@@ -45,13 +45,13 @@ async def make_accounts(session: AsyncConnection, parameters: ClusterParameters)
     admin = parameters.admin
     if admin is None or (mark := await _mark(session)) == admin.mark:
         return
-    await _make_role(session, _ADMIN_ROLE)
+    await _make_role(session, ADMIN_ROLE)
     if not admin.was_created(mark) or not await _has_role(session, admin.user):
         await _make_admin(session, admin)
     await session.execute(_UNLOGGED)
     await session.execute(
         SQL("ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL 'infinity'; COMMENT ON ROLE {} IS {}").format(
-            Identifier(admin.user), Literal(admin.verifier), Identifier(_ADMIN_ROLE), Literal(admin.mark)
+            Identifier(admin.user), Literal(admin.verifier), Identifier(ADMIN_ROLE), Literal(admin.mark)
         )
     )
 
@@ -77,11 +77,11 @@ async def set_own_password(session: AsyncConnection, password: str) -> None:
 
 
 async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
-    user, role = Identifier(admin.user), Identifier(_ADMIN_ROLE)
+    user, role = Identifier(admin.user), Identifier(ADMIN_ROLE)
     await _make_role(session, admin.user)
     statements = [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(role, user)]
     statements += [SQL("ALTER ROLE {} CREATEDB CREATEROLE REPLICATION").format(user)]
-    for predefined in _PREDEFINED_ROLES:
+    for predefined in PREDEFINED_ROLES:
         if await _has_role(session, predefined):
             statements += [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(Identifier(predefined), role)]
     if session.info.server_version >= 16_00_00:  # before 16, CREATEROLE could grant every role
@@ -106,5 +106,5 @@ async def _has_role(session: AsyncConnection, name: str) -> bool:
 
 
 async def _mark(session: AsyncConnection) -> str:
-    cursor = await session.execute("SELECT shobj_description(to_regrole(%s), 'pg_authid')", [_ADMIN_ROLE])
+    cursor = await session.execute("SELECT shobj_description(to_regrole(%s), 'pg_authid')", [ADMIN_ROLE])
     return "".join(mark or "" for (mark,) in await cursor.fetchall())

@@ -9,6 +9,7 @@ from typing import Final
 
 import psycopg
 
+from db_instance.engines.aurora_defaults import AuroraDefaults
 from db_instance.engines.engine import (
     AppliedParameters,
     DesiredParameters,
@@ -16,12 +17,13 @@ from db_instance.engines.engine import (
     EngineError,
     NotYet,
 )
-from db_instance.engines.postgres import admin
+from db_instance.engines.postgres import admin, aurora
 from db_instance.engines.postgres.access import TOKEN_ROLE, HbaRules
+from db_instance.engines.postgres.extensions import files_for_admin, without_missing_libraries
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.sessions import Sessions, has_rows
-from db_instance.engines.postgres.settings import configuration, is_on, of_parameters
+from db_instance.engines.postgres.settings import configuration, is_on, of_parameters, requires_passwords
 from db_instance.engines.postgres.tokens import TokenServer
 from db_instance.engines.postgres.topology import as_next_writer, topology_settings
 from runtime.clock import Clock
@@ -34,6 +36,7 @@ _ROLES: Final = f"""
 SELECT ARRAY(SELECT rolname::text FROM pg_authid WHERE rolsuper AND rolcanlogin ORDER BY oid) AS superusers,
        EXISTS (SELECT FROM pg_authid WHERE rolname = %s AND pg_has_role(oid, to_regrole('{TOKEN_ROLE}'), 'USAGE'))
          AS admin_uses_tokens,
+       %s AND {aurora.NEEDS_REPLICATION_CHANGES} AS changes_replication,
        {MUST_LEAVE}
 """
 
@@ -61,14 +64,18 @@ class PostgresParameters:
     ) -> None:
         self.at_start: dict[str, str] = {}
         """The settings that the parameters asked for at the server's start."""
+        self.aurora_defaults: Final = AuroraDefaults(env)
         self._tokens = TokenServer(env.key_file, env.access_client)
         self._sandbox = sandbox
         self._sessions = sessions
-        self._chosen = {name.lower() for name in chosen}
+        self._chosen = {name.lower(): value for name, value in chosen.items()}
         self._clock = clock
         self._monitor = Monitor(sessions, clock)
         self._lock = asyncio.Lock()
         self._desired = DesiredParameters()
+        self._settings: dict[str, str] = {}
+        """The defaults and the parameters, without the libraries that `_without_effect` reports as missing."""
+        self._without_effect: tuple[str, ...] = ()
         self._access = HbaRules()
         self._stamp = self._read_stamp = ""
         """The stamps of the files that were written last, and of those that the server is known to have loaded."""
@@ -80,13 +87,11 @@ class PostgresParameters:
         self._read_stamp = self._write()
 
     def trusted_extensions(self) -> dict[str, Path]:
-        """Return copies of control files that let the admin create the extensions, by the path at which the server
-        sees them."""
-        names = admin.EXTENSIONS if self._desired.parameters.admin else ()
-        return {
-            str(file): self._sandbox.folder.write(file.name, file.read_bytes() + b"\ntrusted = true\n")
-            for file in self._sandbox.binaries.control_files(names)
-        }
+        """Return copies of files that let the admin create extensions, by the path at which the server sees them."""
+        if not (self._desired.parameters.admin or self.aurora_defaults.are_on):
+            return {}
+        files = files_for_admin(self._sandbox.binaries, aurora_defaults=self.aurora_defaults.are_on)
+        return {str(file): self._sandbox.folder.write(file.name, content) for file, content in files}
 
     async def apply(self, desired: DesiredParameters) -> AppliedParameters:
         await self._take(desired)
@@ -113,20 +118,27 @@ class PostgresParameters:
 
     async def refresh_roles(self) -> None:
         """Update pg_hba.conf if the roles that it names have changed. SQL can change them at any time."""
-        if self._access.tightens and not self._lock.locked():
+        if self._watches_roles and not self._lock.locked():
             async with self._lock:
                 with suppress(psycopg.Error, EngineError):  # the next call retries
                     await self._read_roles()
                     await self._reload()
 
+    @property
+    def _watches_roles(self) -> bool:
+        return self._access.tightens or self.aurora_defaults.are_on
+
     async def _read_roles(self) -> None:
-        if self._access.tightens:
-            row = await self._monitor.query(_ROLES, (self._access.admin,))
-            self._access = self._access._replace(
-                superusers=tuple(row.superusers), admin_uses_tokens=row.admin_uses_tokens
-            )
-        else:
-            self._monitor.close()
+        if not self._watches_roles:
+            return self._monitor.close()
+        row = await self._monitor.query(_ROLES, (self._access.admin, self.aurora_defaults.are_on))
+        self._access = self._access._replace(
+            superusers=tuple(row.superusers), admin_uses_tokens=row.admin_uses_tokens
+        )
+        if row.changes_replication:
+            with suppress(psycopg.errors.LockNotAvailable):  # a user's transaction is changing the role
+                async with await self._sessions.connect() as session:
+                    await session.execute(f"SET lock_timeout = '100ms'; {aurora.CHANGE_REPLICATION}")
 
     async def _take(self, desired: DesiredParameters) -> None:
         parameters = desired.parameters
@@ -138,12 +150,20 @@ class PostgresParameters:
             bind_port=bind_port,
             needs_tls=is_on(parameters, "rds.force_ssl"),
             only_superusers=desired.is_staging,
+            needs_passwords=requires_passwords(parameters, self._chosen),
         )
+        binaries = self._sandbox.binaries
+        defaults, _ = without_missing_libraries(
+            binaries, aurora.DEFAULTS if self.aurora_defaults.are_on else {}
+        )
+        settings, notes = of_parameters(parameters), list[str]()
+        if "dynamic_library_path" not in self._chosen:
+            settings, notes = without_missing_libraries(binaries, settings)
+        self._settings, self._without_effect = defaults | settings, tuple(notes)
 
     def _write(self) -> str:
         """Write the files if they have changed, and return their stamp."""
-        parameters, access = self._desired.parameters, self._access
-        settings = {**of_parameters(parameters), **topology_settings(self._desired)}
+        settings, access = {**self._settings, **topology_settings(self._desired)}, self._access
         stamp = hashlib.sha256(repr((settings, access)).encode()).hexdigest()[:16]
         if stamp != self._stamp:
             self._sandbox.folder.write_parameters(configuration({**settings, _STAMP: stamp}), access)
@@ -173,7 +193,7 @@ class PostgresParameters:
             overridden.pop("ssl", None)
         problems = [f"{by} overrides {name}" for name, by in overridden.items() if name in wanted]
         waiting = tuple(name for name, pending, _ in rows if pending and name not in overridden)
-        return AppliedParameters(parameters.version, waiting, "; ".join(problems))
+        return AppliedParameters(parameters.version, waiting, "; ".join(problems), self._without_effect)
 
     def close(self) -> None:
         self._monitor.close()

@@ -10,23 +10,27 @@ from cluster.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.data_directory import move_to_volume
 from db_instance.engines.engine import EngineEnvironment
 from db_instance.engines.paths import LOCAL
+from db_instance.engines.postgres import aurora
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
 
 
-async def create_database(env: EngineEnvironment, sandbox: PostgresSandbox) -> None:
+async def create_database(
+    env: EngineEnvironment, sandbox: PostgresSandbox, *, aurora_defaults: bool = False
+) -> None:
     """Run `initdb`, and move the result to the volume. After an interruption, call this again."""
     # `initdb` runs on local disk, because it writes most of its files several times.
     made, login = f"{LOCAL}/new", Login()
+    install = f"{INSTALL}\n{aurora.ROLES}\n{aurora.OBJECTS}" if aurora_defaults else INSTALL
     # The volume need not store the WAL of these steps. After a switch to a new WAL file, PostgreSQL deletes the old
     # one.
-    statements = f"{INSTALL}\nCREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
+    statements = f"{install}\nCREATE DATABASE {login.database}\nSELECT pg_switch_wal()\n"
     if env.password:  # PostgreSQL would take a hash-like password for a hash
         verifier = verifier_of(EngineName.POSTGRES, env.password, os.urandom(SALT_BYTES))
         statements += f"ALTER ROLE {login.user} PASSWORD {quote(verifier)}\n"
     script = sandbox.folder.write("new.sql", statements.encode())
-    sandbox.folder.write("template.sql", f"{INSTALL}\n".encode())
+    sandbox.folder.write("template.sql", f"{install}\n".encode())
     single = f"postgres --single -F -D {made} -c wal_recycle=off -c exit_on_error=on"
     initdb = ["initdb", f"--pgdata={made}", f"--username={login.user}", "--encoding=UTF8", "--auth=trust"]
     # Clients wait while a promotion copies the last WAL file, so WAL files are small.

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from cluster.parameters import ClusterParameters
-from cluster.postgres_settings import FIXED
+from cluster.postgres_settings import FIXED, REQUIRE_PASSWORDS
 
 WRITER: Final[Mapping[str, str]] = {
     **FIXED,
@@ -82,6 +82,12 @@ def is_on(chosen: ClusterParameters, name: str) -> bool:
     return dict(chosen.settings).get(name, "").lower() in ("1", "on", "true", "yes")
 
 
+def requires_passwords(parameters: ClusterParameters, chosen: Mapping[str, str]) -> bool:
+    """`chosen` are the settings of --set. A misspelt value counts as on."""
+    values = {name.lower(): value for name, value in (*parameters.settings, *chosen.items())}
+    return values.get(REQUIRE_PASSWORDS, "off").lower() not in ("0", "off", "false", "no")
+
+
 def of_parameters(chosen: ClusterParameters) -> dict[str, str]:
     """Return the settings of the cluster's parameters, and the PostgreSQL equivalents of Aurora's own ones."""
     logical = {"wal_level": "logical"} if is_on(chosen, "rds.logical_replication") else {}
@@ -112,6 +118,7 @@ def own_session(major: int) -> dict[str, str]:
         "jit": "off",
         "local_preload_libraries": "",
         "lock_timeout": "0",
+        "pg_stat_statements.track": "none",
         "search_path": "pg_catalog",
         # Only a superuser may set this, so other roles are refused.
         "session_preload_libraries": "",

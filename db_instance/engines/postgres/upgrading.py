@@ -11,8 +11,10 @@ from typing import Final
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineKilled
 from db_instance.engines.paths import DATA, LOCAL, VOLUME
+from db_instance.engines.postgres import aurora
 from db_instance.engines.postgres.binaries import Binaries
 from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.extensions import without_missing_libraries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
 from db_instance.engines.postgres.settings import configuration, options
 from db_instance.engines.postgres.single_user import run_single_user
@@ -66,7 +68,10 @@ async def refuse_if_unfinished(data: DataDirectory) -> None:
 class PgUpgrade:
     """One upgrade of the database on a volume. `sandbox` is that of the new binaries."""
 
-    def __init__(self, env: EngineEnvironment, data: DataDirectory, sandbox: PostgresSandbox) -> None:
+    def __init__(
+        self, env: EngineEnvironment, data: DataDirectory, sandbox: PostgresSandbox, *, aurora_defaults: bool
+    ) -> None:
+        self._aurora_defaults = aurora_defaults
         self._env = env
         self._data = data
         self._sandbox = sandbox
@@ -75,6 +80,7 @@ class PgUpgrade:
         """Replace the data directory with an upgraded one. `chosen` are the settings of --set. Raises EngineError."""
         superuser = await self._recover(old, chosen)
         control = await self._data.control_data(old)
+        parameters, _ = without_missing_libraries(self._sandbox.binaries, parameters)
         libraries = preloaded_libraries(parameters, await self._data.altered(), chosen)
         await self._data.write_marker(_UNFINISHED, str(self._sandbox.binaries.major))
         await self._create_new(superuser, control)
@@ -82,9 +88,11 @@ class PgUpgrade:
         locks = max(_LOCKS_MIN, 5 * int(control["max_locks_per_xact setting"]))
         settings = {"max_locks_per_transaction": str(locks), "shared_preload_libraries": libraries}
         await self._run_pg_upgrade(old, superuser, {**_OF_BOTH_SERVERS, **settings})
+        # Without an edition, the next writer installs everything again, including the privileges of Aurora's roles.
+        edition = "" if self._aurora_defaults else EDITION
         await self._sandbox.run(
             f"cd {VOLUME} && mv kept.auto.conf new/postgresql.auto.conf && mv data old && mv new data"
-            f" && cp old/postgresql.conf data && rm -rf old && echo {EDITION} >data/{INSTALLED}"
+            f" && cp old/postgresql.conf data && rm -rf old && echo {edition} >data/{INSTALLED}"
             f" && echo all >{MISSING_STATISTICS} && postgres -C port -D {DATA} >/dev/null && rm {_UNFINISHED}"
         )
 
@@ -107,7 +115,8 @@ class PgUpgrade:
             initdb.append("--no-data-checksums")
         # Users' views may refer to our functions, so these must exist before the schema is restored. Their rows
         # must be frozen: `pg_upgrade` replaces the commit log, and relies on `template0` not needing it.
-        folder.write("template.sql", f"{INSTALL}\nVACUUM FREEZE\nSELECT pg_switch_wal()\n".encode())
+        install = f"{INSTALL}\n{aurora.VERSION_FUNCTION}" if self._aurora_defaults else INSTALL
+        folder.write("template.sql", f"{install}\nVACUUM FREEZE\nSELECT pg_switch_wal()\n".encode())
         single = f"postgres --single -F -D {made} -c wal_recycle=off -c exit_on_error=on"
         await self._sandbox.run(
             f"rm -rf {made} && {shlex.join(initdb)} && {single} template0 <{LOCAL}/template.sql >/dev/null"

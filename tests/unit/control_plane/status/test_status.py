@@ -147,6 +147,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
             "fell_behind",
             "needs_restart",
             "options_problem",
+            "without_effect",
         ),
         "local_cache",
         "member",
