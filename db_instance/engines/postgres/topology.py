@@ -13,6 +13,7 @@ from psycopg.sql import SQL, Identifier
 
 from cluster.parameters import Sibling
 from db_instance.engines.engine import DesiredParameters
+from db_instance.engines.postgres import aurora
 from db_instance.engines.postgres.session_state import SESSION_FUNCTIONS
 from db_instance.engines.postgres.sessions import Sessions, has_rows
 from runtime.endpoint_network import published
@@ -84,28 +85,32 @@ def as_next_writer(desired: DesiredParameters) -> DesiredParameters:
     return desired._replace(writer=desired.own, siblings=siblings)
 
 
-async def install_everywhere(sessions: Sessions) -> None:
-    """Install the objects in the databases of an older release. After an interruption, call this again. Raises
-    psycopg.Error."""
+async def install_everywhere(sessions: Sessions, *, aurora_defaults: bool) -> None:
+    """Install the objects in the databases of an older release, or after pg_upgrade. After an interruption, call
+    this again. Raises psycopg.Error."""
     admit = SQL("ALTER DATABASE {} ALLOW_CONNECTIONS {}")
     async with await sessions.connect() as session:
+        if aurora_defaults:
+            await session.execute(aurora.ROLES)
         if await has_rows(session, "SELECT 1 FROM pg_database WHERE datname = 'template0'"):
             await session.execute(admit.format(Identifier("template0"), True))
             try:
-                await _install(sessions, "template0")
+                await _install(sessions, "template0", aurora_defaults)
             finally:
                 await session.execute(admit.format(Identifier("template0"), False))
     done: set[str] = set()
     while missing := [name for name in await sessions.databases() if name not in done]:
         for name in missing:
-            await _install(sessions, name)
+            await _install(sessions, name, aurora_defaults)
         done.update(missing)
 
 
-async def _install(sessions: Sessions, database: str) -> None:
+async def _install(sessions: Sessions, database: str, aurora_defaults: bool) -> None:
     async with await sessions.connect_to(database) as session:
         if await has_rows(session, "SELECT 1 WHERE to_regproc('pg_catalog.aurora_replica_status') IS NULL"):
             await session.execute(f"{_LOW_IMPACT}; {_FOR_DRIVERS}")
         # Without PL/pgSQL, the sessions of this database cannot move.
         if await has_rows(session, "SELECT 1 FROM pg_language WHERE lanname = 'plpgsql'"):
             await session.execute(f"{_LOW_IMPACT}; SET allow_system_table_mods = on; {SESSION_FUNCTIONS}")
+            if aurora_defaults:
+                await session.execute(aurora.OBJECTS)
