@@ -89,6 +89,9 @@ _USES_LIBPQ: Final = f"""srvfdw IN (
   SELECT wrapper.oid FROM pg_foreign_data_wrapper AS wrapper JOIN pg_proc ON pg_proc.oid IN (fdwhandler, fdwvalidator)
    WHERE probin ~ '(postgres_fdw|dblink)$') AND NOT coalesce('service={_NO_SERVICE}' = ANY(srvoptions), false)"""
 
+HAS_FOREIGN_SERVERS: Final = "SELECT srvname FROM pg_foreign_server LIMIT 1"
+"""Most databases have none, and planning the next query reads many catalog pages."""
+
 FOREIGN_SERVERS: Final = LinkKind(
     "foreign server",
     f"""SELECT srvname, current_database(), format('ALTER SERVER %I OPTIONS (%s)', srvname, coalesce(

@@ -136,7 +136,8 @@ class Takeover:
             return await self._record([copies.unchecked(database)])
         async with session:
             await session.execute(copies.RAW_SESSION)
-            await self._disable(session, copies.FOREIGN_SERVERS)
+            if await _rows(session, copies.HAS_FOREIGN_SERVERS):
+                await self._disable(session, copies.FOREIGN_SERVERS)
             if any(each.database == database and each.name.startswith(ID_PREFIX) for each in self._disabled):
                 await session.execute(END_IN_COPY)
             if await _rows(session, copies.HAS_CRON):
