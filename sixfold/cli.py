@@ -5,6 +5,7 @@ Exit status: 0 for success, 1 for a failure (with one line on stderr), 2 for a u
 
 import sys
 from importlib import import_module
+from keyword import iskeyword
 from typing import Annotated, Final
 
 import typer
@@ -38,8 +39,10 @@ COMMANDS: Final = {
         "cluster_list": ["clusters"],
         "stop_cluster": ["stop-cluster", "start-cluster"],
         "restore": ["restore"],
+        "reset": ["reset"],
         "upgrade": ["upgrade"],
     },
+    "Migration": {"importing": ["import", "cut-over"]},
     "Machines": {"join": ["invite", "join"], "leave": ["leave"], "take_over": ["take-over"]},
     "Backup": {"backup": ["backup"]},
     "Encryption": {"change_key": ["change-key"]},
@@ -90,7 +93,9 @@ def _app(typed: str) -> typer.Typer:
         for name in names
     ]
     for heading, file, name in [each for each in found if each[2] == typed] or found:
-        function = getattr(import_module(f"sixfold.commands.{file}"), name.replace("-", "_"))
+        function = getattr(
+            import_module(f"sixfold.commands.{file}"), name.replace("-", "_") + "_" * iskeyword(name)
+        )
         app.command(name, rich_help_panel=heading)(function)
     return app
 

@@ -1,7 +1,7 @@
 """The steps that `create`, `clone`, `restore`, `backtrack` and `sql --at` share."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -26,6 +26,8 @@ from sixfold.software import described
 from sixfold.upgrades import upgrade_clone
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
+
+ClusterMaker = Callable[[ControlClient, MakeClusterRequest], MakeClusterReply]
 
 
 def make_cluster(client: ControlClient, request: MakeClusterRequest) -> MakeClusterReply:
@@ -57,6 +59,7 @@ def clone_and_report(
     ttl_s: int = 0,
     capacity: Capacity | None = None,
     upgrade: str | None = None,
+    make: ClusterMaker = make_cluster,
     as_json: bool,
 ) -> None:
     """Clone a cluster or a snapshot, wait until the clone serves, and print how to connect."""
@@ -68,7 +71,7 @@ def clone_and_report(
         request = MakeClusterRequest(
             name=new, source=source, at=Moment(time_us=parse_time_us(at)), ttl_s=ttl_s, capacity=capacity
         )
-        created = make_cluster(client, request)
+        created = make(client, request)
         expiry_times = (
             [each.expires_s for each in client.clusters() if each.volume.name == new] if ttl_s else []
         )

@@ -7,6 +7,8 @@ plane creates it.
 import math
 import time
 from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -26,7 +28,13 @@ from sixfold.capacity import (
     check_new_capacity,
 )
 from sixfold.catch_up import catch_up
-from sixfold.clones import clone_and_report, explaining_early_times, make_cluster, wait_for_new_cluster
+from sixfold.clones import (
+    ClusterMaker,
+    clone_and_report,
+    explaining_early_times,
+    make_cluster,
+    wait_for_new_cluster,
+)
 from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
@@ -43,7 +51,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry, wait_for_writer
 from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, connect
 from sixfold.parsing.times import format_duration, format_time, format_time_us, parse_duration, parse_time_us
-from volume.errors import no_such_cluster
+from volume.errors import ImportRuns, no_such_cluster
 from volume.ids import MAIN_VOLUME
 
 NewName = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
@@ -98,6 +106,10 @@ def clone(
             metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
         ),
     ] = None,
+    prepare: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Run this SQL script, such as masking, before anyone can connect."),
+    ] = None,
     upgrade: Annotated[
         str | None,
         typer.Option(
@@ -125,8 +137,22 @@ def clone(
     if ttl is not None and not ttl_s:
         raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    make: ClusterMaker = make_cluster
+    if prepare is not None:
+        from sixfold.prepared_clones import make_prepared_clone, read_script  # other clones start sooner
+
+        make = partial(make_prepared_clone, read_script(prepare), dir, control)
     clone_and_report(
-        cluster, new, dir, control, at=at, ttl_s=ttl_s, capacity=spec, upgrade=upgrade, as_json=as_json
+        cluster,
+        new,
+        dir,
+        control,
+        at=at,
+        ttl_s=ttl_s,
+        capacity=spec,
+        make=make,
+        upgrade=upgrade,
+        as_json=as_json,
     )
 
 
@@ -153,10 +179,18 @@ def delete(
 ) -> None:
     """Permanently delete a cluster or a snapshot, and free its unshared space.
 
-    `main` and clusters with deletion protection cannot be deleted.
+    `main` and clusters with deletion protection cannot be deleted. If the
+    cluster has an import, its replication slot at the source is dropped first.
     """
     with connect(dir, control) as client:
-        client.change(pb.DeleteClusterRequest(name=name))
+        try:
+            client.change(pb.DeleteClusterRequest(name=name))
+        except ImportRuns:
+            from sixfold.importing.cluster import ImportingCluster
+            from sixfold.importing.cut_over import end_before_deletion
+
+            end_before_deletion(ImportingCluster(client, name, dir, control))
+            client.change(pb.DeleteClusterRequest(name=name))
     console.out(f"Deleted {name}.")
 
 

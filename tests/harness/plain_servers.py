@@ -36,8 +36,8 @@ def _mysql(port: int, folder: Path) -> tuple[list, list, str]:
 
 
 @contextmanager
-def plain_server(engine: EngineName) -> Iterator[str]:
-    """Run a new server, and yield its superuser's URL."""
+def plain_server(engine: EngineName, *options: str) -> Iterator[str]:
+    """Run a new server, and yield its superuser's URL. `options` are added to its command line."""
     user, port = "nobody" if os.geteuid() == 0 else None, free_ports(1)
     with tempfile.TemporaryDirectory(prefix="sixfold-plain-") as name:
         if user:
@@ -45,7 +45,7 @@ def plain_server(engine: EngineName) -> Iterator[str]:
         is_postgres = engine is EngineName.POSTGRES
         create, serve, url = _postgres(port) if is_postgres else _mysql(port, Path(name))
         subprocess.run(create, cwd=name, user=user, check=True, capture_output=True)
-        with subprocess.Popen(serve, cwd=name, user=user, stderr=subprocess.DEVNULL) as server:
+        with subprocess.Popen([*serve, *options], cwd=name, user=user, stderr=subprocess.DEVNULL) as server:
             try:
                 wait_until(lambda: _answers(engine, url), f"{engine.label} to start")
                 yield url

@@ -51,6 +51,8 @@ class ClusterModel:
     history: list[PointInTime] = field(default_factory=list)
     backup: BackupModel | None = None
     paused: bool = False
+    source: str = ""
+    """The cluster or snapshot that `reset` copies; empty if the model does not know one."""
 
 
 @dataclass

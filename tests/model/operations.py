@@ -127,6 +127,22 @@ def backtrack(world: World) -> None:
     cluster.rows, cluster.paused = point.rows, False
 
 
+@operation(1)
+def reset(world: World) -> None:
+    """Reset a clone of `main`. A new one has a script, which deletes a row that no step writes."""
+    region, script = world.primary, world.folder / "prepare.sql"
+    clones = region.ledger.clusters
+    name = next((it for it, each in clones.items() if each.source == MAIN_VOLUME and not each.backup), "")
+    if not name:
+        script.write_text("INSERT INTO numbers VALUES (0, ''); DELETE FROM numbers WHERE id = 0;")
+        name = _create(world, region, region.ledger.main.rows, "clone", "--prepare", str(script))
+        clones[name].source = MAIN_VOLUME
+    world.write(region, name)
+    world.write(region, MAIN_VOLUME)
+    world.command(region, "reset", name)
+    clones[name].rows, clones[name].paused = region.ledger.main.rows, False
+
+
 @operation(1.5)
 def read_past(world: World) -> None:
     region, name, cluster = _any_cluster(world)

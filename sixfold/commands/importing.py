@@ -1,0 +1,131 @@
+"""`sixfold import` and `cut-over`: move a live database into a new cluster."""
+
+import json
+import os
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from cluster.passwords import is_one_line
+from launcher.data_directory import DataDirectory
+from runtime.user_files import read_text
+from sixfold.display.disabled import AsJson, text_output
+from sixfold.display.output import console, on_interrupt, print_lines
+from sixfold.engines import writer_connection_lines
+from sixfold.errors import CommandFailed
+from sixfold.importing.cluster import ImportingCluster
+from sixfold.importing.cut_over import CutOverTimes, abandon_import, cut_over_import
+from sixfold.importing.first_copy import ImportOptions, start_import
+from sixfold.local.readiness import status_with_retry
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
+from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url
+
+
+def import_(
+    name: Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")],
+    url: Annotated[
+        str,
+        typer.Option(
+            "--from", metavar="URL", help="The source: postgresql://USER@HOST:PORT/DATABASE or mysql://..."
+        ),
+    ],
+    password_file: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help=f"The source's password. Default: {PASSWORD_VARIABLE}, or a prompt."
+        ),
+    ] = None,
+    engine_version: Annotated[
+        str | None,
+        typer.Option(
+            metavar="VERSION", help="The cluster's version. Default: the source's, or the next offered."
+        ),
+    ] = None,
+    once: Annotated[bool, typer.Option("--once", help="Copy the database, and do not follow it.")] = False,
+    restart: Annotated[
+        bool, typer.Option("--restart", help="Discard the data of a running import, and copy it again.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Copy a live PostgreSQL or MySQL database into a new cluster, and keep following it.
+
+    The source needs no superuser, and stays writable. `sixfold status` shows
+    the lag, and `sixfold cut-over` completes the move. After an interruption,
+    run the same command again.
+    """
+    started_s, (engine, source) = time.monotonic(), parse_source_url(url)
+    options = ImportOptions(
+        engine, replace(source, password=_password(password_file)), engine_version, once, restart
+    )
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        cluster = ImportingCluster(client, name, dir, control)
+        with on_interrupt(
+            f"Interrupted. Run the same command again, or give up with `{cluster.command('delete')}`."
+        ):
+            start_import(cluster, options)
+        status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
+        console.out(f"Imported {source} into {name} in {elapsed_s:.1f} s.")
+        print_lines(writer_connection_lines(status, DataDirectory(dir)))
+        if cluster.job:
+            console.out(
+                f"{name} follows its source. Stop all writes there, then run: {cluster.command('cut-over')}"
+            )
+    if as_json:
+        result = {
+            "cluster": name,
+            "source": str(source),
+            "endpoint": status.endpoint,
+            "follows": bool(cluster.job),
+        }
+        typer.echo(json.dumps(result | {"elapsed_s": elapsed_s}))
+
+
+def cut_over(
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="The cluster that `sixfold import` has created.")
+    ],
+    abandon: Annotated[
+        bool,
+        typer.Option("--abandon", help="Only stop following: do not catch up, set sequences or compare."),
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Complete an import, after you have stopped all writes at its source.
+
+    The cluster catches up, gets the source's sequences, and is compared with
+    the source. Only if both are equal does it stop following.
+    """
+    started_s, times = time.monotonic(), CutOverTimes()
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        cluster = ImportingCluster(client, name, dir, control)
+        if abandon:
+            abandon_import(cluster)
+        else:
+            times = cut_over_import(cluster)
+        status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
+        if abandon:
+            console.out(
+                f"{name} no longer follows its source. It may lack rows, and its sequences may be behind."
+            )
+        else:
+            console.out(f"Cut over in {elapsed_s:.1f} s: {name} equals its source, and no longer follows it.")
+            print_lines(writer_connection_lines(status, DataDirectory(dir)))
+    if as_json:
+        result = {"cluster": name, "endpoint": status.endpoint, "equal": not abandon, "elapsed_s": elapsed_s}
+        typer.echo(json.dumps(result | times._asdict()))
+
+
+def _password(file: Path | None) -> str:
+    """Return the password without the line's end; empty if none was given. No program that starts later inherits it."""
+    in_environment = os.environ.pop(PASSWORD_VARIABLE, "")
+    password = (read_text(file) if file else in_environment).rstrip("\r\n")
+    if not is_one_line(password):
+        raise CommandFailed("the source's password must be one line of text, without control characters")
+    return password

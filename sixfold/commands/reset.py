@@ -1,0 +1,76 @@
+"""`sixfold reset`: replace a clone's data with the newest data of its source."""
+
+import json
+import time
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from cluster.clone_records import SCRIPT_PREFIX
+from proto.clusters_pb2 import Record, ResetClusterRequest
+from proto.control_pb2 import BacktrackReply
+from sixfold.api_records import record_of
+from sixfold.catch_up import catch_up
+from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
+from sixfold.display.output import console
+from sixfold.local.readiness import status_with_retry, wait_for_writer
+from sixfold.options import DEFAULT_DIR, Control, Dir, connect
+from sixfold.parsing.times import format_time_us
+from sixfold.prepared_clones import read_script, staging_clone
+
+
+def reset(
+    name: Annotated[str, typer.Argument(metavar="CLONE", help="The clone whose data is replaced.")],
+    prepare: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Run this SQL script first, now and at later resets. Default: the last one."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Replace a clone's data with the newest data of its source. Clients must reconnect.
+
+    The clone keeps its addresses, instances and parameters. If it was created
+    with --prepare, that script runs again before anyone sees the new data.
+    """
+    started_s = time.monotonic()
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        source, script = _source_of(client, name), record_of(client, SCRIPT_PREFIX, name)
+        if prepare is not None:
+            script.json = json.dumps(read_script(prepare))
+        catch_up(client, source)
+        term, time_us = _replace_data(client, name, source, script, dir, control)
+        wait_for_writer(client, term, name)
+        status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
+        prepared = ", and ran its script," if script.json else ""
+        console.out(
+            f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s."
+        )
+        print_disabled(status)
+    if as_json:
+        print_json(name, time_us, status)
+
+
+def _source_of(client: ControlClient, name: str) -> str:
+    """Return the clone's source. Raises InvalidRequest if the clone cannot be reset."""
+    client.change(ResetClusterRequest(name=name, dry_run=True))
+    return next((each.source for each in client.describe() if each.name == name), "")
+
+
+def _replace_data(
+    client: ControlClient, name: str, source: str, script: Record, dir: Path, control: str | None
+) -> tuple[int, int]:
+    """Return the new writer term, and the restore point in the source."""
+    prepared = (
+        staging_clone(client, source, 0, json.loads(script.json), dir, control) if script.json else None
+    )
+    with prepared or nullcontext() as staging:
+        request = ResetClusterRequest(name=name, staging=staging.name if staging else "", record=[script])
+        reply = client.ask(request, BacktrackReply, SLOW_S_MAX)
+    return reply.term, staging.time_us if staging else reply.landed.time_us

@@ -1,0 +1,127 @@
+"""The cluster that imports, as the commands see it: its stored import, its writer, and the writer's report."""
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from importlib import import_module
+from pathlib import Path
+from typing import Final, cast
+
+from cluster.engine import EngineName, parse_engine_name
+from cluster.imports import RECORD_PREFIX, Import, ImportPhase, parse_import
+from launcher.data_directory import DataDirectory
+from proto.clusters_pb2 import ChangeClusterRequest, Record
+from proto.instance_pb2 import ImportStatus
+from sixfold.api_records import record_of
+from sixfold.control_client import ControlClient
+from sixfold.display.command_hints import command
+from sixfold.display.import_status import import_report
+from sixfold.engines import client_bindir, login_of, use_password
+from sixfold.errors import CommandFailed
+from sixfold.history.engine import Server
+from sixfold.importing.importer import EngineImport, Importer
+from sixfold.local.readiness import READY_S_MAX, status_with_retry
+from sixfold.sql_target import status_and_address
+from volume.typed_json import as_json
+
+_POLL_S: Final = 0.05
+_ERROR_S_MAX: Final = 15.0
+"""How long a writer may report an error before a command gives up. The engines retry within this time."""
+
+
+def engine_import(engine: EngineName) -> EngineImport:
+    """Load the engine's module. Each imports a driver, which is slow."""
+    return cast(EngineImport, import_module(f"sixfold.{engine}.importing"))
+
+
+@contextmanager
+def driver_errors(engine: EngineImport) -> Iterator[None]:
+    try:
+        yield
+    except engine.ERRORS as error:
+        raise CommandFailed(str(error)) from error
+
+
+class ErrorTimer:
+    """Raises CommandFailed once a writer has reported errors for longer than a retry takes."""
+
+    def __init__(self) -> None:
+        self._healthy_s = time.monotonic()
+
+    def check(self, report: ImportStatus) -> None:
+        if not report.error:
+            self._healthy_s = time.monotonic()
+        elif time.monotonic() - self._healthy_s > _ERROR_S_MAX:
+            raise CommandFailed(f"the writer cannot follow {report.source}: {report.error}")
+
+
+class ImportingCluster:
+    """A cluster that has an import, or is about to be created with one."""
+
+    def __init__(self, client: ControlClient, name: str, dir: Path, control: str | None) -> None:
+        self.client: Final = client
+        self.name: Final = name
+        self.dir: Final = dir
+        self.control: Final = control
+        self._record = record_of(client, RECORD_PREFIX, name)
+        self.job = parse_import(self._record.json)
+
+    def command(self, word: str, *options: str) -> str:
+        return command(word, self.name, *options, dir=self.dir, control=self.control)
+
+    def engine(self) -> EngineName:
+        return parse_engine_name(status_with_retry(self.client, self.name).engine)
+
+    def updated_record(self, job: Import | None) -> Record:
+        """Return the record to send with the next request. That request fails if another command has changed it."""
+        record = Record(key=self._record.key, version=self._record.version, cluster=self.name)
+        record.json = as_json(job).decode() if job else ""
+        self._record, self.job = Record(key=record.key, version=record.version + 1), job
+        return record
+
+    def store(self, job: Import) -> None:
+        self.client.change(ChangeClusterRequest(name=self.name, record=[self.updated_record(job)]))
+
+    def forget(self, temporary: Mapping[str, str]) -> None:
+        """Delete the import with its password, and remove the parameters that applied only to it."""
+        (found,) = (each for each in self.client.describe() if each.name == self.name)
+        kept = {name: value for name, value in found.options.settings.items() if temporary.get(name) != value}
+        settings = ChangeClusterRequest.Settings(all=kept)
+        self.client.change(
+            ChangeClusterRequest(name=self.name, settings=settings, record=[self.updated_record(None)])
+        )
+
+    def report(self) -> ImportStatus:
+        return import_report(status_with_retry(self.client, self.name)) or ImportStatus()
+
+    def wait_for_phase(self, phase: ImportPhase | None) -> None:
+        """Wait until the writer has put this phase into effect, without an error. None means no import."""
+        deadline_s, errors = time.monotonic() + READY_S_MAX, ErrorTimer()
+        while (report := self.report()).phase != (phase or "") or report.error:
+            errors.check(report)
+            if time.monotonic() > deadline_s:
+                raise CommandFailed(
+                    f"no writer of {self.name} reports on the import: see `sixfold status`. Every machine must run"
+                    " a release that has `sixfold import`"
+                )
+            time.sleep(_POLL_S)
+
+    def target(self) -> Server:
+        data_dir = DataDirectory(self.dir)
+        if self.control is None:
+            use_password(data_dir)
+        status, address = status_and_address(data_dir, self.control, self.name, None, reader=False)
+        bindir = client_bindir(data_dir, status, downloads=True)
+        return Server(parse_engine_name(status.engine), address, login_of(status.instances), bindir)
+
+    def lock(self, importer: Importer, job: Import) -> None:
+        if not importer.lock(job.id):
+            raise CommandFailed(
+                f"another command is working on the import of {self.name}: wait for it, or stop it"
+            )
+
+    @contextmanager
+    def source_session(self, engine: EngineImport, job: Import) -> Iterator[Importer]:
+        with driver_errors(engine), closing(engine.open_source(job.source)) as importer:
+            self.lock(importer, job)
+            yield importer

@@ -1,0 +1,133 @@
+"""The steps of `sixfold cut-over`. Until both sides were found equal, the import keeps following its source."""
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from cluster.imports import Import, ImportPhase
+from sixfold.display.output import console, some_of
+from sixfold.errors import CommandFailed
+from sixfold.history.engine import Server
+from sixfold.importing.cluster import ErrorTimer, ImportingCluster, driver_errors, engine_import
+from sixfold.importing.importer import Importer
+
+_QUIET_S: Final = 1.0
+"""How long the source must stay unchanged before the cut-over begins its work."""
+_CATCH_UP_S_MAX: Final = 120.0
+_POLL_S: Final = 0.02
+_REPORT_S: Final = 1.0
+
+
+class CutOverTimes(NamedTuple):
+    """The durations of the two steps that grow with the data."""
+
+    copy_s: float = 0.0
+    compare_s: float = 0.0
+
+
+def cut_over_import(cluster: ImportingCluster) -> CutOverTimes:
+    """Make the cluster equal to its source, verify that, and end the import."""
+    job, engine, times = _job_of(cluster), engine_import(cluster.engine()), CutOverTimes()
+    if job.phase is ImportPhase.COPYING:
+        raise CommandFailed(f"the first copy of {cluster.name} is incomplete: run `sixfold import` again")
+    target = cluster.target()
+    with cluster.source_session(engine, job) as importer:
+        if job.phase is ImportPhase.FOLLOWING:
+            times = _equalize(cluster, importer, job, target)
+        _stop_following(cluster, job)
+        engine.release_target(job, target)
+        importer.finish(target)
+        importer.release_source(job)
+    cluster.forget(engine.WHILE_FOLLOWING)
+    return times
+
+
+def abandon_import(cluster: ImportingCluster) -> None:
+    """End the import without any check. If the cleanup at the source fails, it is left to the user."""
+    job, engine = _job_of(cluster), engine_import(cluster.engine())
+    with driver_errors(engine):
+        engine.release_target(job, cluster.target())
+    if statements := job.follows and engine.manual_cleanup(job):
+        try:
+            with cluster.source_session(engine, job) as importer:
+                importer.release_source(job)
+        except CommandFailed as error:
+            console.out(f"The source was not cleaned up: {' '.join(str(error).split())}")
+            console.out(f"It keeps its log until you run this there: {statements}")
+    cluster.forget(engine.WHILE_FOLLOWING)
+    cluster.wait_for_phase(None)
+
+
+def end_before_deletion(cluster: ImportingCluster) -> None:
+    """End the import of a cluster that is about to be deleted. Nothing changes if the source is unreachable."""
+    job, engine = _job_of(cluster), engine_import(cluster.engine())
+    try:
+        if engine.manual_cleanup(job):
+            with cluster.source_session(engine, job) as importer:
+                with suppress(CommandFailed, engine.ERRORS):  # the cluster may be stopped
+                    engine.release_target(job, cluster.target())
+                importer.release_source(job)
+    except CommandFailed as error:
+        abandon = cluster.command("cut-over", "--abandon")
+        raise CommandFailed(f"{error}. To end the import without its source, run `{abandon}`") from error
+    cluster.forget({})
+
+
+def _job_of(cluster: ImportingCluster) -> Import:
+    if cluster.job is None:
+        raise CommandFailed(
+            f"no cluster named {cluster.name!r} follows a source, so there is nothing to cut over"
+        )
+    return cluster.job
+
+
+def _stop_following(cluster: ImportingCluster, job: Import) -> None:
+    cluster.store(replace(job, phase=ImportPhase.ENDING))
+    cluster.wait_for_phase(ImportPhase.ENDING)
+
+
+def _equalize(cluster: ImportingCluster, importer: Importer, job: Import, target: Server) -> CutOverTimes:
+    def current_marker() -> object:
+        _catch_up(cluster, importer, job, target)
+        return importer.change_marker(job, target)
+
+    def check_unchanged() -> None:
+        if current_marker() != marker or importer.has_open_writes():
+            raise CommandFailed(
+                f"{job.source} is still changing: stop all writes and close open transactions there, and try again."
+                f" {cluster.name} keeps following it"
+            )
+
+    with console.status("catching up"):
+        marker = current_marker()
+        time.sleep(_QUIET_S)
+        check_unchanged()
+    started_s = time.monotonic()
+    with console.status("copying what replication does not carry"):
+        importer.copy_unreplicated(job, target)
+    copied_s = time.monotonic()
+    with console.status("comparing both sides"):
+        differences = importer.differences(target)
+    compared_s = time.monotonic()
+    check_unchanged()
+    if differences:
+        raise CommandFailed(
+            f"{cluster.name} differs from its source ({some_of(differences, '; ')}), and keeps following it. Make the"
+            " same schema changes in the cluster, or copy everything again with `sixfold import --restart`"
+        )
+    return CutOverTimes(copied_s - started_s, compared_s - copied_s)
+
+
+def _catch_up(cluster: ImportingCluster, importer: Importer, job: Import, target: Server) -> None:
+    position, errors = importer.position(), ErrorTimer()
+    started_s = reported_s = time.monotonic()
+    while not importer.has_applied(job, target, position):
+        time.sleep(_POLL_S)
+        if (now_s := time.monotonic()) > reported_s + _REPORT_S:
+            report, reported_s = cluster.report(), now_s
+            errors.check(report)
+            if now_s > started_s + _CATCH_UP_S_MAX:
+                raise CommandFailed(
+                    f"{cluster.name} is still {report.lag_s:.0f} s behind its source: try again later"
+                )

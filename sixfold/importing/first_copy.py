@@ -1,0 +1,166 @@
+"""The steps of `sixfold import`: check the source, create the cluster, copy, and start following."""
+
+import getpass
+import secrets
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from typing import NamedTuple
+
+from cluster.engine import EngineName
+from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
+from cluster.software import OFFERED, parse_version, series_of, version_key
+from launcher.data_directory import DataDirectory
+from proto.clusters_pb2 import MakeClusterRequest, Options
+from sixfold.clones import make_cluster, wait_for_new_cluster
+from sixfold.display.output import console, print_lines
+from sixfold.engines import fetch_for
+from sixfold.errors import CommandFailed
+from sixfold.importing.cluster import ImportingCluster, driver_errors, engine_import
+from sixfold.importing.importer import EngineImport, Importer, LoginRefused, SourceReport
+from sixfold.parsing.source_urls import PASSWORD_VARIABLE
+
+
+class ImportOptions(NamedTuple):
+    """What the user has asked `sixfold import` for."""
+
+    engine: EngineName
+    source: ImportSource
+    version: str | None
+    once: bool
+    restart: bool
+
+
+def start_import(cluster: ImportingCluster, options: ImportOptions) -> None:
+    """Start the import, or continue an interrupted one. Afterwards `cluster.job` is None unless it follows."""
+    engine, earlier = engine_import(options.engine), cluster.job
+    source = _continued_source(cluster, options)
+    with driver_errors(engine), closing(_log_in(engine, source)) as importer:
+        report = importer.inspect()
+        if earlier and earlier.phase is ImportPhase.FOLLOWING and not options.restart:
+            _update_secrets(cluster, earlier, report.source)
+        else:
+            job = _plan(report, earlier, once=options.once)
+            cluster.lock(importer, job)
+            if earlier is None:
+                _create_cluster(cluster, job, report, options)
+            else:
+                cluster.store(job)
+            with _advising_to_repeat(cluster), driver_errors(engine):
+                _copy(cluster, importer, job)
+    if cluster.job:
+        cluster.wait_for_phase(ImportPhase.FOLLOWING)
+
+
+def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
+    """Check that the command fits the cluster's import, if any. Return the source, with the stored password as a
+    default."""
+    earlier, source = cluster.job, options.source
+    if earlier is None:
+        if any(each.name == cluster.name for each in cluster.client.describe()):
+            raise CommandFailed(
+                f"{cluster.name!r} is already the name of a cluster or snapshot: choose a new one"
+            )
+        return source
+    if str(earlier.source) != str(source):
+        raise CommandFailed(f"{cluster.name} is importing {earlier.source}: choose another name for {source}")
+    if earlier.phase is ImportPhase.ENDING:
+        raise CommandFailed(
+            f"the cut-over of {cluster.name} was interrupted: run `{cluster.command('cut-over')}`"
+        )
+    is_same_user = source.user == earlier.source.user
+    return (
+        replace(source, password=earlier.source.password) if is_same_user and not source.password else source
+    )
+
+
+def _update_secrets(cluster: ImportingCluster, job: Import, source: ImportSource) -> None:
+    """Store a new password, or new CA certificates, for an import that follows."""
+    if (source.user, source.sslmode) != (job.source.user, job.source.sslmode):
+        raise CommandFailed(
+            f"{cluster.name} follows with another user or sslmode: to change these, add --restart"
+        )
+    cluster.store(replace(job, source=source))
+
+
+def _log_in(engine: EngineImport, source: ImportSource) -> Importer:
+    try:
+        return engine.open_source(source)
+    except LoginRefused as error:
+        if not sys.stdin.isatty():
+            raise CommandFailed(
+                f"{error}. Give the password with --password-file or {PASSWORD_VARIABLE}"
+            ) from None
+    return engine.open_source(
+        replace(source, password=getpass.getpass(f"Password of {source.user} at {source}: "))
+    )
+
+
+def _plan(report: SourceReport, earlier: Import | None, *, once: bool) -> Import:
+    """Decide whether the import follows its source. Raises CommandFailed with every problem that prevents it."""
+    follows = not (once or report.cannot_follow)
+    if earlier and earlier.follows and not follows:
+        raise CommandFailed(
+            f"this import has begun to follow its source: delete its cluster first. {report.cannot_follow}"
+        )
+    if problems := [*report.problems, *(report.follow_problems if follows else ())]:
+        advice = "" if report.problems else ". To copy the database without following it, add --once"
+        raise CommandFailed(f"cannot import {report.source}: {'; '.join(problems)}{advice}")
+    if follows:
+        print_lines(report.follow_notices)
+    elif not once:
+        console.out(f"The database is copied once, and later changes will be missing. {report.cannot_follow}")
+    source = report.source if follows else replace(report.source, password="")
+    return Import(earlier.id if earlier else ID_PREFIX + secrets.token_hex(6), source, follows=follows)
+
+
+def version_for(engine: EngineName, of_source: str, chosen: str | None) -> str:
+    """Return the user's choice, or else the oldest offered version that is not older than the source's."""
+    fitting = [each for each in OFFERED[engine] if version_key(each) >= version_key(of_source)]
+    version = next(iter(fitting), "") if chosen is None else parse_version(engine, chosen)
+    if series_of(engine, version) not in fitting:
+        advice = f"choose {' or '.join(fitting)}" if fitting else "Sixfold offers none yet"
+        raise CommandFailed(
+            f"the source runs {engine.label} {of_source}, and needs that version or a later one: {advice}"
+        )
+    return version
+
+
+def _create_cluster(
+    cluster: ImportingCluster, job: Import, report: SourceReport, options: ImportOptions
+) -> None:
+    engine, version = options.engine, version_for(options.engine, report.version, options.version)
+    if cluster.control is None:
+        fetch_for(DataDirectory(cluster.dir), engine, version)
+    settings = {**report.settings, **(engine_import(engine).WHILE_FOLLOWING if job.follows else {})}
+    request = MakeClusterRequest(
+        name=cluster.name,
+        engine=engine,
+        engine_version=version,
+        options=Options(settings=settings),
+        record=[cluster.updated_record(job)],
+    )
+    created = make_cluster(cluster.client, request)
+    wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)
+
+
+def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> None:
+    cluster.wait_for_phase(ImportPhase.COPYING)
+    with console.status(f"copying {job.source}"):
+        position = importer.copy(job, cluster.target())
+    if job.follows:
+        cluster.store(replace(job, phase=ImportPhase.FOLLOWING, position=position))
+    else:
+        cluster.forget({})
+
+
+@contextmanager
+def _advising_to_repeat(cluster: ImportingCluster) -> Iterator[None]:
+    try:
+        yield
+    except CommandFailed as error:
+        raise CommandFailed(
+            f"{str(error).rstrip('. ')}. The copy is incomplete: run the same command again, or give up with"
+            f" `{cluster.command('delete')}`"
+        ) from error

@@ -1,0 +1,206 @@
+"""`sixfold import` and `cut-over`, from plain servers whose user is no superuser."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from cluster.engine import EngineName
+from sixfold.testing.drivers import DRIVERS, rows
+from tests.harness.import_sources import PASSWORD, PASSWORD_PART, contents, execute, shop_source, writing
+from tests.harness.waiting import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+_LEFT_AT_SOURCE = "SELECT slot_name FROM pg_replication_slots UNION ALL SELECT pubname FROM pg_publication"
+
+
+@pytest.fixture(params=list(EngineName))
+def source(request):
+    with shop_source(request.param) as running:
+        yield running
+
+
+@pytest.fixture
+def password_file(tmp_path):
+    (tmp_path / "password").write_text(PASSWORD + "\n")
+    return str(tmp_path / "password")
+
+
+def _status(cluster, name):
+    return json.loads(cluster.must("status", "--json", "--cluster", name))
+
+
+def _report(cluster, name):
+    status = _status(cluster, name)
+    return (
+        next((it.get("importing") for it in status["instances"] if it["id"] == status["writer"]), None) or {}
+    )
+
+
+def _connect(cluster, source, name):
+    scheme = source.url.partition(":")[0]
+    return DRIVERS[source.engine].connect(f"{scheme}://sixfold@{cluster.spec().endpoint_of(name)}/my_shop")
+
+
+def _kill_writer(cluster, name):
+    status = _status(cluster, name)
+    cluster.kill_at_once([it["pid"] for it in status["processes"] if it["id"] == status["writer"]])
+
+
+def _refusal(cluster, *arguments):
+    result = cluster.run(*arguments)
+    assert result.returncode == 1 and "Traceback" not in result.stderr, result.stdout + result.stderr
+    return result.stderr
+
+
+def _kill_during_the_copy(cluster, arguments):
+    """Run `sixfold import` until its dump program runs, check the process list, and kill the command."""
+    words = [sys.executable, "-m", "sixfold", *arguments, "--dir", str(cluster.folder.path)]
+    with subprocess.Popen(words, start_new_session=True) as process:
+
+        def command_lines():
+            found = []
+            with suppress(OSError):
+                for child in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split():
+                    found.append(Path(f"/proc/{child}/cmdline").read_text())
+            assert process.poll() is None and PASSWORD_PART not in "".join(found)
+            return found
+
+        wait_until(lambda: any("dump\0" in each for each in command_lines()), "the dump", 120, 0.002)
+        os.killpg(process.pid, signal.SIGKILL)
+
+
+def _files_with_password(cluster):
+    """Return the names of the files that contain the password. The local caches are large sparse files."""
+    search = ["grep", "-rlaF", "--devices=skip", "--exclude-dir=cache", PASSWORD_PART, cluster.folder.path]
+    return {
+        Path(each).name for each in subprocess.run(search, capture_output=True, text=True).stdout.splitlines()
+    }
+
+
+def test_an_import_under_load_survives_kills_and_ends_equal(shared_cluster, source, password_file):
+    cluster, name, is_postgres = shared_cluster, f"shop-{source.engine}", source.engine is EngineName.POSTGRES
+    start = ("import", name, "--from", source.url, "--password-file", password_file)
+    assert "--password-file" in _refusal(cluster, *start[:4])
+    with writing(source):
+        _kill_during_the_copy(cluster, start)
+        assert "incomplete" in _refusal(cluster, "cut-over", name)
+        wait_until(lambda: cluster.run(*start).returncode == 0, lambda: cluster.run(*start).stderr, 60)
+        cluster.must("add-reader", "--cluster", name)
+        _kill_writer(cluster, name)
+        cluster.until(lambda: _report(cluster, name).get("phase") == "following")
+        assert json.loads(cluster.must(*start[:4], "--json"))["follows"]
+        assert "still changing" in _refusal(cluster, "cut-over", name)
+        assert "is importing" in _refusal(cluster, "backtrack", "1 second ago", "--cluster", name)
+        cluster.must("clone", "copy", "--cluster", name)
+    with _connect(cluster, source, "copy") as session:
+        execute(session, "INSERT INTO orders (total) VALUES (0)")  # its sequence is past the replicated rows
+        if is_postgres:
+            assert rows(session, "SELECT * FROM pg_subscription") == []
+        assert _report(cluster, "copy") == {}
+    cluster.must("delete", "copy")
+    assert PASSWORD_PART not in json.dumps(_status(cluster, name)) + cluster.must("audit")
+    assert _files_with_password(cluster) - {"metadata.db-journal"} == {
+        "metadata.db",
+        *["import-passfile"] * is_postgres,
+    }
+    with _connect(cluster, source, name) as session:
+        (stored,) = rows(
+            session, f"SELECT * FROM {'pg_subscription' if is_postgres else 'mysql.slave_master_info'}"
+        )
+        assert "127.0.0.1" in str(stored) and PASSWORD_PART not in str(stored)
+
+    with source.connect() as old:
+        execute(old, "BEGIN", "INSERT INTO orders (total) VALUES (0)")
+        assert "still changing" in _refusal(cluster, "cut-over", name)
+        execute(old, "ROLLBACK", *(["SELECT lo_put(4711, 0, 'new')"] if is_postgres else []))
+        printed = json.loads(cluster.must("cut-over", name, "--json"))
+        assert printed["equal"]
+        with _connect(cluster, source, name) as new:
+            assert contents(new) == contents(old)
+            for session in (old, new):
+                execute(session, "INSERT INTO orders (total) VALUES (0)")
+            assert contents(new) == contents(old)  # both have chosen the same id, and fired the trigger
+            if is_postgres:
+                assert rows(old, _LEFT_AT_SOURCE) == rows(new, "SELECT * FROM pg_subscription") == []
+                assert rows(new, "SELECT lo_get(4711), current_setting('search_path')") == [
+                    (b"new", 'public, "a b"')
+                ]
+                assert rows(new, "SELECT has_table_privilege('clerk', 'orders', 'SELECT')") == [(True,)]
+            else:
+                cluster.until(lambda: rows(new, "SELECT @@event_scheduler") == [("ON",)])
+    cluster.until(lambda: "import-passfile" not in _files_with_password(cluster))
+    assert "nothing to cut over" in _refusal(cluster, "cut-over", name)
+    cluster.must("delete", name)
+
+
+def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, password_file):
+    cluster, name, is_postgres = shared_cluster, f"odd-{source.engine}", source.engine is EngineName.POSTGRES
+    start = ("import", name, "--from", source.url, "--password-file", password_file)
+    cluster.must(*start)
+    with source.connect() as old, _connect(cluster, source, name) as new:
+        execute(old, "CREATE DATABASE other", "CREATE USER stranger")  # neither belongs to the import
+        if not is_postgres:
+            execute(
+                old,
+                "CREATE TABLE other.t (id int)",
+                "INSERT INTO other.t VALUES (1)",
+                "CREATE PROCEDURE other.p() DO 0",
+            )
+            execute(old, "GRANT SELECT ON other.t TO stranger", "ALTER USER owner PASSWORD EXPIRE NEVER")
+            execute(old, "CREATE EVENT later ON SCHEDULE EVERY 1 DAY STARTS now() + INTERVAL 1 DAY DO DO 0")
+        execute(new, "INSERT INTO orders (id) VALUES (9000)")
+        execute(old, "INSERT INTO orders (id) VALUES (9000)")
+        cluster.until(lambda: "orders" in _report(cluster, name).get("error", ""))
+        assert "fails" in cluster.must("status", "--cluster", name)
+        execute(new, "DELETE FROM orders WHERE id = 9000", "DELETE FROM orders WHERE id = 8")
+        cluster.until(lambda: _report(cluster, name)["error"] == "")
+        assert "orders" in _refusal(cluster, "cut-over", name)
+        if is_postgres:
+            execute(old, "CREATE INDEX late ON orders (total)")
+            assert "only the source has the index public.late" in _refusal(cluster, "cut-over", name)
+            cluster.must(*start, "--restart")
+            assert len(rows(old, _LEFT_AT_SOURCE)) == 2
+            cluster.must("delete", name)
+            assert rows(old, _LEFT_AT_SOURCE) == []
+            return
+        cluster.must(*start, "--restart")
+        execute(old, "CREATE EVENT latest ON SCHEDULE EVERY 1 DAY STARTS now() + INTERVAL 1 DAY DO DO 0")
+        cluster.must("cut-over", name)
+        assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
+        assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == []
+        cluster.must("delete", name)
+
+
+def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_file):
+    cluster, start = shared_cluster, ("--from", source.url, "--password-file", password_file)
+    assert not json.loads(cluster.must("import", "once", *start, "--once", "--json"))["follows"]
+    assert "already the name" in _refusal(cluster, "import", "once", *start)
+    with source.connect() as old:
+        with _connect(cluster, source, "once") as new:
+            assert contents(new) == contents(old)
+        cluster.must("delete", "once")
+        cluster.must("import", "left", *start)
+        execute(
+            old, "ALTER USER owner " + ("NOLOGIN" if source.engine is EngineName.POSTGRES else "ACCOUNT LOCK")
+        )
+        if source.engine is EngineName.POSTGRES:
+            assert "--abandon" in _refusal(cluster, "delete", "left")
+            execute(
+                old,
+                *cluster.must("cut-over", "left", "--abandon")
+                .splitlines()[1]
+                .split("there: ")[1]
+                .split(";")[:2],
+            )
+            assert rows(old, _LEFT_AT_SOURCE) == []
+        else:
+            cluster.must("cut-over", "left", "--abandon")
+        cluster.until(lambda: _report(cluster, "left") == {})
+        cluster.must("delete", "left")

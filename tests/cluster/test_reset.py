@@ -1,0 +1,124 @@
+"""`sixfold reset` and `clone --prepare`."""
+
+import json
+import subprocess
+import sys
+from datetime import UTC, datetime
+
+import pytest
+
+from cluster.engine import EngineName
+from sixfold.testing.drivers import DRIVERS
+from tests.harness.real_cluster import Cluster
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+_EMAILS = "SELECT email FROM people ORDER BY id"
+
+
+@pytest.fixture(scope="module", params=list(EngineName))
+def cluster(request, tmp_path_factory):
+    made = Cluster(tmp_path_factory.mktemp("reset"), engine=request.param)
+    try:
+        made.up("--readers", "0")
+        made.must("sql", "CREATE TABLE people (id int PRIMARY KEY, email varchar(50)); CREATE USER clerk")
+        yield made
+    finally:
+        made.down()
+
+
+def _set_emails(cluster, *emails):
+    values = ", ".join(f"({id}, '{email}')" for id, email in enumerate(emails))
+    cluster.must("sql", f"DELETE FROM people; INSERT INTO people VALUES {values}")
+
+
+def _query(cluster, name, query=_EMAILS):
+    with cluster.writer_of(name)() as session:
+        return [each for (each,) in session.execute(query).fetchall()]
+
+
+def _names(cluster):
+    return {each for each in cluster.must("clusters").split() if "-at-" in each or each == "never"}
+
+
+def _now():
+    return datetime.now(UTC).isoformat()
+
+
+def test_a_reset_brings_the_newest_data_to_the_same_address(cluster):
+    _set_emails(cluster, "first")
+    address = json.loads(cluster.must("clone", "dev", "--json"))["endpoint"]
+    cluster.must("add-reader", "--cluster", "dev")
+    cluster.must("sql", "--cluster", "dev", "UPDATE people SET email = 'own'")
+    before = _now()
+    _set_emails(cluster, "second")
+    if cluster.engine is EngineName.POSTGRES:
+        cluster.must("sql", "SELECT pg_create_physical_replication_slot('of_main')")
+    printed = json.loads(cluster.must("reset", "dev", "--json"))
+    assert printed["endpoint"] == address and _query(cluster, "dev") == ["second"]
+    if cluster.engine is EngineName.POSTGRES:
+        assert [each["name"] for each in printed["disabled"]] == ["of_main"]
+    cluster.must("sql", "--cluster", "dev", "UPDATE people SET email = 'own again'")
+    assert cluster.unequal_readers("dev") == [] and _query(cluster, "main") == ["second"]
+    cluster.must("backtrack", before, "--cluster", "dev")
+    assert _query(cluster, "dev") == ["own"]
+    assert "not a clone" in cluster.run("reset", "main").stderr
+    cluster.must("delete", "dev")
+
+
+def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
+    is_postgres = cluster.engine is EngineName.POSTGRES
+    _set_emails(cluster, "secret", "secret")
+    cluster.must("sql", "ANALYZE" if is_postgres else "ANALYZE TABLE people UPDATE HISTOGRAM ON email")
+    unmasked, script = _now(), tmp_path / "mask.sql"
+    script.write_text("BEGIN; UPDATE people SET email = 'masked' -- it lacks its end")
+    cluster.must("clone", "masked", "--prepare", str(script))
+    assert _query(cluster, "masked") == ["masked"] * 2
+    statistics = (
+        "SELECT most_common_vals::text FROM pg_stats WHERE tablename = 'people' AND attname = 'email'"
+        if is_postgres
+        else "SELECT histogram->>'$.buckets[0][0]' FROM information_schema.column_statistics"
+    )
+    assert _query(cluster, "masked", statistics)[0].endswith(("{masked}", "bWFza2Vk"))
+    cluster.must("snapshot", "kept", "--cluster", "masked")
+    for name in ("masked", "kept"):
+        early = cluster.run("clone", "never", "--cluster", name, "--at", unmasked)
+        assert early.returncode == 1 and ("earliest" in early.stderr or "begins after" in early.stderr)
+    assert cluster.run("backtrack", unmasked, "--cluster", "masked").returncode == 1
+
+    _set_emails(cluster, "secret", "secret", "secret")
+    script.write_text("UPDATE people SET email = 'half'; SELECT no_such_column;")
+    for words in (("reset", "masked"), ("clone", "never")):
+        assert "nothing was changed" in cluster.run(*words, "--prepare", str(script)).stderr
+    assert _query(cluster, "masked") == ["masked"] * 2
+    cluster.must("reset", "masked")
+    assert _query(cluster, "masked") == ["masked"] * 3
+    assert _names(cluster) == set()
+    cluster.must("delete", "masked")
+
+
+def test_only_administrators_reach_the_script_and_a_kill_leaves_nothing(cluster, tmp_path):
+    is_postgres, script = cluster.engine is EngineName.POSTGRES, tmp_path / "slow.sql"
+    script.write_text("SELECT pg_sleep(300);" if is_postgres else "DO sleep(300);")
+    words = [
+        sys.executable,
+        "-m",
+        "sixfold",
+        "clone",
+        "never",
+        "--prepare",
+        script,
+        "--dir",
+        cluster.folder.path,
+    ]
+    driver, scheme = DRIVERS[cluster.engine], "postgresql" if is_postgres else "mysql"
+    with subprocess.Popen(words) as process:
+        try:
+            cluster.until(lambda: any("-at-" in each.cluster for each in cluster.spec().instances))
+            (name,) = {each.cluster for each in cluster.spec().instances} - {"main"}
+            cluster.until(lambda: cluster.run("sql", "--cluster", name, "SELECT 1").returncode == 0)
+            with pytest.raises(driver.error, match=r"rejects connection|offline mode"):
+                driver.connect(f"{scheme}://clerk@{cluster.spec().endpoint_of(name)}/{'main' * is_postgres}")
+        finally:
+            process.kill()
+    cluster.until(lambda: _names(cluster) == set())
