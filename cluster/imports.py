@@ -16,6 +16,10 @@ RECORD_PREFIX: Final = "sixfold:import/"
 
 ID_PREFIX: Final = "sixfold_import_"
 
+PASSFILE: Final = "/sixfold/local/import-passfile"
+AUTHORITY_FILE: Final = "/sixfold/local/import-ca.crt"
+"""Where the writer's engine finds the source's password and CA certificates. A subscription stores these paths."""
+
 
 class ImportPhase(StrEnum):
     """How far an import has come."""

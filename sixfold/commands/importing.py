@@ -1,7 +1,6 @@
 """`sixfold import` and `cut-over`: move a live database into a new cluster."""
 
 import json
-import os
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -9,19 +8,16 @@ from typing import Annotated
 
 import typer
 
-from cluster.passwords import is_one_line
 from launcher.data_directory import DataDirectory
-from runtime.user_files import read_text
 from sixfold.display.disabled import AsJson, text_output
 from sixfold.display.output import console, on_interrupt, print_lines
 from sixfold.engines import writer_connection_lines
-from sixfold.errors import CommandFailed
 from sixfold.importing.cluster import ImportingCluster
 from sixfold.importing.cut_over import CutOverTimes, abandon_import, cut_over_import
 from sixfold.importing.first_copy import ImportOptions, start_import
 from sixfold.local.readiness import status_with_retry
 from sixfold.options import DEFAULT_DIR, Control, Dir, connect
-from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url
+from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url, source_password
 
 
 def import_(
@@ -60,7 +56,7 @@ def import_(
     """
     started_s, (engine, source) = time.monotonic(), parse_source_url(url)
     options = ImportOptions(
-        engine, replace(source, password=_password(password_file)), engine_version, once, restart
+        engine, replace(source, password=source_password(password_file)), engine_version, once, restart
     )
     with connect(dir, control) as client, text_output(as_json=as_json):
         cluster = ImportingCluster(client, name, dir, control)
@@ -120,12 +116,3 @@ def cut_over(
     if as_json:
         result = {"cluster": name, "endpoint": status.endpoint, "equal": not abandon, "elapsed_s": elapsed_s}
         typer.echo(json.dumps(result | times._asdict()))
-
-
-def _password(file: Path | None) -> str:
-    """Return the password without the line's end; empty if none was given. No program that starts later inherits it."""
-    in_environment = os.environ.pop(PASSWORD_VARIABLE, "")
-    password = (read_text(file) if file else in_environment).rstrip("\r\n")
-    if not is_one_line(password):
-        raise CommandFailed("the source's password must be one line of text, without control characters")
-    return password

@@ -1,5 +1,6 @@
 """Runs the engines' dump and restore programs. Passwords reach them only through the environment."""
 
+import os
 import subprocess
 import tempfile
 import time
@@ -15,13 +16,13 @@ _POLL_S: Final = 0.02
 
 
 class Program(NamedTuple):
-    """A command line, and its environment."""
+    """A command line, and the environment variables that it gets in addition."""
 
     args: Sequence[str]
-    environment: Mapping[str, str]
+    variables: Mapping[str, str]
 
     def with_args(self, *args: str) -> "Program":
-        return Program([*self.args, *args], self.environment)
+        return Program([*self.args, *args], self.variables)
 
 
 class Running:
@@ -50,7 +51,7 @@ def started(
     """Start a program, and kill it if it still runs when the block exits."""
     with tempfile.NamedTemporaryFile() as errors:
         process = subprocess.Popen(
-            program.args, env=program.environment, stdin=stdin, stdout=stdout, stderr=errors
+            program.args, env={**os.environ, **program.variables}, stdin=stdin, stdout=stdout, stderr=errors
         )
         try:
             yield Running(process, errors, Path(program.args[0]).name)

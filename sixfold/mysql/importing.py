@@ -4,7 +4,6 @@ The command makes the first copy, and finds its GTIDs. The writer replicates fro
 (db_instance/engines/mysql/importing.py). Nothing is created at the source.
 """
 
-import os
 import random
 import ssl
 import subprocess
@@ -156,9 +155,7 @@ class MysqlImporter:
         ]
         args += [f"--ssl-ca={authority}"] if source.sslmode.startswith("verify") else []
         args += [f"--host={source.host}", f"--port={source.port}", f"--user={source.user}"]
-        return Program(
-            [*args, "--databases", "--", source.database], {**os.environ, "MYSQL_PWD": source.password}
-        )
+        return Program([*args, "--databases", "--", source.database], {"MYSQL_PWD": source.password})
 
     def _try_to_lock(self) -> bool:
         """Lock the database's tables against writes. New writes wait for this at most a second."""
@@ -279,7 +276,7 @@ def _load(dump: Running, target: Server) -> None:
         "-u",
         target.login.user,
     ]
-    with started(Program(args, os.environ), stdin=subprocess.PIPE) as load:
+    with started(Program(args, {}), stdin=subprocess.PIPE) as load:
         assert dump.process.stdout is not None and load.process.stdin is not None
         with suppress(BrokenPipeError), dump.process.stdout as script, load.process.stdin as pipe:
             pipe.writelines(adapted(chunks_of(script), print_notice))

@@ -1,11 +1,13 @@
-"""Parses the URL of a database to import. Errors never quote the URL, which may contain a password."""
+"""Parses the URL and the password of a database to import. Errors never quote the URL, which may contain a password."""
 
+import os
 from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from cluster.engine import EngineName
 from cluster.imports import ImportSource
+from cluster.passwords import is_one_line
 from runtime.user_files import read_text
 from sixfold.errors import CommandFailed
 
@@ -67,3 +69,12 @@ def _tls_of(options: dict[str, str]) -> tuple[str, str]:
     if mode.startswith("verify") and not file:
         raise CommandFailed(f"sslmode={mode} needs the source's CA certificates: add sslrootcert=FILE")
     return mode, read_text(Path(file).expanduser()) if file else ""
+
+
+def source_password(file: Path | None) -> str:
+    """Return the password without the line's end; empty if none was given. No program that starts later inherits it."""
+    in_environment = os.environ.pop(PASSWORD_VARIABLE, "")
+    password = (read_text(file) if file else in_environment).rstrip("\r\n")
+    if not is_one_line(password):
+        raise CommandFailed("the source's password must be one line of text, without control characters")
+    return password

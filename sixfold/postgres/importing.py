@@ -4,7 +4,6 @@ The first copy reads the snapshot of a temporary slot, so an interrupted command
 then does the import get a permanent slot at the same position, and a subscription.
 """
 
-import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -15,8 +14,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from cluster.engine import Login
-from cluster.imports import Import, ImportSource
-from db_instance.engines.paths import IMPORT_AUTHORITY, IMPORT_PASSFILE, LOCAL
+from cluster.imports import AUTHORITY_FILE, PASSFILE, Import, ImportSource
 from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
 from sixfold.client_programs import client_program
@@ -146,7 +144,7 @@ class PostgresImporter:
     def _programs(self, target: Server) -> CopyPrograms:
         def program(name: str, conninfo: str, **variables: str) -> Program:
             args = [client_program(POSTGRES, name, target.bindir), "--no-password", f"--dbname={conninfo}"]
-            return Program([*args, *(_PSQL if name == "psql" else ())], {**os.environ, **variables})
+            return Program([*args, *(_PSQL if name == "psql" else ())], variables)
 
         at_target, password = _conninfo_of(target, self._source.database), self._source.password
         return CopyPrograms(
@@ -197,10 +195,8 @@ class PostgresImporter:
                 yield holder.execute("SELECT pg_export_snapshot()").fetchall()[0][0]
 
     def _subscribe(self, job: Import, target: Server) -> None:
-        authority = f"{LOCAL}/{IMPORT_AUTHORITY}" if job.source.authority else ""
-        conninfo = make_conninfo(
-            _source_conninfo(job.source, authority), passfile=f"{LOCAL}/{IMPORT_PASSFILE}"
-        )
+        authority = AUTHORITY_FILE if job.source.authority else ""
+        conninfo = make_conninfo(_source_conninfo(job.source, authority), passfile=PASSFILE)
         create = SQL(
             "CREATE SUBSCRIPTION {0} CONNECTION {1} PUBLICATION {0}"
             " WITH (create_slot = false, copy_data = false, streaming = off)"

@@ -18,6 +18,7 @@ VARIABLES: Final = {
         "SIXFOLD_TLS": "A directory with a [client certificate](../operate/security.md), for commands with `--control`.",
         "SIXFOLD_PASSWORD": "The password of the database user `sixfold`. The first [`up --listen`](../operate/machines.md) sets it, and [`follow`](../operate/regions.md) logs in to the primary region with it.",
         "SIXFOLD_ACCESS_KEY": "The deployment's [access key](../aws/rds-api.md#address-and-access-key) as `ID:SECRET`, like `up --access-key`.",
+        "SIXFOLD_SOURCE_PASSWORD": "The password of the database that [`import`](../guides/migrating.md) copies.",
         "SIXFOLD_PRICES": "A file with your own prices for [`bill`](../aws/cost-estimate.md), like `--prices`.",
         "XDG_DATA_HOME": "An absolute path below which Sixfold [stores downloaded engines](../start/install.md).",
         "BROWSER DISPLAY WAYLAND_DISPLAY": "`console` opens a browser only if one of these is set.",

@@ -1,7 +1,5 @@
 """The decisions of `sixfold import` that need no server."""
 
-import os
-
 import pytest
 
 from cluster.engine import EngineName
@@ -59,7 +57,7 @@ def test_the_cluster_is_never_older_than_its_source():
 )
 def test_a_failure_at_either_end_stops_all_pipelines(dump, load):
     def pipeline(*scripts):
-        return tuple(Program(["sh", "-c", each], os.environ) for each in scripts)
+        return tuple(Program(["sh", "-c", each], {}) for each in scripts)
 
     with pytest.raises(CommandFailed, match="broken"):
         run_pipelines([pipeline("exec sleep 1000", "cat"), pipeline(dump, load)], jobs=2)
