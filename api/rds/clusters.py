@@ -7,7 +7,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
 from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
-from api.rds.engines import ENGINES, engine_named, version_for_new_cluster
+from api.rds.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS, joining
 from api.rds.instances import modify_db_instance
 from api.rds.inventory import Inventory, read_inventory
@@ -22,7 +22,7 @@ from api.rds.snapshots import make_final_snapshot, snapshot_record
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import tags_in
 from api.rds.upgrades import start_upgrade, upgrade_target
-from api.rds.versions import checked_series, label_fields
+from api.rds.versions import checked_series, label_fields, running_series
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.aurora_versions import RUNS_AS
 from cluster.protection import check_unprotected
@@ -53,7 +53,9 @@ async def create_db_cluster(control: ControlClient, given: Fields) -> Fields:
     given, of_global_cluster = joining(inventory, given)
     series = checked_series(engine, given["EngineVersion"]) if given.get("EngineVersion") else ""
     new_cluster(inventory, given, None)  # an invalid request starts no download
-    version = await version_for_new_cluster(control, engine, series)
+    version = await version_for_new_cluster(
+        control, engine, series, needs_tokens=given.get("EnableIAMDatabaseAuthentication", False)
+    )
     request = new_cluster(inventory, given, None, version=version)
     request.record.extend(of_global_cluster)
     await control.change(request)
@@ -154,6 +156,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     name = new_cluster_name(inventory, cluster, given)
     record = inventory.record("cluster", cluster.name)
+    if given.get("EnableIAMDatabaseAuthentication") and not cluster.options.tokens:
+        check_takes_tokens(control, engine_named(ENGINES[cluster.engine]), running_series(cluster))
     if series := upgrade_target(cluster, record.fields, given):
         label, given = (
             given["EngineVersion"],

@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Final
 
 from api.control_client import ControlClient
-from api.errors import ApiError, invalid
+from api.errors import ApiError, invalid, invalid_combination
 from cluster.aurora_parameters import translate
 from cluster.engine import EngineName
 from cluster.formulas import size_on_machine
 from cluster.parameters import validate_settings
-from cluster.software import DEFAULT_SERIES, OFFERED
+from cluster.software import DEFAULT_SERIES, OFFERED, WITHOUT_ICU_AND_LDAP
 from db_instance.engines.programs import Package, package_of
 from launcher.data_directory import DataDirectory
 from runtime.cgroups import usable_bytes, usable_cpus
@@ -51,18 +51,32 @@ async def fetch_programs(control: ControlClient, engine: EngineName) -> None:
         raise invalid(f"{engine.label} is missing: {problem}")
 
 
-async def version_for_new_cluster(control: ControlClient, engine: EngineName, series: str) -> str:
+async def version_for_new_cluster(
+    control: ControlClient, engine: EngineName, series: str, *, needs_tokens: bool
+) -> str:
     """Download the series, and return it. Return "" for the default binaries.
 
-    They also stand in for a series that Sixfold does not offer or cannot download, and the user's own binaries
-    always do. `sixfold status` reports the difference.
+    They also stand in for a series that Sixfold does not offer, cannot download, or that lacks what the
+    cluster needs. The user's own binaries always do. `sixfold status` reports the difference.
     """
-    if series in OFFERED[engine] and series != DEFAULT_SERIES[engine] and not _bindir(control, engine):
+    folder = DataDirectory(control.folder.parent)
+    needs_icu = folder.exists() and folder.load().locale not in ("", "C")
+    fits = series in OFFERED[engine] and not (series in WITHOUT_ICU_AND_LDAP and (needs_tokens or needs_icu))
+    if fits and series != DEFAULT_SERIES[engine] and not _bindir(control, engine):
         if not (problem := await _fetch(package_of(engine, series))):
             return series  # the first instance waits for a slow download
         events.warning("engine.not_downloaded", engine=engine, series=series, reason=problem)
     await fetch_programs(control, engine)
     return ""
+
+
+def check_takes_tokens(control: ControlClient, engine: EngineName, series: str) -> None:
+    """Raise an error if the cluster runs downloaded binaries that cannot check IAM tokens."""
+    package = package_of(engine, series)
+    if series in WITHOUT_ICU_AND_LDAP and package.is_in(package.installed) and not _bindir(control, engine):
+        raise invalid_combination(
+            f"IAM authentication is not available in {package.label}: upgrade to 17 or later"
+        )
 
 
 async def _fetch(package: Package) -> str | None:

@@ -46,7 +46,7 @@ def test_the_version_selects_the_binaries_once(cluster, rds):
     rds.restore_db_cluster_from_snapshot(
         DBClusterIdentifier="v16-copy", SnapshotIdentifier="v16-kept", Engine=NEW["Engine"]
     )
-    assert reported(rds, "v16-copy") == "16"
+    assert reported(rds, "v16-copy") == "16.4"
     rds.modify_db_cluster(DBClusterIdentifier="v16-copy", EngineVersion="15.4")
     status = start(cluster, rds, "v16-copy")
     assert status["instances"][0]["engine_version"].startswith("16.")

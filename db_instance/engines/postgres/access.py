@@ -40,6 +40,8 @@ class HbaRules(NamedTuple):
     bind_port: int = 0
     """The port of the LDAP server that checks IAM tokens; 0 if they are disabled."""
     needs_tls: bool = False
+    has_ldap: bool = True
+    """Without LDAP, the server cannot check IAM tokens, and refuses the roles that need one."""
     needs_passwords: bool = False
     only_superusers: bool = False
 
@@ -70,7 +72,7 @@ def _lines_before(access: HbaRules, kind: str, databases: str, address: str, met
     if access.admin and not (access.bind_port and access.admin_uses_tokens):
         lines.append((kind, _quoted(access.admin), "scram-sha-256" if method.startswith("trust") else method))
     if access.bind_port:
-        if kind in ("host", "hostssl"):
+        if access.has_ldap and kind in ("host", "hostssl"):
             ldap = f'ldap ldapserver=127.0.0.1 ldapport={access.bind_port} ldapprefix="{BIND_PREFIX}"'
             lines.append(("hostssl", f"+{TOKEN_ROLE}", ldap))
         lines.append((kind, f"+{TOKEN_ROLE}", "reject"))

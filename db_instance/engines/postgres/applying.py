@@ -148,6 +148,7 @@ class PostgresParameters:
         self._access = self._access._replace(
             admin=parameters.admin.user if parameters.admin else "",
             bind_port=bind_port,
+            has_ldap=self._sandbox.binaries.has_ldap,
             needs_tls=is_on(parameters, "rds.force_ssl"),
             only_superusers=desired.is_staging,
             needs_passwords=requires_passwords(parameters, self._chosen),
@@ -192,6 +193,10 @@ class PostgresParameters:
         if await has_rows(session, "SELECT 1 WHERE current_setting('ssl')::bool"):
             overridden.pop("ssl", None)
         problems = [f"{by} overrides {name}" for name, by in overridden.items() if name in wanted]
+        if parameters.tokens and not self._sandbox.binaries.has_ldap:
+            problems.append(
+                "this PostgreSQL was built without LDAP, so it refuses IAM tokens: upgrade to 17 or later"
+            )
         waiting = tuple(name for name, pending, _ in rows if pending and name not in overridden)
         return AppliedParameters(parameters.version, waiting, "; ".join(problems), self._without_effect)
 

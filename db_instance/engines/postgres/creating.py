@@ -8,7 +8,7 @@ from psycopg.sql import quote
 from cluster.engine import EngineName, Login
 from cluster.passwords import SALT_BYTES, verifier_of
 from db_instance.engines.data_directory import move_to_volume
-from db_instance.engines.engine import EngineEnvironment
+from db_instance.engines.engine import EngineEnvironment, EngineError
 from db_instance.engines.paths import LOCAL
 from db_instance.engines.postgres import aurora
 from db_instance.engines.postgres.binaries import Binaries
@@ -56,6 +56,11 @@ def _locale_options(binaries: Binaries, locale: str) -> list[str]:
     """
     # LC_CTYPE says which characters are letters. Full text search uses it.
     words = ["--locale=C", "--lc-ctype=C.UTF-8"]
+    if locale not in ("", "C") and not binaries.icu:
+        raise EngineError(
+            f"PostgreSQL {binaries.release} was built without ICU, so it has no locale {locale}: choose version 17 or"
+            " later, or your own binaries"
+        )
     if locale != "C" and (locale or binaries.icu):
         return [*words, "--locale-provider=icu", f"--icu-locale={locale or 'und'}"]
     return (
