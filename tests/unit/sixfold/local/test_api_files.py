@@ -1,5 +1,6 @@
 """The access key and the fallback of `sixfold up`."""
 
+import socket
 from contextlib import nullcontext
 
 import pytest
@@ -12,6 +13,8 @@ from sixfold.errors import CommandFailed
 from sixfold.local.api_files import ApiFiles, check_access_key, saved_api_files
 from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import Settings, prepare
+from sixfold.local.starting import start
+from tests.harness.ports import free_ports
 
 WEAK, STRONG = AccessKey("test", "test"), AccessKey("mine", "0123456789/abcdefghij")
 OPEN, LOCAL = "0.0.0.0:7017", "127.0.0.1:7017"
@@ -42,6 +45,15 @@ def test_a_weak_key_leaves_loopback_only_with_the_option(tmp_path, key, api, set
     folder = _deployment(tmp_path, key, api)
     with pytest.raises(CommandFailed, match="--allow-weak-access-key") if is_refused else nullcontext():
         check_access_key(folder, folder.load(), settings)
+
+
+def test_a_refused_key_creates_no_deployment(tmp_path):
+    folder, port = DataDirectory(tmp_path), free_ports(50)
+    settings = Settings(base_port=port, api=f"0.0.0.0:{port + 17}", access_key=WEAK)
+    # The occupied port keeps a deployment from starting if the check is missing.
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(CommandFailed, match="easy to guess"):
+        start(folder, settings)
+    assert not folder.exists() and saved_api_files(folder).access_key is None
 
 
 @pytest.mark.parametrize(("before", "given"), [(STRONG, WEAK), (WEAK, STRONG)])
