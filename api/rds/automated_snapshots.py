@@ -43,8 +43,8 @@ async def changed_schedule(control: ControlClient, cluster: Fields, given: Field
     if not given.keys() & {_WINDOW, "BackupRetentionPeriod"}:
         return []
     record = await schedule_record(control, cluster["DBClusterIdentifier"], AUTOMATED)
-    window: str = given.get(_WINDOW, cluster[_WINDOW])
-    days: int = given.get("BackupRetentionPeriod", cluster["BackupRetentionPeriod"])
+    wanted = cluster | given
+    window, days = wanted[_WINDOW], wanted["BackupRetentionPeriod"]
     if record.version and window == cluster[_WINDOW]:
         return [record.with_fields({"keep_s": days * DAY_S}).saved()]
     # An earlier release has stored any text as the window.
