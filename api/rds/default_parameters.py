@@ -36,8 +36,8 @@ async def defaults_of_family(control: ControlClient, family: str) -> dict[str, F
 @lru_cache(maxsize=16)
 def _listed(engine: EngineName, series: str, bindir: Path, is_installed: bool) -> list[ListedSetting]:
     """`is_installed` only makes the cache miss after a download."""
-    module = module_name("db_instance.engines.setting_list")
-    command = [sys.executable, "-P", "-m", module, engine, series, str(bindir)]
+    module = module_name(f"db_instance.engines.{engine}.setting_list")
+    command = [sys.executable, "-P", "-m", module, series, str(bindir)]
     printed = subprocess.run(command, stdout=subprocess.PIPE, timeout=_TIMEOUT_S, check=True).stdout
     return [ListedSetting(*each) for each in json.loads(printed)]
 

@@ -45,7 +45,7 @@ PROTO_EDGES: Final = {
     "storage_node/gossip.py",
     "storage_node/copying.py",
     "db_instance/server.py",
-    "db_instance.load_rpc.py",
+    "db_instance/load/rpc.py",
     "volume_client/writing/node_client.py",
     "volume_client/segment_calls.py",
     "volume_client/reading/node_stream.py",
