@@ -80,7 +80,13 @@ class BackupHandlers:
             behind.add_metric([cluster], status.behind_s if status.HasField("behind_s") else float("inf"))
             held.add_metric([cluster], bool(status.held_by))
             size.add_metric([cluster], status.size_bytes)
-        return iter((restorable, behind, held, size))
+        enabled = gauge("backup_enabled", "1 if the cluster has a backup. Clones have no such series")
+        state = self.backups.context.metadata.known
+        for cluster in filter(state.is_cluster, state.named()):
+            if cluster == MAIN_VOLUME or not state.is_cluster(state.source_of(cluster)):
+                backup = backup_of(state, cluster)
+                enabled.add_metric([cluster], backup is not None and backup.on)
+        return iter((enabled, restorable, behind, held, size))
 
 
 def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:

@@ -46,6 +46,7 @@ def test_a_backup_survives_store_errors_and_a_kill_and_leaks_no_key(cluster: Clu
         with urllib.request.urlopen(f"http://{cluster.spec().control.metrics}/metrics") as answer:
             shown.append(answer.read().decode())
         assert 'sixfold_backup_held{cluster="main"} 1' in shown[-1]
+        assert 'sixfold_backup_enabled{cluster="main"} 1' in shown[-1]
 
         cluster.kill("control")  # so that `up` starts it, without the keys in its environment
         s3.refuses, s3.loses_answers = 0, True

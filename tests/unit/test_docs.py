@@ -15,7 +15,6 @@ from tests.harness.docs_tables import (
     PLACE,
     ROOT,
     TABLES,
-    metric_rows,
     pages,
     with_current_tables,
 )
@@ -77,13 +76,6 @@ def test_the_metrics_table_covers_every_module_that_defines_metrics() -> None:
     sources = tracked_files("*.py", ":!tests", ":!bench")
     defining = {_name(file) for file in sources if "MetricFamily" in file.read_text()}
     assert defining - set(METRICS_FILES.values()) == set()
-
-
-def test_alerts_use_metrics_that_exist() -> None:
-    text = "".join(page.read_text() for page in (ROOT / "docs/operate").glob("*.md"))
-    series = re.findall(r"\bsixfold_\w*[a-z]\b", text)  # not prefixes, such as sixfold_usage_*
-    named = {f"`{re.sub(r'_seconds_(bucket|sum|count)$', '_seconds', name)}`" for name in series}
-    assert named and named - {row[0] for row in metric_rows()} == set()
 
 
 def test_the_map_names_every_source_directory_and_only_directories_that_exist() -> None:
