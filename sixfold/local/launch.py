@@ -24,7 +24,7 @@ from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import warnings
 from sixfold.engines import client_bindir, connection_lines, login_of, writer_connection_lines
-from sixfold.local import machine_up
+from sixfold.local import machine_up, systemd
 from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
@@ -38,6 +38,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     """Start the deployment, print the next steps, and stay in the foreground unless `detach` is set."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
     folder = DataDirectory(dir)
+    notify_socket = systemd.take_notify_socket()
     started, missing = start(folder, settings)
     if capacity is not None:
         _set_capacity(folder, capacity, started=started)
@@ -59,6 +60,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         console.print(warning, soft_wrap=True)
     print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
+        systemd.notify_ready(notify_socket)
         _run_in_foreground(folder, spec)
 
 

@@ -94,9 +94,8 @@ def _start_with_lock(folder: DataDirectory, settings: Settings, wait: _Wait) -> 
 
 
 def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResult:
-    software_of_main(
-        folder, settings
-    )  # first, because `sixfold down` would not help with another engine or version
+    # This check is first, because `sixfold down` would not help with another engine or version.
+    software_of_main(folder, settings)
     check_aurora_defaults(folder, settings)
     before = saved_or_new_spec(folder, settings)
     check_no_conflict(folder)

@@ -21,6 +21,7 @@ VARIABLES: Final = {
         "SIXFOLD_SOURCE_PASSWORD": "The password of the database that [`import`](../guides/migrating.md) copies.",
         "SIXFOLD_PRICES": "A file with your own prices for [`bill`](../aws/cost-estimate.md), like `--prices`.",
         "XDG_DATA_HOME": "An absolute path below which Sixfold [stores downloaded engines](../start/install.md).",
+        "NOTIFY_SOCKET": "systemd sets it for the [service](../operate/production.md), and `up` reports readiness there.",
         "BROWSER DISPLAY WAYLAND_DISPLAY": "`console` opens a browser only if one of these is set.",
         "PGOPTIONS": "`sql` passes it on to psql, and extends it for a read-only session.",
         "PGCLIENTENCODING": "The encoding of a PostgreSQL script that `sql` reads.",

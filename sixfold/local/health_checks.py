@@ -1,0 +1,164 @@
+"""The checks of `sixfold doctor`. Each one yields its findings, and changes nothing in the deployment."""
+
+import os
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from cryptography import x509
+
+from launcher.data_directory import DataDirectory, DeploymentSpec
+from proto import status_pb2 as pb
+from runtime.installation import module_name
+from runtime.tls.directory import CERTIFICATE_FILE, Tls
+from sixfold.cluster_status import status_of
+from sixfold.display.backup_status import backup_line
+from sixfold.display.clock_status import clock_warnings
+from sixfold.display.output import size_text
+from sixfold.display.status_warnings import warnings
+from sixfold.errors import CommandFailed
+from sixfold.local.settings import check_ports
+from sixfold.local.stop import running
+from sixfold.parsing.times import format_time
+from volume.errors import VolumeError
+from volume.limits import GIB, RESERVE_BYTES
+
+Level = Literal["ok", "warning", "error"]
+_Results = Iterator[tuple[Level, str]]
+
+_FREE_BYTES_LOW: Final = 10 * GIB
+_FSYNC_S_SLOW: Final = 0.01
+_FSYNCS: Final = 20
+_EXPIRES_SOON_S: Final = 60 * 86_400
+_BACKUP_LAG_S_MAX: Final = 60
+_LEVEL_OF_STYLE: Final[dict[str, Level]] = {"red": "error", "yellow": "warning"}
+
+
+class Finding(NamedTuple):
+    """One result of a check. The message of a warning or an error includes the fix."""
+
+    check: str
+    level: Level
+    message: str
+
+
+def findings(folder: DataDirectory, spec: DeploymentSpec) -> Iterator[Finding]:
+    """Check this machine and, if there is one, the deployment. `spec` is the saved one, or that of a new one."""
+    disk = next(each for each in (folder.path, *folder.path.parents) if each.exists())
+    yield from _run("mount", _mount)
+    yield from _run("ports", lambda: _ports(folder, spec))
+    yield from _run("disk space", lambda: _disk_space(disk))
+    yield from _run("fsync", lambda: _fsync(disk))
+    if spec.machine:
+        yield from _run("certificate", lambda: certificate_findings(folder.tls_dir, time.time()))
+    if folder.exists():
+        yield from _deployment(folder)
+
+
+def _run(name: str, check: Callable[[], _Results]) -> Iterator[Finding]:
+    """A check that cannot be completed is an error, and the other checks still run."""
+    try:
+        yield from (Finding(name, *each) for each in check())
+    except (CommandFailed, VolumeError, OSError) as error:
+        yield Finding(name, "error", str(error))
+
+
+def _mount() -> _Results:
+    with tempfile.TemporaryDirectory() as folder:
+        probe = [sys.executable, "-P", "-m", module_name("db_instance.mount.probe"), folder]
+        done = subprocess.run(probe, capture_output=True, text=True)
+    if done.returncode:
+        yield "error", done.stderr.strip()
+    else:
+        yield "ok", "This user can mount a FUSE file system in a namespace of its own."
+
+
+def _ports(folder: DataDirectory, spec: DeploymentSpec) -> _Results:
+    alive = running(folder, spec) if folder.exists() else []
+    if not alive:
+        check_ports(spec, alive)
+        yield "ok", f"The ports from {spec.base_port} are free."
+
+
+def _disk_space(disk: Path) -> _Results:
+    free = shutil.disk_usage(disk).free
+    found = f"{size_text(free)} are free in {disk}."
+    if free >= _FREE_BYTES_LOW:
+        yield "ok", found
+    else:
+        fix = "Enlarge the disk, delete clones and snapshots, or shorten the history with `sixfold window`."
+        level: Level = "error" if free < RESERVE_BYTES else "warning"
+        yield level, f"{found} Tables cannot grow below {size_text(RESERVE_BYTES)}. {fix}"
+
+
+def _fsync(disk: Path) -> _Results:
+    times_s = []
+    with tempfile.TemporaryFile(dir=disk, buffering=0) as file:
+        for _ in range(_FSYNCS):
+            file.write(os.urandom(4096))
+            started_s = time.perf_counter()
+            os.fdatasync(file.fileno())
+            times_s.append(time.perf_counter() - started_s)
+    median_s = statistics.median(times_s)
+    found = f"A sync of the disk takes {median_s * 1000:.1f} ms."
+    if median_s > _FSYNC_S_SLOW:
+        yield "warning", f"{found} Every commit waits for one: put the data directory on a local SSD."
+    else:
+        yield "ok", found
+
+
+def certificate_findings(tls_dir: Path, now_s: float) -> _Results:
+    Tls.load(tls_dir)
+    certificate = x509.load_pem_x509_certificate((tls_dir / CERTIFICATE_FILE).read_bytes())
+    end_s = certificate.not_valid_after_utc.timestamp()
+    end = format_time(end_s)
+    if end_s <= now_s:
+        yield "error", f"It expired at {end}. If the clock is right, remove this machine and join it again."
+    elif end_s - now_s < _EXPIRES_SOON_S:
+        yield "warning", f"It expires at {end}. Run this machine with the others, and it renews it."
+    else:
+        yield "ok", f"It is valid until {end}, and is renewed automatically."
+
+
+def _deployment(folder: DataDirectory) -> Iterator[Finding]:
+    try:
+        status = status_of(folder)
+    except (CommandFailed, VolumeError) as error:
+        yield Finding("deployment", "error", str(error))
+        return
+    if status.control_plane == "down":
+        fix = "Run `sixfold up`, on most of the machines if there are several."
+        yield Finding("deployment", "error", f"No control plane responds. {fix}")
+        return
+    clocks = list(clock_warnings(status.clock))
+    yield from (Finding("clock", "warning", each) for each in clocks)
+    if not clocks:
+        yield Finding("clock", "ok", "The clocks agree within a second, and have not jumped.")
+    yield from _run("backup", lambda: _backup(status))
+    yield from _run("redundancy", lambda: _redundancy(status, clocks))
+
+
+def _backup(status: pb.ClusterStatus) -> _Results:
+    backup, line = status.backup, backup_line(status.backup).plain.replace("\n", ". ")
+    if backup.held_by:
+        yield "error", line
+    else:
+        yield "ok" if backup.restorable and backup.behind_s <= _BACKUP_LAG_S_MAX else "warning", line
+
+
+def _redundancy(status: pb.ClusterStatus, reported: list[str]) -> _Results:
+    """Yield the warnings of `sixfold status`, except for those that another check has reported."""
+    styled = [(str(each.style), each.plain) for each in warnings(status) if each.plain not in reported]
+    found = [(_LEVEL_OF_STYLE[style], line) for style, line in styled if style in _LEVEL_OF_STYLE]
+    if not status.machines:
+        fix = "For high availability, run `sixfold up --listen ADDRESS`, and join two more machines."
+        found.append(("warning", f"All six copies are on this machine. {fix}"))
+    yield from found or [
+        ("ok", "All copies are available, and the deployment survives the loss of a machine.")
+    ]
