@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import Final, TypeVar
 
+from sixfold.engines import CLIENTS
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import BackupModel, ClusterModel, Rows, Violation, compare
 from tests.model.world import World
@@ -19,15 +20,17 @@ Operation = Callable[[World], None]
 
 OPERATIONS: Final[dict[str, Operation]] = {}
 WEIGHTS: Final[dict[str, float]] = {}
+LONG_WEIGHTS: Final[dict[str, float]] = {}
+"""Those of the slow operations, which only `make model` draws."""
 
 _CLUSTERS_MAX: Final = 3
 """In one deployment."""
 
 
-def operation(weight: float) -> Callable[[Operation], Operation]:
+def operation(weight: float, weights: dict[str, float] = WEIGHTS) -> Callable[[Operation], Operation]:
     def register(function: Operation) -> Operation:
         name = function.__name__.replace("_", "-")
-        OPERATIONS[name], WEIGHTS[name] = function, weight
+        OPERATIONS[name], weights[name] = function, weight
         return function
 
     return register
@@ -127,7 +130,7 @@ def backtrack(world: World) -> None:
     cluster.rows, cluster.paused = point.rows, False
 
 
-@operation(1)
+@operation(1, LONG_WEIGHTS)
 def reset(world: World) -> None:
     """Reset a clone of `main`. A new one has a script, which deletes a row that no step writes."""
     region, script = world.primary, world.folder / "prepare.sql"
@@ -141,6 +144,24 @@ def reset(world: World) -> None:
     world.write(region, MAIN_VOLUME)
     world.command(region, "reset", name)
     clones[name].rows, clones[name].paused = region.ledger.main.rows, False
+
+
+@operation(0.5, LONG_WEIGHTS)
+def import_once(world: World) -> None:
+    """Import `main` through its endpoint, as if it were another server, and delete the result."""
+    region, new = world.primary, world.new_name("imported")
+    world.write(region, MAIN_VOLUME)  # resumes it
+    address = region.spec().endpoint_of(MAIN_VOLUME)
+    words = (
+        "import",
+        new,
+        "--once",
+        "--from",
+        f"{CLIENTS[region.engine].URL_SCHEME}://sixfold@{address}/main",
+    )
+    world.command(region, *words, done=lambda: "already the name" in region.execute(*words).stdout)
+    compare("the imported cluster", region.ledger.main.rows, region.rows(new))
+    region.succeed("delete", new)
 
 
 @operation(1.5)

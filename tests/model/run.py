@@ -8,7 +8,7 @@ from random import Random
 import tests.model.region_operations  # noqa: F401 - registers its operations
 from tests.model.deployment import Deployment
 from tests.model.ledger import Rows, Violation, compare
-from tests.model.operations import OPERATIONS, WEIGHTS, back_up, key_option
+from tests.model.operations import LONG_WEIGHTS, OPERATIONS, WEIGHTS, back_up, key_option
 from tests.model.plan import Plan, Step, draw
 from tests.model.upgrade_operations import UPGRADE_WEIGHTS
 from tests.model.world import World
@@ -23,7 +23,7 @@ class Failure:
 
 
 def plan_of(seed: int, length: int, *, upgrades: bool = False) -> Plan:
-    return draw(seed, length, WEIGHTS | UPGRADE_WEIGHTS if upgrades else WEIGHTS)
+    return draw(seed, length, WEIGHTS | LONG_WEIGHTS | UPGRADE_WEIGHTS if upgrades else WEIGHTS)
 
 
 def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Failure | None:

@@ -70,6 +70,7 @@ class PostgresFollower:
         """Positions of the source's WAL that have not arrived yet, and when each was first seen."""
         self._worker = 0
         self._error = ""
+        self.prepare(None)  # a killed writer leaves the password behind, and may return as a reader
 
     def prepare(self, desired: Import | None) -> None:
         folder = self._sandbox.folder
