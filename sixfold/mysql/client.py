@@ -30,7 +30,7 @@ _NO_OPTION_FILES: Final = ("--no-defaults", "--no-login-paths")
 """A password in the option files is meant for another server, and an account without a password
 rejects it.
 """
-_NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}
+NO_LOGIN_FILE: Final = {"MYSQL_TEST_LOGIN_FILE": "/nonexistent"}
 """The client of MySQL 8.0 has no --no-login-paths, and needs this in its environment instead."""
 
 
@@ -53,7 +53,7 @@ def _without_option_files(bindir: str) -> tuple[Sequence[str], Mapping[str, str]
     with suppress(CommandFailed, OSError):
         probe = [client_program(MYSQL, "mysql", bindir), "--no-defaults", "--version"]
         if b"Ver 8.0." in subprocess.run(probe, capture_output=True).stdout:
-            return _NO_OPTION_FILES[:1], _NO_LOGIN_FILE
+            return _NO_OPTION_FILES[:1], NO_LOGIN_FILE
     return _NO_OPTION_FILES, {}
 
 
@@ -112,7 +112,7 @@ def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
 
 
 def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
-    os.environ.update(_NO_LOGIN_FILE)  # every version understands this
+    os.environ.update(NO_LOGIN_FILE)  # every version understands this
     args = [client_program(MYSQL, "mysql", bindir), "--no-defaults", "--protocol=TCP", "--local-infile"]
     args += [_FULL_UNICODE, "--max-allowed-packet=1G"]
     _drop_refused_password(args, address, login)

@@ -27,6 +27,7 @@ from sixfold.history.engine import Server
 from sixfold.importing.importer import LoginRefused, SourceReport
 from sixfold.importing.pipelines import Program, Running, authority_file, started
 from sixfold.mysql import connections, import_checks
+from sixfold.mysql.client import NO_LOGIN_FILE
 from sixfold.mysql.dumps import adapted
 from sixfold.mysql.import_checks import rows_of
 from sixfold.mysql.table_reader import MysqlReader, quote_name
@@ -63,7 +64,7 @@ _MODES: Final = {
     "verify-ca": "VERIFY_CA",
     "verify-full": "VERIFY_IDENTITY",
 }
-_CLIENT: Final = ("--no-defaults", "--no-login-paths", "--protocol=TCP", "--max-allowed-packet=1G")
+_CLIENT: Final = ("--no-defaults", "--protocol=TCP", "--max-allowed-packet=1G")
 _DUMP: Final = (
     *("--default-character-set=utf8mb4", "--single-transaction", "--set-gtid-purged=OFF", "--verbose"),
     *("--routines", "--events", "--no-tablespaces", "--column-statistics=0", "--get-server-public-key"),
@@ -155,7 +156,9 @@ class MysqlImporter:
         ]
         args += [f"--ssl-ca={authority}"] if source.sslmode.startswith("verify") else []
         args += [f"--host={source.host}", f"--port={source.port}", f"--user={source.user}"]
-        return Program([*args, "--databases", "--", source.database], {"MYSQL_PWD": source.password})
+        return Program(
+            [*args, "--databases", "--", source.database], {"MYSQL_PWD": source.password, **NO_LOGIN_FILE}
+        )
 
     def _try_to_lock(self) -> bool:
         """Lock the database's tables against writes. New writes wait for this at most a second."""
@@ -276,7 +279,7 @@ def _load(dump: Running, target: Server) -> None:
         "-u",
         target.login.user,
     ]
-    with started(Program(args, {}), stdin=subprocess.PIPE) as load:
+    with started(Program(args, NO_LOGIN_FILE), stdin=subprocess.PIPE) as load:
         assert dump.process.stdout is not None and load.process.stdin is not None
         with suppress(BrokenPipeError), dump.process.stdout as script, load.process.stdin as pipe:
             pipe.writelines(adapted(chunks_of(script), print_notice))
