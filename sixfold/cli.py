@@ -44,6 +44,7 @@ COMMANDS: Final = {
         "upgrade": ["upgrade"],
     },
     "Migration": {"importing": ["import", "cut-over"]},
+    "Find and undo a mistake": {"when": ["when"], "diff": ["diff"], "undo": ["undo", "restore-table"]},
     "Machines": {
         "join": ["invite", "join"],
         "leave": ["leave"],

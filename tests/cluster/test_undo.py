@@ -1,0 +1,170 @@
+"""`when`, `diff`, `undo` and `restore-table` on a real cluster of each engine."""
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+
+from cluster.engine import EngineName
+from sixfold.control_client import ControlClient
+from sixfold.testing.commands import SIXFOLD
+from sixfold.testing.drivers import DRIVERS, rows
+from tests.harness.random_histories import RandomHistory, run_transactions
+from tests.harness.real_cluster import Cluster
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+_SHOP = [
+    "DROP TABLE IF EXISTS orders, customers, old_orders",
+    "CREATE TABLE customers (id int PRIMARY KEY, name text)",
+    "CREATE TABLE orders (id serial PRIMARY KEY, customer int, weight float4, CONSTRAINT heavy CHECK (weight > 0),"
+    " CONSTRAINT buyer FOREIGN KEY (customer) REFERENCES customers (id) ON DELETE CASCADE)",
+    "CREATE INDEX by_weight ON orders (weight)",
+    "INSERT INTO customers VALUES (1, 'Ann'), (2, 'Bob')",
+    "INSERT INTO orders (customer, weight) VALUES (1, 1.2345678), (1, 2), (2, 3)",
+]
+
+
+@pytest.fixture(scope="module", params=list(EngineName))
+def deployment(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path_factory.mktemp("undo"), deadline_s=600, engine=request.param)
+    try:
+        cluster.must("up", "--detach", "--base-port", str(cluster.port), "--engine", request.param)
+        yield cluster
+    finally:
+        cluster.down()
+
+
+@pytest.fixture
+def session(deployment: Cluster) -> Iterator:
+    scheme = "mysql" if deployment.engine is EngineName.MYSQL else "postgresql"
+    url = f"{scheme}://sixfold@127.0.0.1:{deployment.port}/main"
+    with closing(DRIVERS[deployment.engine].connect(url)) as opened:
+        run_transactions(opened, _SHOP)
+        yield opened
+    assert _names(deployment, "-at-") == []
+
+
+def _now() -> str:
+    return datetime.now(UTC).isoformat()
+
+
+def _names(cluster: Cluster, part: str) -> list[str]:
+    with ControlClient(cluster.spec().control.address) as client:
+        return [each.name for each in client.describe() if part in each.name]
+
+
+def _refusal(cluster: Cluster, *arguments: str) -> str:
+    result = cluster.run(*arguments)
+    assert (result.returncode, result.stdout) == (1, ""), result.stderr
+    assert "Traceback" not in result.stderr
+    return result.stderr
+
+
+def test_when_finds_the_bad_transaction_and_undo_removes_only_that(deployment: Cluster, session) -> None:
+    for seed in range(int(os.environ.get("SIXFOLD_TEST_SEEDS", "1"))):
+        without = RandomHistory(deployment.engine, seed, f"without{seed}")
+        run_transactions(session, without.setup, *without.earlier, *without.later)
+        history = RandomHistory(deployment.engine, seed, f"with{seed}")
+        run_transactions(session, history.setup)
+        since = _now()
+        run_transactions(session, *history.earlier)
+        began_s = time.time()
+        run_transactions(session, history.bad)
+        ended_s = time.time()
+        run_transactions(session, *history.later)
+
+        found = json.loads(deployment.must("when", history.question, "--since", since, "--json"))
+        assert began_s < found["new"]["time_s"] < ended_s
+        assert found["old"]["rows"] == [["0"]]
+        deployment.must("undo", "--at", found["old"]["time"], "--to", found["new"]["time"], "--apply")
+        assert history.contents(session) == without.contents(session)
+
+
+def test_diff_and_undo_of_a_cascade(deployment: Cluster, session) -> None:
+    before = _now()
+    run_transactions(session, ["DELETE FROM customers WHERE id = 1", "UPDATE customers SET name = 'x'"])
+    span = ("--at", before, "--to", _now())
+    run_transactions(session, ["INSERT INTO orders (customer) VALUES (2)", "UPDATE customers SET name = 'y'"])
+
+    result = deployment.run("diff", *span, "--rows", "--json", "--exit-code")
+    found = json.loads(result.stdout)
+    assert (result.returncode, found["schema"], len(found["rows"])) == (3, "", 4)
+    counts = [(each["table"], each["updated"], each["deleted"]) for each in found["tables"]]
+    assert counts == [("customers", 1, 1), ("orders", 0, 2)]
+
+    snapshots = _names(deployment, "before-undo")
+    assert "customers (id = '2')" in deployment.run("undo", *span, "--apply").stderr
+    assert "foreign key buyer" in deployment.run("undo", *span, "--table", "orders", "--apply").stderr
+    assert _names(deployment, "before-undo") == snapshots
+    deployment.must("sql", stdin=deployment.must("undo", *span, "--skip-changed"))
+    assert rows(session, "SELECT * FROM customers ORDER BY id") == [(1, "Ann"), (2, "y")]
+    assert rows(session, "SELECT id FROM orders ORDER BY id") == [(1,), (2,), (3,), (4,)]
+
+
+def test_a_dropped_table_is_found_and_restored(deployment: Cluster, session) -> None:
+    deployment.must("snapshot", "intact")
+    intact = _now()
+    deployment.must("restore-table", "orders", "--at", intact, "--as", "old_orders")
+    assert rows(session, "SELECT count(*) FROM old_orders") == [(3,)]
+    run_transactions(session, ["DROP TABLE old_orders"], ["DROP TABLE orders"])
+
+    printed = deployment.must("when", "SELECT count(*) FROM orders", "--since", intact).splitlines()
+    assert printed[0].endswith(": 3")
+    assert "ERROR" in printed[1]
+    _, *undo = shlex.split(printed[3].partition(": ")[2])
+    assert "restore-table" in _refusal(deployment, *undo)
+    changes = deployment.must("diff", "intact", "main")
+    assert "\n-CREATE TABLE " in changes
+    assert "orders  3 deleted, table dropped" in changes
+
+    deployment.must("restore-table", "orders", "--at", intact)
+    assert deployment.must("diff", "intact", "--exit-code").endswith("No differences.\n")
+
+
+def test_a_failed_restore_leaves_no_table(deployment: Cluster, session) -> None:
+    intact = _now()
+    run_transactions(session, ["DROP TABLE orders"], ["DELETE FROM customers"])
+    assert "buyer" in _refusal(deployment, "restore-table", "orders", "--at", intact)
+    tables = "SELECT table_name FROM information_schema.tables WHERE table_schema IN ('public', 'main')"
+    assert rows(session, tables) == [("customers",)]
+
+
+def test_truncate_is_undone_with_its_sequence(deployment: Cluster, session) -> None:
+    before = _now()
+    run_transactions(session, ["TRUNCATE orders" + " RESTART IDENTITY" * (deployment.engine == "postgres")])
+    done = json.loads(deployment.must("undo", "--at", before, "--to", _now(), "--apply", "--json"))
+    assert (done["rows"], _names(deployment, done["snapshot"])) == (3, [done["snapshot"]])
+    run_transactions(session, ["INSERT INTO orders (customer) VALUES (1)"])
+    assert rows(session, "SELECT count(*) FROM orders") == [(4,)]
+
+
+def test_queries_that_cannot_be_searched_are_refused(deployment: Cluster, session) -> None:
+    random = "rand()" if deployment.engine is EngineName.MYSQL else "random()"
+    assert "different answers" in _refusal(deployment, "when", f"SELECT {random}")
+    assert "syntax" in _refusal(deployment, "when", "SELEC 1")
+    assert "found no change" in _refusal(deployment, "when", "SELECT 1", "--since", _now())
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_no_signal_leaves_a_clone(deployment: Cluster, number: int) -> None:
+    words = [*SIXFOLD, "diff", "--dir", str(deployment.folder.path), "--at", _now()]
+    with subprocess.Popen(
+        words,
+        start_new_session=True,
+        stderr=subprocess.PIPE,
+        text=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # background jobs ignore it
+    ) as command:
+        deployment.until(lambda: bool(_names(deployment, "-at-")))
+        os.killpg(command.pid, number)
+        assert "Traceback" not in command.communicate()[1]
+        assert command.returncode != 0
+    deployment.until(lambda: not _names(deployment, "-at-"))
