@@ -1,7 +1,8 @@
-"""`sixfold demo`: shows a backtrack, the loss of a zone and a clone, with real commands on a temporary
+"""`sixfold demo`: shows an undo, the loss of a zone and a clone, with real commands on a temporary
 deployment.
 """
 
+import shlex
 import signal
 import time
 from dataclasses import dataclass
@@ -18,11 +19,12 @@ from sixfold.testing import Cluster, temporary_cluster
 from sixfold.testing.cluster import wait_until
 from sixfold.testing.drivers import DRIVERS
 
-_ROWS: Final = 100_000
-_MAKE_ORDERS: Final = {
-    EngineName.POSTGRES: f"CREATE TABLE orders AS SELECT generate_series(1, {_ROWS}) AS id",
-    EngineName.MYSQL: "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1), (2), (3)",
+_ROWS: Final = 1000
+_NUMBERS: Final = {
+    EngineName.POSTGRES: f"SELECT generate_series(1, {_ROWS})",
+    EngineName.MYSQL: f"WITH RECURSIVE n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < {_ROWS}) TABLE n",
 }
+_LATER_ORDERS: Final = (_ROWS + 1, _ROWS + 2)
 _ROWS_AROUND_KILL: Final = 300
 _PAUSE_S: Final = 3
 
@@ -39,7 +41,7 @@ def demo(
     ] = None,
     engine: EngineOption = None,
 ) -> None:
-    """Run a demo: undo a DROP TABLE, kill a zone under load, and clone a database.
+    """Run a demo: undo a bad DELETE, kill a zone under load, and clone a database.
 
     The demo creates a deployment in a temporary directory, and removes it
     afterwards.
@@ -57,7 +59,7 @@ def demo(
         ):
             spinner.stop()
             terminal = _Terminal(cluster, pause)
-            for step in (_undo_a_drop, _lose_a_zone, _clone):
+            for step in (_undo_a_delete, _lose_a_zone, _clone):
                 console.out()
                 step(cluster, terminal)
     except DRIVERS[engine].error as error:
@@ -73,12 +75,14 @@ class _Terminal:
     cluster: Cluster
     pause_s: int
 
-    def run(self, *args: str, lines: int | None = None) -> None:
-        """Show a command, run it, and show its output, or only the first `lines` of it."""
+    def run(self, *args: str, lines: int | None = None) -> str:
+        """Show a command, run it, and return its output. The output is shown too, or its first `lines`."""
         console.out("$ sixfold", *(f'"{word}"' if " " in word else word for word in args), style="bold")
-        for line in self.cluster.run(*args).rstrip().splitlines()[:lines]:
+        output = self.cluster.run(*args).rstrip()
+        for line in output.splitlines()[:lines]:
             console.out(line.rstrip())
         time.sleep(self.pause_s)
+        return output
 
 
 def _print_comment(text: str) -> None:
@@ -89,12 +93,17 @@ def _wait_for_reader(cluster: Cluster) -> None:
     wait_until(lambda: all(each["state"] == "ok" for each in cluster.status()["instances"]), "the reader")
 
 
-def _undo_a_drop(cluster: Cluster, terminal: _Terminal) -> None:
-    _print_comment("1. Drop a table, and recover it with a backtrack.")
-    terminal.run("sql", _MAKE_ORDERS[cluster.engine])
-    before = cluster.now()
-    terminal.run("sql", "DROP TABLE orders")
-    terminal.run("backtrack", before.isoformat(" ", "milliseconds"), lines=2)
+def _undo_a_delete(cluster: Cluster, terminal: _Terminal) -> None:
+    _print_comment("1. Delete orders by mistake, take new ones, and undo only the mistake.")
+    terminal.run(
+        "sql", f"CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders {_NUMBERS[cluster.engine]}"
+    )
+    since = cluster.now().isoformat(" ", "milliseconds")
+    terminal.run("sql", "DELETE FROM orders WHERE id <= 900")
+    terminal.run("sql", f"INSERT INTO orders VALUES {', '.join(f'({id})' for id in _LATER_ORDERS)}")
+    found = terminal.run("when", "SELECT min(id) FROM orders", "--since", since, lines=2)
+    _, *undo = shlex.split(found.splitlines()[-1].partition(": ")[2])
+    terminal.run(*undo, "--apply", lines=2)
     terminal.run("sql", "SELECT count(*) FROM orders", lines=3)
 
 
@@ -102,7 +111,7 @@ def _lose_a_zone(cluster: Cluster, terminal: _Terminal) -> None:
     _print_comment("2. Kill the writer's whole zone while a client inserts rows.")
     _wait_for_reader(cluster)
     zone = cluster.writer()["az"]
-    with Client(cluster, first_id=_ROWS + 1) as client:
+    with Client(cluster, first_id=max(_LATER_ORDERS) + 1) as client:
         client.wait_for_rows(_ROWS_AROUND_KILL)
         terminal.run("kill", zone)
         client.wait_for_rows(_ROWS_AROUND_KILL)

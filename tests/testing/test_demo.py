@@ -23,9 +23,9 @@ def test_the_demo_ignores_the_environment_of_the_shell(programs) -> None:
     output, _ = demo.communicate()
     assert demo.returncode == 0, output
     [acknowledged] = re.findall(r"acknowledged (\d+)   missing 0   longest gap \d", output)
-    after_backtrack, at_the_end = map(int, re.findall(r"^ +(\d+)$", output, re.MULTILINE))
-    assert after_backtrack == 100_000
-    assert at_the_end >= after_backtrack + int(acknowledged)
+    after_undo, at_the_end = map(int, re.findall(r"^ +(\d+)$", output, re.MULTILINE))
+    assert after_undo == 1002
+    assert at_the_end >= after_undo + int(acknowledged)
     assert f"DELETE {at_the_end}\n" in output
     assert programs.leftovers() == []
 
@@ -36,9 +36,9 @@ def test_the_demo_with_mysql(programs) -> None:
     output, _ = demo.communicate()
     assert demo.returncode == 0, output
     [acknowledged] = re.findall(r"acknowledged (\d+)   missing 0   longest gap \d", output)
-    after_backtrack, at_the_end = map(int, re.findall(r"^(\d+)$", output, re.MULTILINE))
-    assert after_backtrack == 3
-    assert at_the_end >= after_backtrack + int(acknowledged)
+    after_undo, at_the_end = map(int, re.findall(r"^(\d+)$", output, re.MULTILINE))
+    assert after_undo == 1002
+    assert at_the_end >= after_undo + int(acknowledged)
     assert programs.leftovers() == []
 
 
