@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -213,6 +213,9 @@ bench-gateway: $(VENV)/dev-ready ## measure the gateway and auto-pause, in 5 min
 
 bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks ARGS="--sizes 10MB --commits 1000 --clones 16"
 	@$(BIN)/python -m bench.forks $(ARGS)
+
+bench-history: $(VENV)/dev-ready ## measure `when` and `diff`: make bench-history ARGS="--commits 10000 --sizes 100MB"
+	@$(BIN)/python -m bench.history $(ARGS)
 
 bench-backup: $(VENV)/dev-ready ## measure a backup's lag and cost, and a restore: make bench-backup ARGS="--size 200MB"
 	@$(BIN)/python -m bench.backup $(ARGS)
