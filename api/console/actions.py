@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from api.console.changes import diff, when
 from api.console.history import history
 from api.console.load import load
 from api.console.sql import run_sql
@@ -121,6 +122,8 @@ ACTIONS: Final = {
     "start": ConsoleAction(_start, Action.OPERATE),
     # SQL runs as a superuser, who can read the machine's keys.
     "sql": ConsoleAction(run_sql, Action.ADMINISTER),
+    "when": ConsoleAction(when, Action.ADMINISTER),
+    "diff": ConsoleAction(diff, Action.ADMINISTER),
     "tables": ConsoleAction(list_tables, Action.ADMINISTER),
     "table": ConsoleAction(read_table, Action.ADMINISTER),
 }

@@ -1,6 +1,7 @@
 // The slider over the window, and what can be done with the chosen moment.
 
 import * as actions from "./actions.js";
+import { clearChanges, compare, findChange } from "./changes.js";
 import { byId } from "./dom.js";
 import { look } from "./server.js";
 import { length, localTime, moment } from "./words.js";
@@ -15,7 +16,10 @@ let timer = 0;
 export function drawPast(newest) {
   const isOther = state?.cluster.name !== newest.cluster.name;
   state = newest;
-  if (isOther) choose(0);
+  if (isOther) {
+    choose(0);
+    clearChanges();
+  }
   draw();
 }
 
@@ -30,7 +34,7 @@ function draw() {
   if (document.activeElement !== field) field.value = localTime(chosen_s || now_s);
   byId("earliest").textContent = moment(first_s);
   byId("window").textContent = window_s ? `retention window: ${length(window_s)}` : "no history is retained";
-  for (const id of ["backtrack", "clone-then", "snapshot-then"]) byId(id).disabled = !chosen_s;
+  for (const id of ["backtrack", "clone-then", "snapshot-then", "diff-then"]) byId(id).disabled = !chosen_s;
 }
 
 function choose(time_s) {
@@ -54,3 +58,8 @@ field.oninput = () => choose(new Date(field.value) / 1000 || 0);
 byId("backtrack").onclick = () => actions.backtrack(state.cluster.name, chosen_s);
 byId("clone-then").onclick = () => actions.clone(state.cluster.name, chosen_s);
 byId("snapshot-then").onclick = () => actions.snapshot(state.cluster.name, chosen_s);
+byId("diff-then").onclick = () => compare(state.cluster.name, chosen_s);
+byId("when").onsubmit = (event) => {
+  event.preventDefault();
+  findChange(state.cluster.name, byId("when-sql").value, chosen_s);
+};
