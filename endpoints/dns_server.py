@@ -8,6 +8,7 @@ db1.sixfold         the instance db1
 import asyncio
 import random
 from collections.abc import Callable, Sequence
+from ipaddress import ip_address
 from typing import Final, cast
 
 import dns.exception
@@ -28,7 +29,7 @@ TTL_S: Final = 5
 
 
 def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
-    """The IP addresses of a name; None if the cluster does not have this name."""
+    """The hosts of a name; None if the cluster does not have this name."""
     host, _, domain = name.lower().rstrip(".").partition(".")
     if (host, domain) == (DOMAIN, ""):
         return []  # NXDOMAIN for the domain would deny all names below it
@@ -61,10 +62,23 @@ def answer(question: bytes, targets: Sequence[Target]) -> bytes | None:
     found = addresses_of(about.name.to_text(), targets)
     if found is None:
         reply.set_rcode(dns.rcode.NXDOMAIN)
-    elif found and about.rdtype == dns.rdatatype.A:
+    elif found:
         random.shuffle(found)  # clients take the first one
-        reply.answer.append(dns.rrset.from_text_list(about.name, TTL_S, "IN", "A", found))
+        if _record_type(found[0]) is dns.rdatatype.CNAME:  # a name has at most one alias
+            alias = found[0].rstrip(".") + "."
+            reply.answer.append(dns.rrset.from_text(about.name, TTL_S, "IN", "CNAME", alias))
+        elif about.rdtype in (dns.rdatatype.A, dns.rdatatype.AAAA) and (
+            addresses := [each for each in found if _record_type(each) is about.rdtype]
+        ):
+            reply.answer.append(dns.rrset.from_text_list(about.name, TTL_S, "IN", about.rdtype, addresses))
     return reply.to_wire()
+
+
+def _record_type(host: str) -> dns.rdatatype.RdataType:
+    try:
+        return dns.rdatatype.A if ip_address(host).version == 4 else dns.rdatatype.AAAA
+    except ValueError:
+        return dns.rdatatype.CNAME
 
 
 class NameServer(asyncio.DatagramProtocol):

@@ -1,5 +1,7 @@
 """The responses of the deployment's DNS server."""
 
+from dataclasses import replace
+
 import dns.flags
 import dns.message
 import dns.rcode
@@ -33,6 +35,22 @@ def test_a_name_leads_to_instances(name: str, addresses: list[str] | None) -> No
     assert (found.rcode() == dns.rcode.NXDOMAIN) == (addresses is None)
     assert [item.to_text() for each in found.answer for item in each] == (addresses or [])
     assert all(each.ttl == TTL_S for each in found.answer)
+
+
+@pytest.mark.parametrize(
+    ("address", "kind", "records"),
+    [
+        ("[fd00::1]:5432", "AAAA", ["AAAA fd00::1"]),
+        ("[fd00::1]:5432", "A", []),
+        ("10.0.0.1:5432", "AAAA", []),
+        ("db.example.org:5432", "A", ["CNAME db.example.org."]),
+    ],
+)
+def test_a_record_has_the_type_of_the_instances_address(address: str, kind: str, records: list[str]) -> None:
+    writer = replace(next(each for each in _TARGETS if each.writes), sql=address)
+    reply = dns.message.from_wire(answer(dns.message.make_query("cluster.sixfold", kind).to_wire(), [writer]))
+    assert reply.rcode() == dns.rcode.NOERROR
+    assert [f"{item.rdtype.name} {item}" for each in reply.answer for item in each] == records
 
 
 def test_garbage_gets_no_response() -> None:
