@@ -26,7 +26,7 @@ def read_pages(
     found, newer = segment.memory.look_up(pages, read_lsn)
     missing = [page for page in pages if page not in found] if found else pages
     search = segment.layers.search(missing, read_lsn, segment.chain.timeline, newer)
-    segment.layer_lookups += len(missing) * len(segment.layers.seen_at(read_lsn, segment.chain.timeline))
+    segment.count_lookups(len(missing) * len(segment.layers.seen_at(read_lsn, segment.chain.timeline)))
     blocks, crcs, singles = search.packed() if in_blocks else search.packed_singly(missing)
     for page in newer:
         if page in singles and not singles[page].records:
@@ -46,7 +46,7 @@ def read_natively(
 
     layers = segment.layers.search_handles(read_lsn, timeline)
     if reply := search_natively(id, pages, in_memory, layers, read_lsn, timeline, read_singly):
-        segment.layer_lookups += (len(pages) - len(in_memory[0])) * len(layers)
+        segment.count_lookups((len(pages) - len(in_memory[0])) * len(layers))
     return reply
 
 
