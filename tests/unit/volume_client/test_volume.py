@@ -162,7 +162,7 @@ def test_waiting_calls_fail_when_the_volume_is_closed() -> None:
 
 
 def test_bulk_work_waits_while_too_much_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("volume_client.writing.log_writer._UNACKNOWLEDGED_BYTES_MAX", 200)
+    monkeypatch.setattr("volume_client.writing.log_writer._UNACKNOWLEDGED_BYTES_MAX", 4 * 200)
 
     async def scenario(world: World) -> None:
         volume = await world.open("w")
