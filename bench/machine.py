@@ -45,9 +45,8 @@ def description(server: Path) -> str:
 
 def _python() -> str:
     """Describe the interpreter. One that was built without optimisations needs 15 to 20 % more CPU time."""
-    of_debian = (
-        sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
-    )  # its options do not say so
+    # The build options of Debian's Python do not show its optimisations.
+    of_debian = sys.base_prefix == "/usr" and Path("/etc/debian_version").exists()
     optimised = of_debian or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
     built = [any(source.parent.glob(f"{source.stem}.*.so")) for source in REPOSITORY.glob("[!.]*/_*.c")]
     c = "with" if all(built) else "with only some of" if any(built) else "without"

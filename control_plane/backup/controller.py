@@ -92,9 +92,8 @@ class BackupController:
             volume, objects = state.volume(cluster).id, self._keyring.connect(access)
             check_location(state, cluster, access.url)
             old = backup_of(state, cluster) or Backup(cluster, f"{self._rng.getrandbits(128):032x}")
-            await self._metadata.change(
-                put_backup, old
-            )  # before the claim, so that the location is still ours after a crash
+            # Save it before the claim, so that the location is still ours after a crash.
+            await self._metadata.change(put_backup, old)
             try:
                 async with asyncio.timeout(_CLAIM_S):
                     await self._claim(objects, old.identity, cluster)

@@ -136,9 +136,8 @@ class SocketStream(asyncio.BufferedProtocol):
         self._arrived_bytes -= len(message)
         if not self._reading and self._arrived_bytes <= _UNREAD_BYTES_MAX and self._socket is not None:
             self._reading = True
-            self._last_received_s = (
-                self._loop.time()
-            )  # reading was paused, so the silence was not the peer's fault
+            # Reading was paused, so the silence was not the peer's fault.
+            self._last_received_s = self._loop.time()
             self._socket.resume_reading()
         return message
 

@@ -71,7 +71,7 @@ def inspect(session: psycopg.Connection[Any], source: ImportSource) -> SourceRep
             f"the source runs PostgreSQL {major}, and an import needs {_VERSION_MIN} or later: pipe pg_dump into"
             " `sixfold sql` instead"
         )
-    (facts,), tables = (
+    (server,), tables = (
         session.cursor(row_factory=namedtuple_row).execute(_FACTS).fetchall(),
         tables_of(session),
     )
@@ -79,53 +79,53 @@ def inspect(session: psycopg.Connection[Any], source: ImportSource) -> SourceRep
     return SourceReport(
         replace(source, password=session.info.password),  # libpq may have found it in ~/.pgpass
         str(major),
-        _why_no_replication(facts),
+        _why_no_replication(server),
         [
             f"{source.user} cannot read all rows of {some_of(unreadable)}: grant SELECT, and BYPASSRLS for row security"
         ]
         if unreadable
         else [],
-        _follow_problems(facts, tables),
-        _follow_notices(facts, tables),
+        _follow_problems(server, tables),
+        _follow_notices(server, tables),
     )
 
 
-def _why_no_replication(facts: Any) -> str:
-    if facts.is_standby:
+def _why_no_replication(server: Any) -> str:
+    if server.is_standby:
         return "The source is a standby: to follow it, import from its primary."
-    if facts.wal_level != "logical":
+    if server.wal_level != "logical":
         return "To follow the source, set wal_level=logical there (on RDS: rds.logical_replication=1), and restart it."
     return ""
 
 
-def _follow_problems(facts: Any, tables: list[SourceTable]) -> list[str]:
+def _follow_problems(server: Any, tables: list[SourceTable]) -> list[str]:
     foreign = [each.name for each in tables if each.has_key and not each.is_owned]
     checks = {
-        f"the user may not replicate: ALTER ROLE {facts.role} REPLICATION (on RDS: GRANT rds_replication)": (
-            not facts.may_replicate
+        f"the user may not replicate: ALTER ROLE {server.role} REPLICATION (on RDS: GRANT rds_replication)": (
+            not server.may_replicate
         ),
-        f"the user may not create a publication: GRANT CREATE ON DATABASE {facts.database} TO {facts.role}": (
-            not facts.may_publish
+        f"the user may not create a publication: GRANT CREATE ON DATABASE {server.database} TO {server.role}": (
+            not server.may_publish
         ),
-        f"only their owner may publish {some_of(foreign)}: grant the owner's role to {facts.role}": foreign,
+        f"only their owner may publish {some_of(foreign)}: grant the owner's role to {server.role}": foreign,
         "the import needs two free replication slots: raise max_replication_slots": (
-            facts.free_slots + len(facts.slots) < 2
+            server.free_slots + len(server.slots) < 2
         ),
         "commits at the source could wait for the import: replace * in synchronous_standby_names with names": (
-            facts.waits_for_any_standby
+            server.waits_for_any_standby
         ),
     }
     return [problem for problem, applies in checks.items() if applies]
 
 
-def _follow_notices(facts: Any, tables: list[SourceTable]) -> list[str]:
+def _follow_notices(server: Any, tables: list[SourceTable]) -> list[str]:
     notices = []
     if unpublished := [each.name for each in tables if not each.has_key]:
         notices.append(
             "These tables have no usable key or are unlogged, so their changes arrive only at the cut-over:"
             f" {some_of(unpublished)}."
         )
-    if facts.keeps_all_wal:
+    if server.keeps_all_wal:
         notices.append(
             "While the import is stopped or fails, the source keeps its WAL without a limit. To protect its disk,"
             " set max_slot_wal_keep_size there."

@@ -57,9 +57,8 @@ class Takeover:
     @property
     def disabled(self) -> tuple[DisabledLink, ...]:
         """The disabled links for status reports, at most _REPORTED_MAX and a count of the rest."""
-        shown = [
-            each for each in self._disabled if not each.name.startswith(ID_PREFIX)
-        ]  # an import's is dropped
+        # The subscription of an import is dropped, so it is not reported.
+        shown = [each for each in self._disabled if not each.name.startswith(ID_PREFIX)]
         if (more := len(shown) - _REPORTED_MAX) <= 0:
             return tuple(shown)
         rest = DisabledLink(
