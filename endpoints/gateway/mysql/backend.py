@@ -3,9 +3,10 @@ disconnect.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from dataclasses import replace
+from typing import Final, TypeVar
 
 from cluster.endpoint import Target
 from endpoints.gateway.cluster_proxy import (
@@ -31,6 +32,8 @@ from runtime.rpc.transport import Transport
 from volume.errors import VolumeError
 
 events = get_logger("endpoints")
+
+T = TypeVar("T")
 
 _IDLE_TICKS: Final = round(5 / TICK_S)
 _LONG_IDLE_TICKS: Final = round(60 / TICK_S)
@@ -246,11 +249,15 @@ class Backend:
 
     async def attach(self) -> tuple[ServerConnection, bytes]:
         """Connect to the writer, and return the connection and the server's OK packet. Raises Refused."""
+        return await self.at_writer(self._try)
+
+    async def at_writer(self, attempt: Callable[[Target], Awaitable[T | None]]) -> T:
+        """Wait for a writer at which the attempt returns something, and return that. Raises Refused."""
         with suppress(TimeoutError):
             async with asyncio.timeout(WRITER_TIMEOUT_S):
                 while True:
                     self._proxy.place(self, PinState.PARKED)
-                    if found := await self._try(await self._serving_writer()):
+                    if (found := await attempt(await self._serving_writer())) is not None:
                         return found
                     self._proxy.place(self, PinState.PARKED)
                     await self._proxy.wait_for_change(_RETRY_S)
@@ -303,7 +310,7 @@ class Backend:
 
     def _login(self) -> Credentials:
         hello = self.credentials.hello
-        return Credentials(hello._replace(schema=b"") if self._state else hello, self.credentials.password)
+        return replace(self.credentials, hello=hello._replace(schema=b"") if self._state else hello)
 
     async def _resume(self, server: ServerConnection) -> None:
         assert self._replay_queries is not None

@@ -133,18 +133,22 @@ def read_change_of_user(payload: bytes, before: HandshakeResponse) -> HandshakeR
     return before._replace(user=user, schema=schema, collation=collation)
 
 
-def switch_to_sha2(nonce: bytes) -> bytes:
-    return bytes([EOF]) + SHA2 + b"\0" + nonce + b"\0"
+def switch_to(method: bytes, nonce: bytes) -> bytes:
+    return bytes([EOF]) + method + b"\0" + nonce + b"\0"
 
 
 def scramble(method: bytes, password: bytes, nonce: bytes) -> bytes:
     """Return the authentication data for the method SHA2 or NATIVE."""
     if not password:
         return b""
-    digest = hashlib.sha256 if method == SHA2 else hashlib.sha1
-    once = digest(password).digest()
-    twice = digest(once).digest()
-    return masked(once, digest(twice + nonce if method == SHA2 else nonce + twice).digest())
+    if method == NATIVE:
+        return native_scramble(hashlib.sha1(password).digest(), nonce)
+    once = hashlib.sha256(password).digest()
+    return masked(once, hashlib.sha256(hashlib.sha256(once).digest() + nonce).digest())
+
+
+def native_scramble(password_hash: bytes, nonce: bytes) -> bytes:
+    return masked(password_hash, hashlib.sha1(nonce + hashlib.sha1(password_hash).digest()).digest())
 
 
 def masked(data: bytes, mask: bytes) -> bytes:

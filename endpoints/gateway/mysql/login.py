@@ -1,7 +1,7 @@
 """MySQL authentication, from the client to the gateway and from the gateway to the server.
 
 The gateway cannot verify a password. It obtains the password as a server with an empty cache would, and the
-server verifies it.
+server verifies it. native_login.py has the alternative for accounts with mysql_native_password.
 """
 
 import secrets
@@ -50,6 +50,8 @@ class Credentials:
 
     hello: HandshakeResponse
     password: bytes = field(repr=False)
+    native_hash: bytes = field(default=b"", repr=False)
+    """SHA1(password), if the client has logged in with mysql_native_password. `password` is then empty."""
 
 
 class LoginExchange:
@@ -102,7 +104,7 @@ async def password_of(
     if proof and proof.method == CLEAR and client.connection.has_tls:
         return proof.data.removesuffix(b"\0")
     if proof is None or proof.method != SHA2:
-        proof = AuthResponse(SHA2, await client.ask(handshake.switch_to_sha2(nonce)))
+        proof = AuthResponse(SHA2, await client.ask(handshake.switch_to(SHA2, nonce)))
     if proof.data in (b"", b"\0"):
         return b""
     sent = await client.ask(handshake.SEND_PASSWORD)
@@ -134,6 +136,8 @@ async def log_in(server: LoginExchange, nonce: bytes, credentials: Credentials, 
         method, nonce = fields.text(), fields.take(min(fields.left, handshake.NONCE_BYTES))
         if method == SHA256:
             answer = await _send_password(server, password, nonce, bytes([MORE_DATA]))
+        elif method == NATIVE and credentials.native_hash:
+            answer = await server.ask(handshake.native_scramble(credentials.native_hash, nonce))
         elif method in (SHA2, NATIVE):
             answer = await server.ask(handshake.scramble(method, password, nonce))
         else:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from endpoints.gateway.connection import Connection
@@ -10,7 +11,6 @@ from endpoints.gateway.mysql import handshake, sql_patterns, state, tokens
 from endpoints.gateway.mysql.backend import Backend
 from endpoints.gateway.mysql.diagnostics import restore_counts
 from endpoints.gateway.mysql.input_buffer import START_BYTES, InputBuffer
-from endpoints.gateway.mysql.login import Credentials
 from endpoints.gateway.mysql.packets import (
     CURSOR_EXISTS,
     HEADER_BYTES,
@@ -317,7 +317,7 @@ class ClientSession:
             hello = backend.credentials.hello
             multi_statements = 0 if number(start[1:3]) else handshake.MULTI_STATEMENTS
             flags = hello.flags & ~handshake.MULTI_STATEMENTS | multi_statements
-            backend.credentials = Credentials(hello._replace(flags=flags), backend.credentials.password)
+            backend.credentials = replace(backend.credentials, hello=hello._replace(flags=flags))
 
     async def _pipe(self, server: ServerConnection) -> None:
         """Forward a replication stream without parsing it, until one side disconnects."""

@@ -9,9 +9,9 @@ from cluster.engine import EngineName
 from endpoints.gateway.cluster_proxy import ClusterProxy
 from endpoints.gateway.connection import Connection, connect_to_engine
 from endpoints.gateway.login_rules import LoginRulesCache
-from endpoints.gateway.mysql import handshake
+from endpoints.gateway.mysql import handshake, native_login
 from endpoints.gateway.mysql.backend import Backend
-from endpoints.gateway.mysql.handshake import Greeting, ServerTraits
+from endpoints.gateway.mysql.handshake import AuthResponse, Greeting, HandshakeResponse, ServerTraits
 from endpoints.gateway.mysql.input_buffer import InputBuffer
 from endpoints.gateway.mysql.login import (
     LOGIN_S,
@@ -50,12 +50,11 @@ class MysqlStartupHandler:
         try:
             greeting = Greeting(self._server or await self._read_greeting(client), id, new_nonce())
             async with asyncio.timeout(LOGIN_S):
-                credentials = await self._login_of(login_exchange, greeting)
-            while change := await self._run(login_exchange, credentials, greeting):
-                async with asyncio.timeout(LOGIN_S):
-                    hello = handshake.read_change_of_user(change, credentials.hello)
-                    password = await password_of(login_exchange, hello, None, greeting.nonce)
-                    credentials = Credentials(hello, password)
+                hello, proof = await self._hello_of(login_exchange, greeting)
+            change = await self._run(login_exchange, hello, proof, greeting)
+            while change:
+                hello = handshake.read_change_of_user(change, hello)
+                change = await self._run(login_exchange, hello, None, greeting)
         except Refused as error:
             login_exchange.send(error.payload)
         except ValueError:
@@ -73,23 +72,44 @@ class MysqlStartupHandler:
                         self._server = (await greeting_of(LoginExchange(connection))).server
         return self._server or ServerTraits()
 
-    async def _login_of(self, login_exchange: LoginExchange, greeting: Greeting) -> Credentials:
+    async def _hello_of(
+        self, login_exchange: LoginExchange, greeting: Greeting
+    ) -> tuple[HandshakeResponse, AuthResponse]:
         payload = await login_exchange.ask(greeting.payload())
         if handshake.asks_for_tls(payload):
             rules = await self._rules.refresh()
             await login_exchange.connection.start_tls(await self._tls.for_clients(EngineName.MYSQL, rules))
             payload = await login_exchange.receive()
-        hello, proof = handshake.read_hello(payload, has_tls=login_exchange.connection.has_tls)
-        return Credentials(hello, await password_of(login_exchange, hello, proof, greeting.nonce))
+        return handshake.read_hello(payload, has_tls=login_exchange.connection.has_tls)
+
+    async def _credentials(
+        self, client: LoginExchange, backend: Backend, proof: AuthResponse | None, nonce: bytes
+    ) -> Credentials:
+        """Ask the client for its password, or for a proof if its account uses mysql_native_password."""
+        hello, verifiers = backend.credentials.hello, []
+        if await native_login.may_need_native(proof, self._rules, has_tls=client.connection.has_tls):
+            verifiers = await backend.at_writer(
+                lambda it: native_login.verifiers_of(self._transport, it, hello)
+            )
+        async with asyncio.timeout(LOGIN_S):
+            if verifiers:
+                return await native_login.credentials_of(client, hello, proof, nonce, verifiers)
+            return Credentials(hello, await password_of(client, hello, proof, nonce))
 
     async def _run(
-        self, login_exchange: LoginExchange, credentials: Credentials, greeting: Greeting
+        self,
+        login_exchange: LoginExchange,
+        hello: HandshakeResponse,
+        proof: AuthResponse | None,
+        greeting: Greeting,
     ) -> bytes:
         """Run one user's session, and return the result of `ClientSession.run`."""
         client, input_buffer = login_exchange.connection, InputBuffer(login_exchange.connection)
-        backend = Backend(self._rules, self._tls, self._transport, client, credentials, input_buffer.wake)
+        unknown = Credentials(hello, b"")
+        backend = Backend(self._rules, self._tls, self._transport, client, unknown, input_buffer.wake)
         session = ClientSession(client, input_buffer, backend, self._transport, self._sessions)
         try:
+            backend.credentials = await self._credentials(login_exchange, backend, proof, greeting.nonce)
             server, accepted = await backend.attach()
             self._server = server.greeting.server
             if (greeting.server.status ^ self._server.status) & AUTOCOMMIT:  # drivers rely on the greeting
