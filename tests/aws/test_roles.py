@@ -49,10 +49,11 @@ def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monke
     with refused("AccessDeniedException"):
         client("rds-data").execute_statement(resourceArn="a" * 20, secretArn="a" * 20, sql="SELECT 1")
     assert "lea has the role look" in with_token(cluster, "snapshot", "leas").stderr
+    assert "lea has the role look" in with_token(cluster, "load").stderr
     assert send(cluster, "/console/do/kill", {"target": "s1"}, sign_in(cluster, link_of(cluster)))[0] == 403
     link = link_of(cluster)
     monkeypatch.delenv("SIXFOLD_TOKEN")
-    assert [result for *_, result in lines_of(cluster, "lea")] == ["refused"] * 5
+    assert [result for *_, result in lines_of(cluster, "lea")] == ["refused"] * 7
 
     browser = Browser(tmp_path)
     try:

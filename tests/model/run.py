@@ -1,12 +1,13 @@
 """Runs one plan against real deployments, and finally compares all that they store with the ledgers."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
 import tests.model.region_operations  # noqa: F401 - registers its operations
-from tests.model.deployment import Deployment
+from tests.model.deployment import Deployment, eventually
 from tests.model.ledger import Rows, Violation, compare
 from tests.model.operations import LONG_WEIGHTS, OPERATIONS, WEIGHTS, back_up, key_option
 from tests.model.plan import Plan, Step, draw
@@ -59,7 +60,15 @@ def _check_everything(world: World) -> None:
             cluster.paused = False
         for name, rows in region.ledger.snapshots.items():
             _check_restore(region, rows, name)
+        _check_load(region)
     world.check()
+
+
+def _check_load(region: Deployment) -> None:
+    """The load can be read after every history, and its statements have no literals."""
+    for each in eventually("load fails", lambda: region.json("load", "--since", "1 day"))["statements"]:
+        if re.search(r"'|(?<![\w$])\d", re.sub(r'"[^"]*"|`[^`]*`', "", each["statement"])):
+            raise Violation("a literal in the load", each["statement"])
 
 
 def _check_restore(region: Deployment, expected: Rows, *source: str) -> None:
