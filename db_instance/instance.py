@@ -181,7 +181,7 @@ class DbInstance:
         is_major = series_of(engine, version) != series_of(engine, old.programs.release)
         found = await role.engine.check_upgrade(new, is_major=is_major)
         check = partial(self._context.kind.check_settings, new)
-        settings = self.assignment.parameters.settings if is_major else ()
+        settings = self.parameter_applier.desired.parameters.settings if is_major else ()
         _, refusals = await asyncio.to_thread(split_valid, check, settings)
         refused = (
             f"remove a cluster parameter first, because in version {version}, {each}" for each in refusals
