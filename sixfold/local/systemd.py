@@ -45,9 +45,9 @@ WantedBy=multi-user.target
 
 def unit_text(program: Sequence[str], data_dir: Path, user: str) -> str:
     """Return the unit that runs `program up` for an existing deployment. Raises CommandFailed."""
-    executable, *arguments = (*program, "up", "--existing", "--dir", str(data_dir))
+    arguments = [*program[1:], "up", "--existing", "--dir", str(data_dir)]
     # systemd expands variables in arguments, but not in the path of the program.
-    words = [executable, *(each.replace("$", "$$") for each in arguments)]
+    words = [program[0], *(each.replace("$", "$$") for each in arguments)]
     command = " ".join(map(_quoted, words))
     return HEADER + _UNIT.format(data_dir=_quoted(str(data_dir)), user=user, command=command)
 

@@ -35,7 +35,7 @@ class Machine:
         self.init = init
 
     def run(self, *command, user="root"):
-        enter = ["nsenter", "--all", "--root", "--wd=/", "-t", self.init, "runuser", "-u", user, "--"]
+        enter = ["nsenter", "--all", "--root", "--wd", "-t", self.init, "runuser", "-u", user, "--"]
         return subprocess.run([*enter, *command], capture_output=True, text=True)
 
     def must(self, *command, user="root"):
