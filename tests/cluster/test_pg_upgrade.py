@@ -2,12 +2,17 @@
 
 import subprocess
 
+import psycopg
 import pytest
 
+from cluster.engine import EngineName
+from cluster.parameters import Admin, ClusterParameters
 from db_instance.engines.engine import DesiredParameters, EngineError
+from db_instance.engines.postgres import admin
 from db_instance.engines.postgres.binaries import find_binaries
 from db_instance.engines.programs import package_of
 from tests.harness.engine_host import EngineHost
+from tests.harness.plain_servers import plain_server
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -69,3 +74,16 @@ async def test_a_failure_has_the_engines_reason_and_its_remains_do_not_start(tmp
         print(raised.value)
         with pytest.raises(EngineError, match="within an upgrade"):
             await host.start()
+
+
+async def test_an_admin_from_version_15_regains_the_right_to_grant_iam_tokens():
+    parameters = ClusterParameters(admin=Admin("boss", "", "a password"), tokens=True)
+    with plain_server(EngineName.POSTGRES) as url:
+        async with await psycopg.AsyncConnection.connect(url, autocommit=True) as session:
+            await admin.make_accounts(session, parameters)
+            await session.execute("CREATE ROLE jane; REVOKE rds_iam FROM boss")  # 15 has no such grant
+            grant = "SET ROLE boss; GRANT rds_iam TO jane; RESET ROLE"
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                await session.execute(grant)
+            await admin.let_admin_grant_tokens(session, parameters)
+            await session.execute(grant)

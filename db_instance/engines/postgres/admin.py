@@ -27,6 +27,7 @@ PREDEFINED_ROLES: Final = (
 )
 """The predefined roles that the admin gets. Older versions of PostgreSQL lack the last three."""
 
+_GRANT_TOKEN_ROLE: Final = SQL(f"GRANT {TOKEN_ROLE} TO {{}} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE")
 _UNLOGGED: Final = (
     "SET log_statement = none; SET log_min_error_statement = panic; SET log_min_duration_statement = -1;"
     " SET log_min_duration_sample = -1; SET log_transaction_sample_rate = 0; SET pg_stat_statements.track = none"
@@ -54,6 +55,15 @@ async def make_accounts(session: AsyncConnection, parameters: ClusterParameters)
             Identifier(admin.user), Literal(admin.verifier), Identifier(ADMIN_ROLE), Literal(admin.mark)
         )
     )
+
+
+async def let_admin_grant_tokens(session: AsyncConnection, parameters: ClusterParameters) -> None:
+    """Give the admin the right to grant TOKEN_ROLE, which it loses in an upgrade from PostgreSQL 15."""
+    if not (parameters.tokens and parameters.admin and session.info.server_version >= 16_00_00):
+        return
+    lacks = "SELECT FROM pg_roles WHERE rolname = %s AND NOT pg_has_role(oid, to_regrole(%s), 'MEMBER WITH ADMIN OPTION')"
+    if await has_rows(session, lacks, parameters.admin.user, TOKEN_ROLE):
+        await session.execute(_GRANT_TOKEN_ROLE.format(Identifier(parameters.admin.user)))
 
 
 async def set_own_password(session: AsyncConnection, password: str) -> None:
@@ -85,9 +95,7 @@ async def _make_admin(session: AsyncConnection, admin: Admin) -> None:
         if await _has_role(session, predefined):
             statements += [SQL("GRANT {} TO {} WITH ADMIN OPTION").format(Identifier(predefined), role)]
     if session.info.server_version >= 16_00_00:  # before 16, CREATEROLE could grant every role
-        statements += [
-            SQL(f"GRANT {TOKEN_ROLE} TO {{}} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE").format(user)
-        ]
+        statements += [_GRANT_TOKEN_ROLE.format(user)]
     for name in filter(None, {admin.database, MAINTENANCE}):
         if await has_rows(session, "SELECT 1 FROM pg_database WHERE datname = %s", name):
             statements += [SQL("ALTER DATABASE {} OWNER TO {}").format(Identifier(name), user)]

@@ -107,6 +107,8 @@ class PostgresParameters:
                     if not desired.makes_accounts:
                         raise NotYet("the writer's accounts have not arrived yet")
                     await admin.make_accounts(session, parameters)
+                if desired.awaits_accounts and desired.makes_accounts:
+                    await admin.let_admin_grant_tokens(session, parameters)
                 return await self._outcome(session)
         except psycopg.Error as error:
             raise EngineError(error.diag.message_primary or str(error)) from error
