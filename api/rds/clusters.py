@@ -21,6 +21,7 @@ from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot, snapshot_record
 from api.rds.subnet_groups import subnet_group
 from api.rds.tags import tags_in
+from api.rds.upgrades import start_upgrade, upgrade_target
 from api.rds.versions import checked_series, label_fields, running_series
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.aurora_versions import RUNS_AS
@@ -157,6 +158,11 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     record = inventory.record("cluster", cluster.name)
     if given.get("EnableIAMDatabaseAuthentication") and not cluster.options.tokens:
         check_takes_tokens(control, engine_named(ENGINES[cluster.engine]), running_series(cluster))
+    if series := upgrade_target(cluster, record.fields, given):
+        label, given = (
+            given["EngineVersion"],
+            {key: it for key, it in given.items() if key != "EngineVersion"},
+        )
     record = _changed(inventory, record.with_fields(label_fields(cluster, given)), given)
     secret = await secret_of(control, record)
     password, records = password_change(record, secret, cluster.options.admin.user or _FIRST_ADMIN, given)
@@ -183,6 +189,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         await modify_db_instance(control, {"DBInstanceIdentifier": each.name, "DBParameterGroupName": group})
     if name != cluster.name:
         await rename_cluster(control, cluster.name, name)
+    if series:
+        await start_upgrade(control, name, series, label)
     return await cluster_answer(control, name)
 
 

@@ -12,6 +12,7 @@ from api.control_client import ControlClient
 from api.rds.engines import ENGINES, family_of
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.serverless import SCALING, scaling_of
+from api.rds.upgrades import is_upgrading
 from api.rds.versions import running_series, version_of
 from api.records import Fields
 from api.resume import is_resuming
@@ -197,6 +198,8 @@ def cluster_status(cluster: pb.Cluster) -> str:
     """
     if (phase := _phase(cluster)) is not Phase.DELETING and not cluster.ready:
         return "creating"
+    if phase is Phase.RUNNING and is_upgrading(cluster):
+        return "upgrading"
     changing = (each.serves and each.applying and not each.failure for each in cluster.instance)
     return _STATUSES.get(phase, "modifying" if any(changing) else "available")
 

@@ -13,7 +13,7 @@ from cluster.software import parse_version
 from control_plane.state.upgrade_model import Step
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
-from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
+from proto.upgrades_pb2 import CancelUpgradeRequest, StartUpgradeRequest, Upgrade
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import AsJson, text_output
@@ -38,6 +38,7 @@ def upgrade(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Stop after the checks and the rehearsal, and change nothing.")
     ] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the running upgrade.")] = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -50,12 +51,19 @@ def upgrade(
     serves again; afterwards, a backtrack returns to it. A minor upgrade restarts
     the readers one at a time, and then switches over.
     """
-    interrupted = "An upgrade that has started continues; see `sixfold status`."
-    with connect(dir, control) as client, text_output(as_json=as_json), on_interrupt(interrupted):
-        result = _run(client, cluster, version, dir, control, dry_run=dry_run)
+    if cancel and (version or dry_run):
+        raise typer.BadParameter("--cancel cannot be combined with a version or --dry-run")
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        if cancel:
+            result = client.ask(CancelUpgradeRequest(cluster=cluster), Upgrade)
+            console.out(f"Cancelled the upgrade of {cluster} to {result.to_version}.")
+        else:
+            how = command("upgrade", "--cancel", dir=dir, control=control, cluster=cluster)
+            with on_interrupt(f"An upgrade that has started continues. To cancel it: {how}"):
+                result = _run(client, cluster, version, dir, control, dry_run=dry_run)
     if as_json:
         typer.echo(json.dumps(json_object(result)))
-    if has_failed(result):
+    if has_failed(result) and not cancel:
         raise CommandFailed(_failure(result, dir, control))
 
 

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 import pytest
 
 from cluster.engine import EngineName
+from proto.upgrades_pb2 import StartUpgradeRequest
+from sixfold.options import connect
 from tests.cluster.upgrade_loop import run_round
 from tests.harness.ledger import Ledger, run_clients, until_acknowledged
 from tests.harness.real_cluster import Cluster
@@ -196,3 +198,14 @@ def test_postgis_and_statistics_reach_a_version_whose_pg_upgrade_keeps_none(tmp_
                 lambda: bool(session.execute("SELECT 1 FROM pg_stats WHERE tablename = 'places'").fetchall())
             )
         assert cluster.damage("try") == []
+
+
+def test_a_cancelled_upgrade_gives_the_old_version_back(tmp_path):
+    with _deployment(tmp_path, EngineName.POSTGRES) as cluster:
+        cluster.must("sql", "CREATE TABLE marks AS SELECT 1 AS n")
+        with connect(cluster.folder.path) as client:
+            client.change(StartUpgradeRequest(version="18", skip_rehearsal=True))
+        cluster.until(lambda: cluster.status()["upgrade"]["step"] == "upgrading")
+        assert "Cancelled" in cluster.must("upgrade", "--cancel")
+        cluster.until(lambda: cluster.answers() and _names(cluster) == ["main"])
+        assert _state(cluster) == (17, 1)
