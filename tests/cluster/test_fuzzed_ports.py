@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from runtime.addresses import host_and_port
 from tests.cluster import fuzzing
 from tests.harness.real_cluster import Cluster
@@ -18,6 +20,7 @@ _LISTENING: Final = "0A"
 _BUG: Final = re.compile(r"rpc\.bug|session\.bug|Traceback|never retrieved", re.IGNORECASE)
 
 
+@pytest.mark.long
 def test_malformed_input_crashes_no_process_and_disturbs_no_client(cluster: Cluster) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     rng = random.Random(seed)

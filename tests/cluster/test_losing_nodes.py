@@ -40,6 +40,7 @@ def test_writes_survive_two_lost_nodes_and_block_while_three_are_lost(cluster: C
     cluster.until(cluster.all_copies_are_alike)
 
 
+@pytest.mark.long
 def test_a_cluster_without_a_quorum_can_be_stopped_and_loses_nothing(cluster: Cluster) -> None:
     with cluster.connect() as connection:
         connection.execute("CREATE TABLE t (id bigint PRIMARY KEY)")

@@ -63,6 +63,7 @@ def test_the_segments_of_a_lost_node_are_rebuilt_on_a_spare(cluster: Cluster, le
     cluster.until(lambda: not list(cluster.folder.data_dir("s1").glob("segments/*/manifest")))
 
 
+@pytest.mark.long
 def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None:
     with _under_load(cluster, ledger):
         stuck = cluster.run("drain", "s4")

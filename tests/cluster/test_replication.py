@@ -194,6 +194,7 @@ def test_a_start_that_fails_says_why_and_an_empty_value_repairs_it(cluster: Clus
     cluster.must("up", "--detach", "--set", "wal_level=", "--set", "shared_preload_libraries=")
 
 
+@pytest.mark.long
 def test_commands_and_readers_find_a_renamed_role_and_database(cluster: Cluster) -> None:
     _sql(cluster, "CREATE ROLE other SUPERUSER LOGIN")
     with psycopg.connect(cluster.dsn, user="other", dbname="template1", autocommit=True) as session:

@@ -54,6 +54,7 @@ def test_the_printed_undo_command_of_a_backtrack_works(cluster: Cluster) -> None
     cluster.until(lambda: "Would backtrack" in cluster.run(*back[1:], "--dry-run").stdout)
 
 
+@pytest.mark.long
 def test_dumps_of_whole_servers_are_restored(cluster: Cluster) -> None:
     main = Database("127.0.0.1", cluster.port)
     first = cluster.run("sql", stdin=_OF_ANOTHER_SERVER)

@@ -16,6 +16,7 @@ from tests.harness.waiting import wait_until
 pytestmark = pytest.mark.timeout(300)
 
 
+@pytest.mark.long
 def test_the_demo_ignores_the_environment_of_the_shell(programs) -> None:
     demo = programs.start(
         "sixfold", "demo", SIXFOLD_DIR="mine", SIXFOLD_CLUSTER="mine", PGHOSTADDR="none", PGSSLMODE="require"
