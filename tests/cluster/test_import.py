@@ -161,8 +161,8 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         assert "fails" in cluster.must("status", "--cluster", name)
         execute(new, "DELETE FROM orders WHERE id = 9000", "DELETE FROM orders WHERE id = 8")
         cluster.until(lambda: _report(cluster, name)["error"] == "")
-        assert "orders" in _refusal(cluster, "cut-over", name)
         if is_postgres:
+            assert "orders" in _refusal(cluster, "cut-over", name)
             execute(old, "CREATE INDEX late ON orders (total)")
             assert "only the source has the index public.late" in _refusal(cluster, "cut-over", name)
             cluster.must(*start, "--restart")
@@ -170,8 +170,13 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
             cluster.must("delete", name)
             assert rows(old, _LEFT_AT_SOURCE) == []
             return
+        assert "Sixfold's own account" in _refusal(cluster, "cut-over", name)  # root has created the event
         cluster.must(*start, "--restart")
-        execute(old, "CREATE EVENT latest ON SCHEDULE EVERY 1 DAY STARTS now() + INTERVAL 1 DAY DO DO 0")
+        schedule = "EVERY 1 DAY STARTS now() + INTERVAL 1 DAY"
+        execute(old, f"CREATE DEFINER = owner EVENT latest ON SCHEDULE {schedule} DO DO 0")
+        execute(new, "UPDATE orders SET total = -total WHERE id = 8")
+        assert "orders" in _refusal(cluster, "cut-over", name)
+        execute(new, "UPDATE orders SET total = -total WHERE id = 8")
         cluster.must("cut-over", name)
         assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
         assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == []
