@@ -155,7 +155,7 @@ def test_focus_stays_and_a_hidden_page_asks_nothing(page):
     starts = (
         "performance.getEntriesByType('resource').filter(e => e.name.endsWith('state')).map(e => e.startTime)"
     )
-    script("document.addEventListener('visibilitychange', e => (window.changes ??= []).push(e.timeStamp))")
+    script("document.addEventListener('visibilitychange', e => (window.toggles ??= []).push(e.timeStamp))")
     script("performance.clearResourceTimings()")
     first, url = page.driver.current_window_handle, page.driver.current_url
     page.driver.switch_to.new_window("tab")
@@ -163,8 +163,8 @@ def test_focus_stays_and_a_hidden_page_asks_nothing(page):
     page.until(lambda: len(script(f"return {starts}")) >= 3)
     page.driver.close()
     page.driver.switch_to.window(first)
-    page.until(lambda: script("return window.changes?.length") == 2)
-    assert script(f"return {starts}.filter(at => changes[0] < at && at < changes[1])") == []
+    page.until(lambda: script("return window.toggles?.length") == 2)
+    assert script(f"return {starts}.filter(at => toggles[0] < at && at < toggles[1])") == []
 
 
 def test_text_stays_text(page):
