@@ -44,7 +44,7 @@ function connectionString(cluster, status) {
   const login = status.instances.find((each) => each.login?.user)?.login;
   if (!login || !cluster.endpoint) return null;
   const url = `${SCHEMES[cluster.engine]}://${encodeURIComponent(login.user)}@${cluster.endpoint}/${encodeURIComponent(login.database)}`;
-  return [h("code", { id: "connection-string" }, url), h("button", { class: "quiet wanted", "aria-label": "Copy the connection string", onclick: copyConnectionString }, "Copy")];
+  return [h("code", { id: "connection-string" }, url), h("button", { id: "copy-connection-string", class: "quiet wanted", "aria-label": "Copy the connection string", onclick: copyConnectionString }, "Copy")];
 }
 
 async function copyConnectionString() {
