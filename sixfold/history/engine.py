@@ -63,14 +63,3 @@ class HistoryEngine(Protocol):
         self, clone: Server, live: Server, table: Table, name: TableName, notify: Callable[[str], None]
     ) -> None:
         """Create the table `name` as a copy of the clone's table, completely or not at all. The clone is changed."""
-
-
-def history_engine(engine: EngineName) -> HistoryEngine:
-    """Return the implementation. Each imports its driver, which takes a moment."""
-    if engine is EngineName.MYSQL:
-        from sixfold.mysql import history as mysql
-
-        return mysql
-    from sixfold.postgres import history as postgres
-
-    return postgres

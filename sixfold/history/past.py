@@ -16,7 +16,7 @@ from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.engines import client_bindir, use_password
 from sixfold.errors import CommandFailed
 from sixfold.history.bisection import Commit
-from sixfold.history.engine import HistoryEngine, Server, history_engine
+from sixfold.history.engine import HistoryEngine, Server
 from sixfold.options import connect
 from sixfold.sql_target import connection_target
 from sixfold.temporary_clone import TemporaryClone, temporary_clone
@@ -27,6 +27,17 @@ Database = Annotated[
 ]
 
 _FIND_ATTEMPTS: Final = 3
+
+
+def history_engine(engine: EngineName) -> HistoryEngine:
+    """Return the implementation. Each imports its driver, which takes a moment."""
+    if engine is EngineName.MYSQL:
+        from sixfold.mysql import history as mysql
+
+        return mysql
+    from sixfold.postgres import history as postgres
+
+    return postgres
 
 
 class State(NamedTuple):

@@ -7,7 +7,8 @@ from urllib.parse import urlsplit
 
 from cluster.engine import EngineName, Login
 from db_instance.engines.programs import MYSQL
-from sixfold.history.engine import Server, history_engine
+from sixfold.history.engine import Server
+from sixfold.history.past import history_engine
 from sixfold.history.undo_script import UndoScript
 from sixfold.postgres.connections import program_words
 from sixfold.testing.drivers import DRIVERS, rows
