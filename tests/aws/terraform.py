@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -18,10 +19,10 @@ _PACKAGES: Final = ("terraform >=1.5,<2", "terraform-provider-aws >=5.100,<6")
 _RUN_S_MAX: Final = 600
 
 
-def fetch() -> None:
+def _fetch() -> None:
     """Always conda-forge's, so that every machine tests the same. The folder appears whole or not at all."""
     if not _FOLDER.exists():
-        print(f"fetching Terraform and AWS's provider into {_FOLDER} (only once)")
+        print(f"fetching Terraform and AWS's provider into {_FOLDER} (only once)", flush=True)
         unfinished = _FOLDER.with_suffix(".unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
         asyncio.run(asyncio.wait_for(_download(unfinished), _RUN_S_MAX))
@@ -42,7 +43,8 @@ class Terraform:
     """A Terraform working directory whose AWS provider points at a test cluster."""
 
     def __init__(self, cluster: Cluster, folder: Path, text: str) -> None:
-        fetch()
+        if not _FOLDER.exists():
+            subprocess.run([sys.executable, "-m", __name__], cwd=EXAMPLE.parents[2], check=True)
         self._folder = folder
         folder.mkdir(exist_ok=True)
         (folder / "main.tf").write_text(text)
@@ -84,4 +86,5 @@ class Terraform:
 
 
 if __name__ == "__main__":
-    fetch()
+    _fetch()
+    os._exit(0)  # see the end of db_instance/engines/programs.py
