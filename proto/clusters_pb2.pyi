@@ -178,6 +178,7 @@ class Cluster(_message.Message):
     DELETING_FIELD_NUMBER: _builtins.int
     CUSTOM_ENDPOINT_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
+    HAS_REGIONS_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
     SCALING_FIELD_NUMBER: _builtins.int
     PAUSED_FIELD_NUMBER: _builtins.int
@@ -211,6 +212,8 @@ class Cluster(_message.Message):
     """its processes are still shutting down, for a stop or for a change of port"""
     deleting: _builtins.bool
     encrypted: _builtins.bool
+    has_regions: _builtins.bool
+    """it has other regions; not set by releases in which only main can have them"""
     paused: _builtins.bool
     paused_s: _builtins.float
     """when it was last auto-paused"""
@@ -260,6 +263,7 @@ class Cluster(_message.Message):
         deleting: _builtins.bool = ...,
         custom_endpoint: _abc.Iterable[Global___CustomEndpoint] | None = ...,
         encrypted: _builtins.bool = ...,
+        has_regions: _builtins.bool | None = ...,
         capacity: _capacity_pb2.Capacity | None = ...,
         scaling: _capacity_pb2.Scaling | None = ...,
         paused: _builtins.bool = ...,
@@ -270,11 +274,13 @@ class Cluster(_message.Message):
         requested: _instance_pb2.Software | None = ...,
         engine_version: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "capacity", b"capacity", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__has_regions: _TypeAlias = _typing.Literal["has_regions"]  # noqa: Y015
+    _WhichOneofArgType__has_regions: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_regions) -> _WhichOneofReturnType__has_regions | None: ...
 
 Global___Cluster: _TypeAlias = Cluster  # noqa: Y015
 

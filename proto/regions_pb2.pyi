@@ -3,6 +3,7 @@
 isort:skip_file
 The requests of other regions and the command line to a region's control plane. cluster/regions.py explains the
 shared fields: Reign is its PrimaryTerm, Charter its GlobalTopology, and Standing its RegionState.
+In an operator's request, an empty `cluster` means main. Older releases ignore it: see Cluster.has_regions.
 """
 
 from collections import abc as _abc
@@ -236,8 +237,11 @@ class MeetReply(_message.Message):
     CHARTER_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
     LACKS_BACKUP_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     lacks_backup: _builtins.bool
     """as in RegionStatus"""
+    cluster: _builtins.str
+    """the same"""
     @_builtins.property
     def charter(self) -> Global___Charter: ...
     @_builtins.property
@@ -248,10 +252,11 @@ class MeetReply(_message.Message):
         charter: Global___Charter | None = ...,
         progress: Global___Progress | None = ...,
         lacks_backup: _builtins.bool = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["charter", b"charter", "progress", b"progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["charter", b"charter", "lacks_backup", b"lacks_backup", "progress", b"progress"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["charter", b"charter", "cluster", b"cluster", "lacks_backup", b"lacks_backup", "progress", b"progress"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -265,6 +270,8 @@ class JoinRequest(_message.Message):
 
     REGION_FIELD_NUMBER: _builtins.int
     PRIMARY_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
     @_builtins.property
     def region(self) -> Global___Region:
         """without a name, it gets one"""
@@ -278,10 +285,11 @@ class JoinRequest(_message.Message):
         *,
         region: Global___Region | None = ...,
         primary: Global___Region | None = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["primary", b"primary", "region", b"region"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["primary", b"primary", "region", b"region"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "primary", b"primary", "region", b"region"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -293,19 +301,22 @@ class SwitchoverRequest(_message.Message):
 
     TO_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     to: _builtins.str
     """empty: the secondary region that receives this, or the primary's only one"""
     database: _builtins.str
     """the topology's id, if a region forwards the request; also below"""
+    cluster: _builtins.str
     def __init__(
         self,
         *,
         to: _builtins.str = ...,
         database: _builtins.str = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "to", b"to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "database", b"database", "to", b"to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -317,17 +328,20 @@ class LimitLagRequest(_message.Message):
 
     MAX_LAG_S_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     max_lag_s: _builtins.float
     database: _builtins.str
+    cluster: _builtins.str
     def __init__(
         self,
         *,
         max_lag_s: _builtins.float = ...,
         database: _builtins.str = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "max_lag_s", b"max_lag_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "database", b"database", "max_lag_s", b"max_lag_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -338,16 +352,19 @@ class PromoteRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     FORCE_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     force: _builtins.bool
     """even if the primary answers"""
+    cluster: _builtins.str
     def __init__(
         self,
         *,
         force: _builtins.bool = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "force", b"force"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -359,18 +376,21 @@ class LeaveRequest(_message.Message):
 
     REGION_FIELD_NUMBER: _builtins.int
     DATABASE_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     region: _builtins.str
     """empty: the recipient"""
     database: _builtins.str
+    cluster: _builtins.str
     def __init__(
         self,
         *,
         region: _builtins.str = ...,
         database: _builtins.str = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "region", b"region"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "database", b"database", "region", b"region"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -384,12 +404,16 @@ class CatchUpRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
     def __init__(
         self,
+        *,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -453,6 +477,7 @@ class RegionStatus(_message.Message):
     HOLDS_COMMITS_FIELD_NUMBER: _builtins.int
     CONTROL_FIELD_NUMBER: _builtins.int
     LACKS_BACKUP_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     role: _builtins.str
     """"primary" or "follower" """
@@ -466,6 +491,8 @@ class RegionStatus(_message.Message):
     """where other regions reach its control plane"""
     lacks_backup: _builtins.bool
     """it has reported that it has no backup; older releases never do"""
+    cluster: _builtins.str
+    """the name of its cluster in its own deployment; empty until it has reported that"""
     def __init__(
         self,
         *,
@@ -478,10 +505,11 @@ class RegionStatus(_message.Message):
         holds_commits: _builtins.bool = ...,
         control: _builtins.str = ...,
         lacks_backup: _builtins.bool = ...,
+        cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "control", b"control", "holds_commits", b"holds_commits", "lacks_backup", b"lacks_backup", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "name", b"name", "role", b"role", "sql", b"sql", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes", "_lag_s", b"_lag_s", "cluster", b"cluster", "control", b"control", "holds_commits", b"holds_commits", "lacks_backup", b"lacks_backup", "lag_bytes", b"lag_bytes", "lag_s", b"lag_s", "name", b"name", "role", b"role", "sql", b"sql", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_bytes: _TypeAlias = _typing.Literal["lag_bytes"]  # noqa: Y015
     _WhichOneofArgType__lag_bytes: _TypeAlias = _typing.Literal["_lag_bytes", b"_lag_bytes"]  # noqa: Y015
