@@ -49,13 +49,13 @@ _SESSION: Final = (
 _TABLES: Final = (
     "FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE'"
 )
-_DEFINERS: Final = """
+_MISSING_DEFINERS: Final = """
 SELECT definer FROM information_schema.triggers WHERE trigger_schema = database()
  UNION SELECT definer FROM information_schema.routines WHERE routine_schema = database() AND security_type = 'DEFINER'
  UNION SELECT definer FROM information_schema.views WHERE table_schema = database() AND security_type = 'DEFINER'
  UNION SELECT definer FROM information_schema.events WHERE event_schema = database()
+EXCEPT SELECT concat(user, '@', host) FROM mysql.user
 """
-_MISSING_DEFINERS: Final = f"{_DEFINERS} EXCEPT SELECT concat(user, '@', host) FROM mysql.user"
 
 _MODES: Final = {
     "disable": "DISABLED",
@@ -226,11 +226,6 @@ class MysqlImporter:
                 self._in_target(target, f"ALTER TABLE {quote_name(name)} AUTO_INCREMENT = {counter:d}")
 
     def differences(self, target: Server) -> list[str]:
-        if ("root@localhost",) in self._in_target(target, _DEFINERS):
-            raise CommandFailed(
-                "root has created a trigger, view, routine or event at the source since the first copy. Here it would"
-                " run as Sixfold's own account: run `sixfold import` again with --restart, which gives it your account"
-            )
         schemas = (self._source.database,)
         with _connect_to_source(self._source) as old, connections.connect(target) as new:
             found = compare(MysqlReader(old, schemas), MysqlReader(new, schemas))

@@ -18,6 +18,8 @@ from tests.harness.waiting import wait_until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 _LEFT_AT_SOURCE = "SELECT slot_name FROM pg_replication_slots UNION ALL SELECT pubname FROM pg_publication"
+_APPLIER = "SELECT user FROM mysql.user WHERE user = 'sixfold_import'"
+_DAILY = "ON SCHEDULE EVERY 1 DAY STARTS now() + INTERVAL 1 DAY DO DO 0"
 
 
 @pytest.fixture(params=list(EngineName))
@@ -103,6 +105,8 @@ def test_an_import_under_load_survives_kills_and_ends_equal(shared_cluster, sour
         execute(session, "INSERT INTO orders (total) VALUES (0)")  # its sequence is past the replicated rows
         if is_postgres:
             assert rows(session, "SELECT * FROM pg_subscription") == []
+        else:
+            assert rows(session, _APPLIER) == []
         assert _report(cluster, "copy") == {}
     cluster.must("delete", "copy")
     assert PASSWORD_PART not in json.dumps(_status(cluster, name)) + cluster.must("audit")
@@ -154,7 +158,7 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
                 "CREATE PROCEDURE other.p() DO 0",
             )
             execute(old, "GRANT SELECT ON other.t TO stranger", "ALTER USER owner PASSWORD EXPIRE NEVER")
-            execute(old, "CREATE EVENT later ON SCHEDULE EVERY 1 DAY STARTS now() + INTERVAL 1 DAY DO DO 0")
+            execute(old, "GRANT ALL ON *.* TO stranger", f"CREATE EVENT other.later {_DAILY}")
         execute(new, "INSERT INTO orders (id) VALUES (9000)")
         execute(old, "INSERT INTO orders (id) VALUES (9000)")
         cluster.until(lambda: "orders" in _report(cluster, name).get("error", ""))
@@ -170,16 +174,17 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
             cluster.must("delete", name)
             assert rows(old, _LEFT_AT_SOURCE) == []
             return
-        assert "Sixfold's own account" in _refusal(cluster, "cut-over", name)  # root has created the event
+        execute(old, f"CREATE EVENT later {_DAILY}")  # as root
+        cluster.until(lambda: "Sixfold's own account" in _report(cluster, name)["error"])
+        assert rows(new, "SELECT definer FROM information_schema.events") == []
         cluster.must(*start, "--restart")
-        schedule = "EVERY 1 DAY STARTS now() + INTERVAL 1 DAY"
-        execute(old, f"CREATE DEFINER = owner EVENT latest ON SCHEDULE {schedule} DO DO 0")
+        execute(old, f"CREATE DEFINER = owner EVENT latest {_DAILY}")
         execute(new, "UPDATE orders SET total = -total WHERE id = 8")
         assert "orders" in _refusal(cluster, "cut-over", name)
         execute(new, "UPDATE orders SET total = -total WHERE id = 8")
         cluster.must("cut-over", name)
         assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
-        assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == []
+        assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == rows(new, _APPLIER) == []
         cluster.must("delete", name)
 
 

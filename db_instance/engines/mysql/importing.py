@@ -10,6 +10,14 @@ from pymysql.converters import escape_str
 
 from cluster.imports import Import, ImportPhase, ImportSource, ImportStatus
 from db_instance.engines.local_directory import LocalDirectory
+from db_instance.engines.mysql.accounts import Series
+from db_instance.engines.mysql.import_applier import (
+    APPLIER,
+    DROP_APPLIER,
+    create_applier,
+    explained,
+    is_foreign,
+)
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sessions import root_session
 from db_instance.engines.paths import IMPORT_AUTHORITY, LOCAL
@@ -18,20 +26,20 @@ from volume.limits import READER_STALL_S
 
 _RETRY_S: Final = 10.0
 
-_FOREIGN_ROUTINE: Final = """
-SELECT applying_transaction AS gtid FROM performance_schema.replication_applier_status_by_worker
- WHERE last_error_number IN (1049, 1305, 1539)
-   AND last_error_message RLIKE 'Query: .(CREATE|ALTER|DROP) +(DEFINER=[^ ]+ +)?(PROCEDURE|FUNCTION|EVENT) '
+_FAILURES: Final = """
+SELECT applying_transaction AS gtid, last_error_number AS number, last_error_message AS message
+  FROM performance_schema.replication_applier_status_by_worker WHERE last_error_number <> 0
 """
-"""A replication filter lets statements about the routines and events of other databases pass. They then fail with
-an unknown database, routine or event. `replica_skip_errors` would leave gaps in the executed GTIDs."""
+_SKIP: Final = "STOP REPLICA; SET gtid_next = %s; BEGIN; COMMIT; SET gtid_next = AUTOMATIC"
+"""`replica_skip_errors` would leave gaps in the executed GTIDs."""
 
 
 class MysqlFollower:
     """The `SourceFollower` of MySQL (db_instance/importing.py)."""
 
-    def __init__(self, folder: LocalDirectory, clock: Clock) -> None:
+    def __init__(self, folder: LocalDirectory, series: Series, clock: Clock) -> None:
         self._folder = folder
+        self._series = series
         self._session = root_session(folder)
         self._clock = clock
         self._started: Import | None = None
@@ -52,17 +60,23 @@ class MysqlFollower:
         if desired.phase is not ImportPhase.FOLLOWING:
             return status
         state = await self._channel.state()
-        if state.has_stopped and (failed := await self._session.query(_FOREIGN_ROUTINE)):
-            skip = "STOP REPLICA; SET gtid_next = %s; BEGIN; COMMIT; SET gtid_next = AUTOMATIC"
-            await self._session.query(skip, failed[0]["gtid"])
+        if state.has_stopped and await self._skip_foreign(desired.source.database):
             await self._restart(desired)
             return status._replace(lag_s=state.lag_s)
         if state.has_stopped and self._clock.monotonic() > self._started_s + _RETRY_S:
             await self._restart(desired)  # the user may have removed the cause
-        error = state.error
+        error = explained(state.error)
         if not error and state.silent_s > READER_STALL_S:
             error = f"the source has sent nothing for {state.silent_s:.0f} s"
         return status._replace(lag_s=state.lag_s, error=error)
+
+    async def _skip_foreign(self, database: str) -> bool:
+        """Skip a failed statement that does not concern the database. Return False if there is none."""
+        for each in await self._session.query(_FAILURES):
+            if is_foreign(each["number"], each["message"], database):
+                await self._session.query(_SKIP, each["gtid"])
+                return True
+        return False
 
     async def _restart(self, desired: Import) -> None:
         await self._session.query(
@@ -72,8 +86,10 @@ class MysqlFollower:
             if copied := await self._session.value("gtid_subtract(%s, @@gtid_executed)", desired.position):
                 await self._session.query("SET GLOBAL gtid_purged = %s", f"+{copied}")
                 await self._session.query("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")  # for the next reader
-            for statement in _start_statements(desired.source):
+            for statement in (create_applier(self._series), *_start_statements(desired.source)):
                 await self._session.query(statement)
+        else:
+            await self._session.query(DROP_APPLIER)
         self._started, self._started_s = desired, self._clock.monotonic()
 
     def close(self) -> None:
@@ -88,6 +104,7 @@ def _start_statements(source: ImportSource) -> list[str]:
         f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = {escape_str(source.host)}, SOURCE_PORT = {source.port},"
         f" SOURCE_SSL = {source.sslmode != 'disable':d}, SOURCE_SSL_CA = {escape_str(authority)},"
         f" SOURCE_SSL_VERIFY_SERVER_CERT = {source.sslmode == 'verify-full':d}, GET_SOURCE_PUBLIC_KEY = 1,"
+        f" PRIVILEGE_CHECKS_USER = {APPLIER}, REQUIRE_TABLE_PRIMARY_KEY_CHECK = OFF,"
         " SOURCE_AUTO_POSITION = 1, SOURCE_CONNECT_RETRY = 5, SOURCE_RETRY_COUNT = 0, SOURCE_HEARTBEAT_PERIOD = 0.5",
         f"CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ({escape_str(tables)})",
         "SET sql_notes = 0",  # MySQL warns about a password on this connection, which is a UNIX socket

@@ -33,6 +33,7 @@ from db_instance.engines.mysql.creating import create_database
 from db_instance.engines.mysql.data import MysqlData
 from db_instance.engines.mysql.gateways import MysqlGatewaySupport
 from db_instance.engines.mysql.group_requirements import incompatible_tables
+from db_instance.engines.mysql.import_applier import DROP_APPLIER
 from db_instance.engines.mysql.importing import MysqlFollower
 from db_instance.engines.mysql.load import MysqlLoad
 from db_instance.engines.mysql.process import Mysqld, of_machine
@@ -104,7 +105,7 @@ class Mysql:
             root_session(self._sandbox.folder), self._data, TokenCheck(env.key_file, env.access_client)
         )
         self.ended.add_done_callback(lambda _: self.gateway_support.close())
-        self.follower: Final = MysqlFollower(self._sandbox.folder, clock)
+        self.follower: Final = MysqlFollower(self._sandbox.folder, binaries.version.series, clock)
         self._of_staging: Mapping[str, str] = {}
         self._replication: Replication | None = None
         self._applier: ApplierWatch | None = None
@@ -289,6 +290,9 @@ class Mysql:
         else:
             await self._name_case.learn_from_start(self._server)
             await upgrading.forget_upgrade(self._data)
+            if self._of_copy:
+                with suppress(SqlError):  # a secondary region is read-only
+                    await self._server.session.query(DROP_APPLIER)
             self._disabled = await copies.disabled_in_copy(
                 self._server.session,
                 self._of_user,

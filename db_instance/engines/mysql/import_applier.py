@@ -1,0 +1,81 @@
+"""The account that applies an import's changes, and the failed statements that the import skips. Pure.
+
+Without an account, MySQL applies the source's statements with every privilege. A trigger that root@localhost creates
+there would then run as the instance's own account here. The applier lacks SYSTEM_USER, so it cannot name that definer.
+"""
+
+import re
+from typing import Final
+
+from db_instance.engines.mysql.accounts import Series, grants, privileges_of
+
+APPLIER: Final = "sixfold_import@localhost"
+
+_DROP: Final = f"DROP USER IF EXISTS {APPLIER}"
+
+_NEEDS_PRIVILEGE: Final = 1227
+_DENIED: Final = (1044, 1045, 1142, _NEEDS_PRIVILEGE)
+_UNKNOWN_DATABASE_OR_ROUTINE: Final = (1049, 1305, 1539)
+
+_FAILED: Final = re.compile(
+    r" on query\. Default database: '(.*?)'\. Query: '(?:\s|/\*[^!].*?\*/)*+(.*)", re.S
+)
+_OF_SERVER: Final = re.compile(r"(?:GRANT|REVOKE|FLUSH)\s", re.I)
+_NAME: Final = r"""(?:(?:`[^`]*`)++|(?:"[^"]*")++|[\w$]++)"""
+_OF_ROUTINE: Final = re.compile(
+    rf"(?:CREATE|ALTER|DROP)\s+(?:DEFINER={_NAME}@{_NAME}\s+)?(?:PROCEDURE|FUNCTION|EVENT)\s+"
+    rf"(?:IF\s+(?:NOT\s+)?EXISTS\s+)?(?:({_NAME})\s*\.\s*)?{_NAME}\s*+[\w(']",
+    re.I,
+)
+
+
+def _unlogged(*statements: str) -> str:
+    """Keep statements out of the binary log, because only the writer needs the account."""
+    return "; ".join(["SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1"])
+
+
+DROP_APPLIER: Final = _unlogged(_DROP)
+
+
+def create_applier(series: Series) -> str:
+    """Return statements that create the account, with an administrator's privileges and those that replication needs."""
+    privileges = (
+        f"{privileges_of(series, aurora_defaults=False)}, REPLICATION_APPLIER, SESSION_VARIABLES_ADMIN"
+    )
+    return _unlogged(_DROP, f"CREATE USER {APPLIER} ACCOUNT LOCK", *grants(APPLIER, privileges))
+
+
+def is_foreign(number: int, message: str, database: str) -> bool:
+    """Return True if this error of the applier comes from a statement that does not concern the imported database.
+
+    A replication filter lets statements about the routines and events of other databases pass, and it sees GRANT,
+    REVOKE and FLUSH only after the privilege check.
+    """
+    if (failed := _FAILED.search(message)) is None:
+        return False
+    if _OF_SERVER.match(failed[2]):
+        return number in _DENIED
+    if (routine := _OF_ROUTINE.match(failed[2])) is None:
+        return False
+    if number in _UNKNOWN_DATABASE_OR_ROUTINE:
+        return True
+    name = _unquoted(routine[1]) if routine[1] else failed[1]
+    # The statement is in its client's character set, so two names outside ASCII may be the same.
+    is_other = name.lower() != database.lower() and (
+        database.isascii() or (name.isascii() and "?" not in name)
+    )
+    return number == _NEEDS_PRIVILEGE and is_other
+
+
+def _unquoted(name: str) -> str:
+    return name[1:-1].replace(2 * name[0], name[0]) if name[0] in '`"' else name
+
+
+def explained(error: str) -> str:
+    """Add the cause and the remedy to the applier's refusal of a definer."""
+    if "SYSTEM_USER privilege" not in error:
+        return error
+    return (
+        "a trigger, view, routine or event of the source's root would run as Sixfold's own account. Run `sixfold"
+        f" import` again with --restart, which gives it your account. MySQL reports: {error}"
+    )
