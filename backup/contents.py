@@ -153,7 +153,7 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class BackupSnapshot:
-    """A snapshot in a backup: a base backup that is kept until a user deletes it. It needs no log."""
+    """A snapshot in a backup: a base backup that is kept until a user or a schedule deletes it. It needs no log."""
 
     name: str
     base: BaseBackupEntry
@@ -165,7 +165,7 @@ class BackupIndex:
     """The index of a backup: its spans, snapshots and retention locks."""
 
     identity: str
-    """A random id. Only the cluster that knows it writes here; a restored cluster does not know it."""
+    """A random id. Only the cluster that knows it writes here; takeover.py replaces it."""
     cluster: str
     number: int = 1
     spans: tuple[Span, ...] = ()

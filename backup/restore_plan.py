@@ -115,7 +115,8 @@ async def plan_restore(
     mark = await _last_commit(archive, base.mark, chunks, until_us)
     ends_in_gap = is_last and not span.whole and span != index.spans[-1]
     if ends_in_gap and time_us not in (None, wall_us(mark.time_us)):
-        raise NotRestorable(f"the backup at {archive.url} has a gap after {_text(wall_us(mark.time_us))}")
+        last = _text(wall_us(mark.time_us)).replace(" UTC", f".{wall_us(mark.time_us) % 10**6:06} UTC")
+        raise NotRestorable(f"the backup at {archive.url} has a gap after '{last}'; that time is restorable")
     needed = tuple(each for each in chunks if each.head.after < mark.lsn)
     is_end = is_last and (time_us is None or span == index.spans[-1])
     return RestorePlan(mark, span.facts, base, needed, is_end)

@@ -1,13 +1,16 @@
 """Verifies a backup: reads back everything that its index refers to, and lists what is corrupt or missing."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from backup.chunks import LogChunk
 from backup.contents import PART_BYTES, BackupIndex, BackupLayer, BaseBackupEntry, LogPosition, Span
+from backup.locks import RENEW_S, acquire
 from backup.restore_plan import chunks_from
 from backup.store import BackupStore
+from runtime.loops import cancel_and_wait
 from volume.errors import ArchiveDamaged, CorruptRecord, UnknownFormat
 from volume.ids import GroupId, Lsn
 from volume.page import extend_checksum
@@ -28,11 +31,25 @@ class VerificationResult:
 class BackupVerifier:
     """One verification run over a backup."""
 
-    def __init__(self, archive: BackupStore) -> None:
+    def __init__(self, archive: BackupStore, on_read: Callable[[int], Awaitable[None]] | None = None) -> None:
+        """`on_read` is awaited with the size of each layer part and log chunk that was read."""
         self.found = VerificationResult()
+        self.ends: dict[int, Lsn] = {}
+        """By span: the end of its log."""
+        self._on_read = on_read
         self._archive = archive
         self._marks: dict[BaseBackupEntry, LogPosition] = {}
         self._layers: set[str] = set()
+
+    async def run_with_lock(self, holder: str, now: Callable[[], float]) -> VerificationResult:
+        """Verify the newest index under a retention lock, which the caller releases."""
+        reading = asyncio.create_task(self.run(await acquire(self._archive, holder, now())))
+        try:
+            while not (await asyncio.wait([reading], timeout=RENEW_S))[0]:
+                await acquire(self._archive, holder, now())
+            return reading.result()
+        finally:
+            await cancel_and_wait(reading)
 
     async def run(self, index: BackupIndex) -> VerificationResult:
         """Verify all base backups and the log. Raises StoreUnavailable."""
@@ -45,6 +62,11 @@ class BackupVerifier:
                 with self._recording_errors(span.folder):
                     await self._read_log(span, marks.pop(0), marks)
         return self.found
+
+    async def _count(self, size_bytes: int) -> None:
+        self.found.size_bytes += size_bytes
+        if self._on_read:
+            await self._on_read(size_bytes)
 
     @contextmanager
     def _recording_errors(self, name: str) -> Iterator[None]:
@@ -71,7 +93,7 @@ class BackupVerifier:
         for offset in range(0, layer.size_bytes, PART_BYTES):
             data = await self._archive.layer_bytes(layer, offset, PART_BYTES)
             crc = extend_checksum(crc, data)
-            self.found.size_bytes += len(data)
+            await self._count(len(data))
         if crc != layer.crc:
             raise ArchiveDamaged(f"read {layer.name}: it is corrupt (checksum mismatch)")
         self.found.layers += 1
@@ -87,6 +109,7 @@ class BackupVerifier:
             mark = chunk.head.end
             if ahead and ahead[0].lsn == mark.lsn:
                 del ahead[0]
+        self.ends[span.number] = mark.lsn
 
     async def _read_chunk(self, before: LogPosition, chunk: LogChunk) -> None:
         """Verify that each group's records are contiguous, and that together they cover every valid LSN."""
@@ -104,4 +127,4 @@ class BackupVerifier:
         if count != sum(high - low + 1 for low, high in end.timeline.kept(Lsn(before.lsn + 1), end.lsn)):
             raise gap
         self.found.pieces += 1
-        self.found.size_bytes += chunk.size_bytes
+        await self._count(chunk.size_bytes)

@@ -3,12 +3,13 @@
 import json
 from dataclasses import asdict, dataclass, fields
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from cluster.schedule_expressions import next_time_s
 from volume.errors import InvalidRequest
 
 SCHEDULE_PREFIX: Final = "schedule:"
+SNAPSHOTS_KEPT_MAX: Final = 366
 
 
 class Job(StrEnum):
@@ -16,6 +17,20 @@ class Job(StrEnum):
 
     SNAPSHOT = "snapshot"
     ROTATE_PASSWORD = "rotate-password"
+    BACKUP_SNAPSHOT = "backup-snapshot"
+    BACKUP_VERIFY = "backup-verify"
+
+
+BACKUP_JOBS: Final = (Job.BACKUP_SNAPSHOT, Job.BACKUP_VERIFY)
+"""A cluster has at most one schedule for each, under a key that only administrators may write."""
+
+
+class SnapshotRetention(NamedTuple):
+    """For how many days, weeks and months a backup keeps the last scheduled snapshot."""
+
+    daily: int
+    weekly: int
+    monthly: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +48,20 @@ class Schedule:
     """For snapshots: their retention period."""
     secret: str = ""
     """For a rotation: the key of the secret's record."""
+    daily: int = 0
+    weekly: int = 0
+    monthly: int = 0
+    """For snapshots in a backup: their SnapshotRetention."""
+    ran_s: float = 0.0
+    location: str = ""
+    """For a backup's job: when it last ran, and on which backup location."""
+    problems: int = 0
+    first_problem: str = ""
+    """For a verification: its last result."""
+
+    @property
+    def retention(self) -> SnapshotRetention:
+        return SnapshotRetention(self.daily, self.weekly, self.monthly)
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -40,6 +69,14 @@ class Schedule:
 
 def schedule_key(cluster: str, name: str) -> str:
     return f"{SCHEDULE_PREFIX}{cluster}:{name}"
+
+
+def backup_schedule_prefix(job: str) -> str:
+    return f"sixfold:{job}/"
+
+
+def backup_schedule_key(cluster: str, job: str) -> str:
+    return backup_schedule_prefix(job) + cluster
 
 
 def parse_schedule(text: str) -> Schedule:
@@ -50,11 +87,15 @@ def parse_schedule(text: str) -> Schedule:
         schedule = Schedule(**known)
     except (ValueError, TypeError, RecursionError):
         raise InvalidRequest("the record is not a schedule") from None
-    texts = (schedule.name, schedule.job, schedule.expression, schedule.secret)
-    has_times = all(
-        isinstance(it, int | float) and 0 <= it < 2**37 for it in (schedule.next_s, schedule.keep_s)
+    texts: tuple[object, ...] = (schedule.name, schedule.job, schedule.expression, schedule.secret)
+    texts += (schedule.location, schedule.first_problem)
+    times, counts = (
+        (schedule.next_s, schedule.keep_s, schedule.ran_s),
+        (*schedule.retention, schedule.problems),
     )
-    if not has_times or not all(isinstance(each, str) for each in texts):
+    has_times = all(isinstance(it, int | float) and 0 <= it < 2**37 for it in times)
+    has_counts = all(type(it) is int and 0 <= it < 2**32 for it in counts)
+    if not has_times or not has_counts or not all(isinstance(each, str) for each in texts):
         raise InvalidRequest("the record is not a schedule")
     next_time_s(schedule.expression, schedule.next_s)
     return schedule

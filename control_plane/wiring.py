@@ -46,7 +46,7 @@ from control_plane.regions.controller import RegionController
 from control_plane.regions.report import RegionMetrics
 from control_plane.regions.rpc import RegionHandlers
 from control_plane.rpc import ControlServer, own_status
-from control_plane.schedules.jobs import cluster_jobs
+from control_plane.schedules.jobs import backup_jobs, cluster_jobs
 from control_plane.schedules.scheduler import Scheduler
 from control_plane.state.machine_model import SharedSettings
 from control_plane.state.state import State
@@ -118,7 +118,7 @@ class Components:
         upgrades = self._add_upgrades()
         self._add_restores()
         backup = self._add_backups()
-        self._add_scheduler()
+        self._add_scheduler(backup.backups)
         self._add_meter()
         self._add_machines(leadership)
         self._add_pki()
@@ -237,8 +237,8 @@ class Components:
             0, engine=shared.engine, settings=shared.engine_settings, locale=shared.locale
         )
 
-    def _add_scheduler(self) -> None:
-        jobs = cluster_jobs(self._metadata, self._clusters, self._controller)
+    def _add_scheduler(self, backups: BackupController) -> None:
+        jobs = cluster_jobs(self._metadata, self._clusters, self._controller) | backup_jobs(backups)
         scheduler = Scheduler(self._metadata, jobs, self._clock, self._rng)
         self.registry.register(scheduler)
         self.loops.append(scheduler.run)

@@ -76,12 +76,15 @@ class SetBackupRequest(_message.Message):
     OFF_FIELD_NUMBER: _builtins.int
     BYTES_PER_S_FIELD_NUMBER: _builtins.int
     KEEP_S_FIELD_NUMBER: _builtins.int
+    TAKE_OVER_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     off: _builtins.bool
     bytes_per_s: _builtins.int
     """the rate limit for base backups; 0: unchanged"""
     keep_s: _builtins.int
     """the retention period; 0: unchanged"""
+    take_over: _builtins.bool
+    """fence the owner of the location that the cluster was restored from"""
     @_builtins.property
     def access(self) -> Global___ObjectAccess: ...
     def __init__(
@@ -92,10 +95,11 @@ class SetBackupRequest(_message.Message):
         off: _builtins.bool = ...,
         bytes_per_s: _builtins.int = ...,
         keep_s: _builtins.int = ...,
+        take_over: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "bytes_per_s", b"bytes_per_s", "cluster", b"cluster", "keep_s", b"keep_s", "off", b"off"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "bytes_per_s", b"bytes_per_s", "cluster", b"cluster", "keep_s", b"keep_s", "off", b"off", "take_over", b"take_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -138,6 +142,8 @@ class BackupStatus(_message.Message):
     KEEP_S_FIELD_NUMBER: _builtins.int
     MASTER_KEY_FIELD_NUMBER: _builtins.int
     LACKS_OPTIONS_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_SCHEDULE_FIELD_NUMBER: _builtins.int
+    VERIFY_SCHEDULE_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     restorable: _builtins.bool
     """not set until the backup has been read"""
@@ -164,6 +170,10 @@ class BackupStatus(_message.Message):
     """of an encrypted backup: the id of the master key that decrypts it"""
     lacks_options: _builtins.bool
     """the cluster's parameters have changed since the last round"""
+    @_builtins.property
+    def snapshot_schedule(self) -> Global___SnapshotSchedule: ...
+    @_builtins.property
+    def verify_schedule(self) -> Global___VerifySchedule: ...
     def __init__(
         self,
         *,
@@ -183,10 +193,12 @@ class BackupStatus(_message.Message):
         keep_s: _builtins.int = ...,
         master_key: _builtins.str = ...,
         lacks_options: _builtins.bool = ...,
+        snapshot_schedule: Global___SnapshotSchedule | None = ...,
+        verify_schedule: Global___VerifySchedule | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "earliest_s", b"earliest_s", "last_commit_s", b"last_commit_s", "lsn", b"lsn", "restorable", b"restorable"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "earliest_s", b"earliest_s", "last_commit_s", b"last_commit_s", "lsn", b"lsn", "restorable", b"restorable", "snapshot_schedule", b"snapshot_schedule", "verify_schedule", b"verify_schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "keep_s", b"keep_s", "lacks_options", b"lacks_options", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "master_key", b"master_key", "restorable", b"restorable", "size_bytes", b"size_bytes", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s", "_earliest_s", b"_earliest_s", "_last_commit_s", b"_last_commit_s", "_lsn", b"_lsn", "_restorable", b"_restorable", "behind_s", b"behind_s", "bytes_per_s", b"bytes_per_s", "copy_bytes_done", b"copy_bytes_done", "copy_bytes_total", b"copy_bytes_total", "earliest_s", b"earliest_s", "gaps", b"gaps", "held_by", b"held_by", "keep_s", b"keep_s", "lacks_options", b"lacks_options", "last_commit_s", b"last_commit_s", "log_bytes", b"log_bytes", "lsn", b"lsn", "master_key", b"master_key", "restorable", b"restorable", "size_bytes", b"size_bytes", "snapshot_schedule", b"snapshot_schedule", "url", b"url", "verify_schedule", b"verify_schedule"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind_s: _TypeAlias = _typing.Literal["behind_s"]  # noqa: Y015
     _WhichOneofArgType__behind_s: _TypeAlias = _typing.Literal["_behind_s", b"_behind_s"]  # noqa: Y015
@@ -210,3 +222,79 @@ class BackupStatus(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__restorable) -> _WhichOneofReturnType__restorable | None: ...
 
 Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
+
+@_typing.final
+class SnapshotSchedule(_message.Message):
+    """A daily snapshot in the backup."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DAILY_FIELD_NUMBER: _builtins.int
+    WEEKLY_FIELD_NUMBER: _builtins.int
+    MONTHLY_FIELD_NUMBER: _builtins.int
+    NEXT_S_FIELD_NUMBER: _builtins.int
+    LAST_S_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    daily: _builtins.int
+    """for how many days, weeks and months the last snapshot is kept"""
+    weekly: _builtins.int
+    monthly: _builtins.int
+    next_s: _builtins.float
+    last_s: _builtins.float
+    count: _builtins.int
+    """the scheduled snapshots that the backup has"""
+    def __init__(
+        self,
+        *,
+        daily: _builtins.int = ...,
+        weekly: _builtins.int = ...,
+        monthly: _builtins.int = ...,
+        next_s: _builtins.float = ...,
+        last_s: _builtins.float | None = ...,
+        count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_s", b"_last_s", "last_s", b"last_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_s", b"_last_s", "count", b"count", "daily", b"daily", "last_s", b"last_s", "monthly", b"monthly", "next_s", b"next_s", "weekly", b"weekly"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_s: _TypeAlias = _typing.Literal["last_s"]  # noqa: Y015
+    _WhichOneofArgType__last_s: _TypeAlias = _typing.Literal["_last_s", b"_last_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_s) -> _WhichOneofReturnType__last_s | None: ...
+
+Global___SnapshotSchedule: _TypeAlias = SnapshotSchedule  # noqa: Y015
+
+@_typing.final
+class VerifySchedule(_message.Message):
+    """The recurring verification of the backup's objects, and its last result."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXPRESSION_FIELD_NUMBER: _builtins.int
+    NEXT_S_FIELD_NUMBER: _builtins.int
+    LAST_S_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    FIRST_PROBLEM_FIELD_NUMBER: _builtins.int
+    expression: _builtins.str
+    """such as "rate(7 days)" """
+    next_s: _builtins.float
+    last_s: _builtins.float
+    problems: _builtins.int
+    first_problem: _builtins.str
+    def __init__(
+        self,
+        *,
+        expression: _builtins.str = ...,
+        next_s: _builtins.float = ...,
+        last_s: _builtins.float | None = ...,
+        problems: _builtins.int = ...,
+        first_problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_s", b"_last_s", "last_s", b"last_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_s", b"_last_s", "expression", b"expression", "first_problem", b"first_problem", "last_s", b"last_s", "next_s", b"next_s", "problems", b"problems"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_s: _TypeAlias = _typing.Literal["last_s"]  # noqa: Y015
+    _WhichOneofArgType__last_s: _TypeAlias = _typing.Literal["_last_s", b"_last_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_s) -> _WhichOneofReturnType__last_s | None: ...
+
+Global___VerifySchedule: _TypeAlias = VerifySchedule  # noqa: Y015

@@ -51,9 +51,11 @@ def key_source_of(data_dir: DataDirectory) -> KeySource | None:
     return Encryption.load(data_dir.encryption_file).source if data_dir.is_encrypted else None
 
 
-def use_master_key(data_dir: DataDirectory, source: KeySource | None) -> None:
+def use_master_key(
+    data_dir: DataDirectory, source: KeySource | None, data_key: WrappedKey | None = None
+) -> None:
     """Before a start, encrypt a new data directory or verify an encrypted one's key. The key's source is
-    saved.
+    saved. A new data directory gets `data_key`, or a random one.
     """
     if source is None and not data_dir.is_encrypted:
         return
@@ -61,7 +63,8 @@ def use_master_key(data_dir: DataDirectory, source: KeySource | None) -> None:
     with data_dir.lock("encryption.lock"):
         if source is not None and not _has_data(data_dir):
             make_if_missing(source)
-            Encryption(source, WrappedKey.of(Key.random(), source.read())).save(data_dir.encryption_file)
+            data_key = data_key or WrappedKey.of(Key.random(), source.read())
+            Encryption(source, data_key).save(data_dir.encryption_file)
             return
         if not data_dir.is_encrypted:
             raise not_encrypted(data_dir)

@@ -10,12 +10,16 @@ from google.protobuf.message_factory import GetMessageClass
 from cluster.clone_records import SCRIPT_PREFIX
 from cluster.imports import RECORD_PREFIX
 from cluster.roles import METHODS, TOKEN, Action
+from cluster.schedules import BACKUP_JOBS, backup_schedule_prefix
 from control_plane.state.aurora import DEFAULTS_PREFIX
-from proto.clusters_pb2 import GetRecordsRequest
+from proto.clusters_pb2 import GetRecordsRequest, PutRecordsRequest
 from proto.control_pb2 import ScrubRequest
 
 _SECRETS: Final = ("arn:aws:secretsmanager:", RECORD_PREFIX, SCRIPT_PREFIX, DEFAULTS_PREFIX)
 """The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
+
+_BACKUP_SCHEDULES: Final = tuple(map(backup_schedule_prefix, BACKUP_JOBS))
+"""The key prefixes of the API records that decide which snapshots a backup keeps, and whether it is verified."""
 
 _SHOWN: Final = {
     *(
@@ -53,6 +57,10 @@ def action_of(method: str, request: bytes) -> Action:
         prefix = GetRecordsRequest.FromString(request).prefix
         has_secrets = any(prefix.startswith(each) or each.startswith(prefix) for each in _SECRETS)
         return Action.USE if has_secrets else Action.LOOK
+    if name == "Clusters/PutRecords":
+        keys = [each.key for each in PutRecordsRequest.FromString(request).record]
+        if any(key.startswith(_BACKUP_SCHEDULES) for key in keys):
+            return METHODS["Backup/SetBackup"]
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
         return Action.LOOK
     return METHODS.get(name, Action.ADMINISTER)

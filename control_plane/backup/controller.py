@@ -2,10 +2,10 @@
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from backup.contents import ClusterProperties
 from backup.encryption import stored_key
@@ -15,6 +15,7 @@ from control_plane.backup.log_chain import BackupContext
 from control_plane.backup.log_positions import LogPositions
 from control_plane.backup.nodes import BackupNodes
 from control_plane.backup.pruning import Pruner
+from control_plane.backup.takeover import take_over
 from control_plane.backup.uploader import Uploader
 from control_plane.metadata.metadata import Metadata
 from control_plane.probes.deployment_clock import DeploymentClock
@@ -29,12 +30,15 @@ from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
 from runtime.objects.store import ObjectStore
 from runtime.rpc.transport import Transport
-from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeError
+from volume.errors import ArchiveDamaged, InvalidRequest, StoreUnavailable, VolumeBusy, VolumeError
 from volume.ids import LSN_ZERO, Lsn, VolumeId
 
 events = get_logger("control.backup")
 
+T = TypeVar("T")
+
 _CLAIM_S: Final = 20.0
+_TAKEOVER_S: Final = 90.0
 _LAST_LOG_S: Final = 5.0
 _DEFAULT_SCHEDULE: Final = BackupSchedule()
 
@@ -91,9 +95,7 @@ class BackupController:
             state = await self._metadata.state()
             volume, objects = state.volume(cluster).id, self._keyring.connect(access)
             check_location(state, cluster, access.url)
-            old = backup_of(state, cluster) or Backup(cluster, f"{self._rng.getrandbits(128):032x}")
-            # Save it before the claim, so that the location is still ours after a crash.
-            await self._metadata.change(put_backup, old)
+            old = await self._saved_backup(cluster)
             try:
                 async with asyncio.timeout(_CLAIM_S):
                     await self._claim(objects, old.identity, cluster)
@@ -108,6 +110,55 @@ class BackupController:
             await self._stop_uploader(cluster)
             await self._sync_uploaders()
         events.info("backup.on", cluster=cluster, url=access.url)
+
+    async def _saved_backup(self, cluster: str) -> Backup:
+        """The identity is saved before a location gets it, so that the location is still ours after a crash."""
+        found = backup_of(await self._metadata.state(), cluster)
+        found = found or Backup(cluster, f"{self._rng.getrandbits(128):032x}")
+        await self._metadata.change(put_backup, found)
+        return found
+
+    async def take_over(self, cluster: str, access: ObjectStoreAccess, keep_s: int = 0) -> None:
+        """Become the owner of the location that the cluster was restored from. `enable` then continues it."""
+        objects = self._keyring.connect(access)
+        async with self._lock:
+            check_location(await self._metadata.state(), cluster, access.url)
+            backup = await self._saved_backup(cluster)
+        try:
+            async with asyncio.timeout(_TAKEOVER_S):
+                await self._check_same_key(objects)
+                await take_over(self._archive(objects), backup, self.context, keep_s)
+        except TimeoutError:
+            raise StoreUnavailable(f"{access.url} is not responding") from None
+
+    async def _check_same_key(self, objects: ObjectStore) -> None:
+        """All objects of a backup are encrypted with one key, or none is."""
+        found = await stored_key(objects)
+        if found is None and self.encryption:
+            raise InvalidRequest(
+                f"cannot take over {objects.url}: this deployment is encrypted, and that location has no"
+                " encrypted backup. Choose an empty location"
+            )
+        if found and not (self.encryption and self.encryption.key_id == found.key_id):
+            raise InvalidRequest(
+                f"cannot take over {objects.url}: this deployment lacks the backup's data key. Run `sixfold"
+                " restore --take-over` with a new --dir, or choose an empty location"
+            )
+
+    def _archive(self, objects: ObjectStore) -> BackupStore:
+        return self.encryption.archive(objects) if self.encryption else BackupStore(objects)
+
+    async def with_uploader(self, cluster: str, work: Callable[[Uploader], Coroutine[Any, Any, T]]) -> T:
+        """Run work on a cluster's backup. If the backup is stopped or moved, cancel it and raise VolumeBusy."""
+        if cluster in self.uploaders:
+            task = asyncio.create_task(work(self.uploaders[cluster]))
+            try:
+                await asyncio.wait([task, self._tasks[cluster]], return_when=asyncio.FIRST_COMPLETED)
+                if task.done():
+                    return task.result()
+            finally:
+                await cancel_and_wait(task)
+        raise VolumeBusy(f"the backup of {cluster} is not running")
 
     async def _claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
         if self.encryption:
@@ -162,8 +213,7 @@ class BackupController:
             except VolumeError as error:
                 self.unopened[cluster] = str(error)
                 continue
-            archive = self.encryption.archive(objects) if self.encryption else BackupStore(objects)
-            self.uploaders[cluster] = Uploader(wanted[cluster], archive, self.context)
+            self.uploaders[cluster] = Uploader(wanted[cluster], self._archive(objects), self.context)
             self._tasks[cluster] = asyncio.create_task(self._run_uploader(self.uploaders[cluster], objects))
 
     async def _run_uploader(self, uploader: Uploader, objects: ObjectStore) -> None:

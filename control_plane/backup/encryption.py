@@ -27,6 +27,10 @@ class BackupEncryption:
     def archive(self, objects: ObjectStore) -> BackupStore:
         return BackupStore(EncryptedObjectStore(objects, archive_key(self._key)))
 
+    @property
+    def key_id(self) -> str:
+        return self._key.id
+
     async def claim(self, objects: ObjectStore, identity: str, cluster: str) -> None:
         """Like `BackupStore.claim`. The key is stored only once the location is ours."""
         try:
@@ -50,7 +54,8 @@ class BackupEncryption:
         async def renew_if_rotated() -> None:
             nonlocal renewed
             if (own := self._key.wrapped()) != renewed:
-                await uploader.archive.index()  # checks that the backup still exists, and has our key
+                # This checks that the backup still exists, has our key, and was not taken over.
+                await uploader.change(lambda index: index)
                 await self._renew(objects, own)
                 renewed = own
 

@@ -89,6 +89,12 @@ class LogChain:
         except NotRestorable as error:
             self.is_gone = True
             raise NotRestorable(f"{error} any more; put it back, or choose an empty location") from None
+        except InvalidRequest:
+            if (await self._archive.index()).identity == self._backup.identity:
+                raise
+            raise InvalidRequest(
+                f"another cluster has taken over {self._archive.url}: choose an empty location"
+            ) from None
         self.is_gone = False
         self.index = max(self.index, changed, key=lambda each: each.number)
         self._index_s = self._context.clock.monotonic()

@@ -7,6 +7,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 
 from backup.restore_plan import earliest_us
 from control_plane.backup.controller import BackupController
+from control_plane.backup.schedule_status import schedule_metrics, schedule_status
 from control_plane.backup.uploader import Uploader
 from control_plane.state.backups import backup_of
 from control_plane.state.model import WriterTerm
@@ -39,6 +40,8 @@ class BackupHandlers:
             await uninterrupted(self.backups.disable(cluster))
         else:
             access = ObjectStoreAccess(request.access.url, dict(request.access.keys))
+            if request.take_over:
+                await self.backups.take_over(cluster, access, request.keep_s)
             await uninterrupted(self.backups.enable(cluster, access, request.bytes_per_s, request.keep_s))
 
     async def status_of(self, cluster: str) -> pb.BackupStatus | None:
@@ -49,6 +52,8 @@ class BackupHandlers:
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
         if (uploader := self.backups.uploaders.get(cluster)) and uploader.index.spans:
             status.lacks_options = uploader.index.spans[-1].facts.options != state.spec(cluster).options
+        if uploader:
+            status.MergeFrom(schedule_status(state, uploader))
         if self.backups.encryption:
             status.master_key = self.backups.encryption.master_ids.get(backup.url, "")
         return status
@@ -86,7 +91,9 @@ class BackupHandlers:
             if cluster == MAIN_VOLUME or not state.is_cluster(state.source_of(cluster)):
                 backup = backup_of(state, cluster)
                 enabled.add_metric([cluster], backup is not None and backup.on)
-        return iter((enabled, restorable, behind, held, size))
+        return iter(
+            (enabled, restorable, behind, held, size, *schedule_metrics(state, self.backups.uploaders))
+        )
 
 
 def _status_of(uploader: Uploader, now_s: float) -> pb.BackupStatus:

@@ -13,7 +13,7 @@ from typing import Final
 from backup.contents import BackupIndex, BaseBackupEntry, LogPosition, Span
 from backup.store import BackupStore
 from control_plane.backup.base_backup import BaseCopier
-from control_plane.backup.log_chain import BackupContext, LogChain
+from control_plane.backup.log_chain import BackupContext, ChainEnd, LogChain
 from control_plane.state.backups import record_backed_up, volumes_to_back_up
 from control_plane.state.model import Backup
 from runtime.logs import get_logger
@@ -43,6 +43,7 @@ class Uploader:
         """The backup has all that was durable at this time; 0 before the first round."""
         self._context = context
         self._writing = asyncio.Lock()
+        self._taking_base = asyncio.Lock()
         self._round_ended = Signal()
         self._round_bytes = 0
         self._last_base_s = context.clock.monotonic()
@@ -94,7 +95,17 @@ class Uploader:
 
     async def _base_backup_loop(self) -> None:
         while await self._round_ended.wait():
-            await self.attempt("base", self._take_due_base_backups)
+            async with self._taking_base:
+                await self.attempt("base", self._take_due_base_backups)
+
+    async def update_base_backup(self) -> None:
+        """Make sure that the newest base backup has all commits that are acknowledged now."""
+        async with self._taking_base:
+            await self.catch_up(exactly=True)
+            end, span = self.log.end, self.index.spans[-1]
+            if end is None or end.span != span.number or not span.bases:
+                raise VolumeBusy(f"the first base backup of {self.backup.cluster} is not complete")
+            await self._take_base_backup_at_end(span, end)
 
     async def _take_due_base_backups(self) -> None:
         metadata, cluster = self._context.metadata, self.backup.cluster
@@ -110,10 +121,7 @@ class Uploader:
             except LsnCollected:
                 await self._take_base_backup(span, end.commit)
         elif self._context.pace.wants_base(end.log_bytes, end.chunks, self._round_bytes, since_s):
-            log_bytes, chunks = end.log_bytes, end.chunks
-            if end.commit.lsn > span.bases[-1].lsn:
-                await self._take_base_backup(span, end.commit)
-            end.log_bytes, end.chunks = end.log_bytes - log_bytes, end.chunks - chunks
+            await self._take_base_backup_at_end(span, end)
         for each in earlier:
             if each.whole and not each.bases and each.volume in volumes:
                 with suppress(LsnCollected):
@@ -122,6 +130,12 @@ class Uploader:
             await metadata.change(lambda state: record_backed_up(state, cluster, span.volume))
         if self._found_bytes is None:
             await self.measure()
+
+    async def _take_base_backup_at_end(self, span: Span, end: ChainEnd) -> None:
+        log_bytes, chunks = end.log_bytes, end.chunks
+        if end.commit.lsn > span.bases[-1].lsn:
+            await self._take_base_backup(span, end.commit)
+        end.log_bytes, end.chunks = end.log_bytes - log_bytes, end.chunks - chunks
 
     async def _take_base_backup(self, span: Span, mark: LogPosition) -> None:
         self._base_at, before = (span.volume, mark.lsn), self.bases.written_bytes

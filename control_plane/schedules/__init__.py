@@ -1,1 +1,1 @@
-"""The scheduler, and its jobs: automated snapshots and password rotation."""
+"""The scheduler, and its jobs: automated snapshots, password rotation, and a backup's snapshots and verification."""

@@ -3,17 +3,27 @@
 import os
 import secrets
 import uuid
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
 
 from cluster.passwords import SALT_BYTES
 from cluster.schedules import Job
 from cluster.secret_versions import PASSWORD_BYTES
+from control_plane.backup import maintenance
+from control_plane.backup.controller import BackupController
+from control_plane.backup.uploader import Uploader
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.schedules import rules
 from control_plane.schedules.rules import StoredSchedule
 from control_plane.schedules.scheduler import JobRunner
+from control_plane.state.backups import backup_of
 from control_plane.state.state import State
+from runtime.logs import get_logger
+
+events = get_logger("control.schedules")
 
 
 def cluster_jobs(
@@ -34,3 +44,30 @@ def cluster_jobs(
         await controller.change(due.cluster, lambda state: rules.rotated(state, due, new, now_s))
 
     return {Job.SNAPSHOT: take_snapshot, Job.ROTATE_PASSWORD: rotate_password}
+
+
+def backup_jobs(backups: BackupController) -> dict[str, JobRunner]:
+    """These jobs change the backup before the metadata, so a new leader may repeat one. That is harmless."""
+    metadata, clock = backups.context.metadata, backups.context.clock
+
+    async def take_snapshot(due: StoredSchedule, uploader: Uploader) -> dict[str, object]:
+        await maintenance.take_snapshot(uploader, due.schedule.retention, clock.now())
+        return {}
+
+    async def verify(due: StoredSchedule, uploader: Uploader) -> dict[str, object]:
+        if problems := await maintenance.verify(uploader, clock):
+            events.error("backup.damaged", cluster=due.cluster, count=len(problems), first=problems[0])
+        return {"problems": len(problems), "first_problem": "".join(problems[:1])}
+
+    async def run(
+        job: Callable[[StoredSchedule, Uploader], Coroutine[Any, Any, dict[str, object]]],
+        due: StoredSchedule,
+        now_s: float,
+    ) -> None:
+        result: dict[str, object] = {}
+        if (backup := backup_of(await metadata.state(), due.cluster)) and backup.on:  # or else it is skipped
+            result = await backups.with_uploader(due.cluster, partial(job, due))
+            result |= {"ran_s": clock.now(), "location": backup.url}
+        await metadata.change(lambda state: rules.advanced(state, due, clock.now(), **result))
+
+    return {Job.BACKUP_SNAPSHOT: partial(run, take_snapshot), Job.BACKUP_VERIFY: partial(run, verify)}

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from cluster.parameters import new_admin
 from cluster.schedule_expressions import next_time_s
-from cluster.schedules import SCHEDULE_PREFIX, Job, Schedule, parse_schedule
+from cluster.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, backup_schedule_key, parse_schedule
 from cluster.secret_versions import with_password
 from control_plane.state.api_records import put_api_records
 from control_plane.state.cluster_specs import set_parameters
@@ -34,14 +34,20 @@ class StoredSchedule(NamedTuple):
 
 def schedules_in(state: State) -> Iterator[StoredSchedule]:
     for key, record in state.memos.items():
-        if key.startswith(SCHEDULE_PREFIX) and record.cluster:
-            with suppress(InvalidRequest):  # any operator can store a record under any key
-                yield StoredSchedule(record, parse_schedule(record.json))
+        is_of_backup = any(key == backup_schedule_key(record.cluster, job) for job in BACKUP_JOBS)
+        if (is_of_backup or key.startswith(SCHEDULE_PREFIX)) and record.cluster:
+            with suppress(InvalidRequest):  # an operator can store any record under SCHEDULE_PREFIX
+                schedule = parse_schedule(record.json)
+                if (schedule.job in BACKUP_JOBS) == is_of_backup:
+                    yield StoredSchedule(record, schedule)
 
 
-def advanced(state: State, due: StoredSchedule, now_s: float) -> State:
-    """Set the time of the next run. Raises RecordChanged if the schedule has changed since it was read."""
-    fields = json.loads(due.record.json) | {"next_s": next_time_s(due.schedule.expression, now_s)}
+def advanced(state: State, due: StoredSchedule, now_s: float, **result: object) -> State:
+    """Set the time of the next run, and the fields of the result.
+
+    Raises RecordChanged if the schedule has changed since it was read.
+    """
+    fields = json.loads(due.record.json) | result | {"next_s": next_time_s(due.schedule.expression, now_s)}
     return put_api_records(state, [replace(due.record, json=json.dumps(fields))])
 
 

@@ -4,6 +4,7 @@ A job stores the time of its next run in the same transaction as its effect. So 
 run nor skips one, and a run that was missed while the deployment was down follows at its start.
 """
 
+import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Final, NamedTuple
@@ -17,7 +18,7 @@ from control_plane.state.model import ApiRecord
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, Clock
 from runtime.logs import get_logger
-from runtime.loops import ErrorLog, run_loop
+from runtime.loops import ErrorLog, cancel_and_wait, run_loop
 from volume.errors import VolumeError
 
 events = get_logger("control.schedules")
@@ -36,7 +37,7 @@ class _Retry(NamedTuple):
 
 
 class Scheduler:
-    """The controller that runs due jobs, one at a time."""
+    """The controller that runs due jobs, one of each kind at a time, so that a verification delays no other kind."""
 
     def __init__(
         self, metadata: Metadata, jobs: Mapping[str, JobRunner], clock: Clock, rng: random.Random
@@ -49,21 +50,43 @@ class Scheduler:
         """The API records that `_schedules` was parsed from."""
         self._schedules: list[StoredSchedule] = []
         self._retries: dict[ApiRecord, _Retry] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        """By kind of job."""
+        self._running: set[ApiRecord] = set()
 
     async def run(self) -> None:
-        await run_loop(self.run_due, LONG_IDLE_TICK_S, errors=ErrorLog("schedules.unread", VolumeError))
+        try:
+            await run_loop(
+                self._start_due, LONG_IDLE_TICK_S, errors=ErrorLog("schedules.unread", VolumeError)
+            )
+        finally:
+            await cancel_and_wait(*self._tasks.values())
 
-    async def run_due(self) -> None:
+    async def _start_due(self) -> None:
+        # This comes first, so that the schedules that are read next include the changes of these tasks.
+        for job in [job for job, task in self._tasks.items() if task.done()]:
+            self._tasks.pop(job).result()
         if (await self._metadata.state()).memos is not self._records:
             state = await self._metadata.change(with_retention)
             self._records = state.memos
             self._schedules = [each for each in schedules_in(state) if each.schedule.job in self._jobs]
             records = {each.record for each in self._schedules}
             self._retries = {record: each for record, each in self._retries.items() if record in records}
-        for each in self._schedules:
-            retry = self._retries.get(each.record, _Retry())
-            if each.schedule.next_s <= self._clock.now() and retry.at_s <= self._clock.monotonic():
-                await self._run_job(each, retry)
+        for job in self._jobs:
+            due = [each for each in self._schedules if each.schedule.job == job and self._is_due(each)]
+            if due and job not in self._tasks:
+                self._tasks[job] = asyncio.create_task(self._run_jobs(due))
+
+    def _is_due(self, stored: StoredSchedule) -> bool:
+        retry = self._retries.get(stored.record, _Retry())
+        return stored.schedule.next_s <= self._clock.now() and retry.at_s <= self._clock.monotonic()
+
+    async def _run_jobs(self, due: list[StoredSchedule]) -> None:
+        for each in due:
+            if self._metadata.known.memos.get(each.record.key) == each.record:
+                self._running.add(each.record)
+                await self._run_job(each, self._retries.get(each.record, _Retry()))
+                self._running.remove(each.record)
 
     async def _run_job(self, due: StoredSchedule, retry: _Retry) -> None:
         about = {"cluster": due.cluster, "schedule": due.schedule.name, "job": due.schedule.job}
@@ -81,11 +104,11 @@ class Scheduler:
         """Yield the Prometheus metrics."""
         overdue = GaugeMetricFamily(
             "sixfold_schedule_overdue_seconds",
-            "How long an automated snapshot or a password rotation has been due",
+            "How long a scheduled job has been due; 0 during its first attempt",
             labels=["cluster", "schedule"],
         )
         for each in self._schedules:
-            overdue.add_metric(
-                [each.cluster, each.schedule.name], max(0, self._clock.now() - each.schedule.next_s)
-            )
+            is_first_attempt = each.record in self._running and each.record not in self._retries
+            overdue_s = 0 if is_first_attempt else max(0, self._clock.now() - each.schedule.next_s)
+            overdue.add_metric([each.cluster, each.schedule.name], overdue_s)
         yield overdue

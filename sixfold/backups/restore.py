@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from backup.contents import BackupIndex, ClusterProperties
+from backup.encryption import stored_key
 from backup.restore_plan import RestorePlan, earliest_us, plan_restore, plan_snapshot_restore
 from backup.store import BackupStore
 from control_plane.state.rules import check_name
@@ -19,8 +20,8 @@ from launcher.data_directory import AWAITS_RESTORE, DataDirectory, DeploymentSpe
 from proto.archive_pb2 import ObjectAccess
 from proto.restore_pb2 import RestoreRequest
 from proto.status_pb2 import ClusterStatus
-from runtime.encryption.master_key import KeySource
-from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess
+from runtime.encryption.master_key import KeySource, WrappedKey
+from runtime.objects.access import ARCHIVE_KEY, ObjectStoreAccess, access_from_environment
 from runtime.objects.opening import open_objects
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
@@ -52,9 +53,11 @@ def restore_from(
     at: str | None = None,
     snapshot: str = "",
     key: KeySource | None = None,
+    *,
+    keeps_data_key: bool = False,
 ) -> ClusterStatus:
     """Restore, and return once the new cluster serves. `key` opens the backup, and encrypts a new data
-    directory.
+    directory: with the backup's own data key if `keeps_data_key`, as a takeover requires.
     """
     check_name(new, "restore")
     data_dir, cluster = DataDirectory(dir), new
@@ -74,7 +77,8 @@ def restore_from(
         restore_plan = asyncio.run(inspect_backup(access, time_us, snapshot))
         if not data_dir.exists():
             settings = with_source_binaries(settings, restore_plan.properties.engine, access.url)
-        use_master_key(data_dir, None if data_dir.exists() and data_dir.is_encrypted else key)
+        data_key = _data_key(url) if keeps_data_key else None
+        use_master_key(data_dir, None if data_dir.exists() and data_dir.is_encrypted else key, data_key)
         cluster = _start_deployment(data_dir, new, restore_plan.properties, settings)
     elif settings != NO_SETTINGS:
         raise CommandFailed(
@@ -94,6 +98,10 @@ def restore_from(
             if control is None and status_with_retry(client).restore.state == "failed":
                 stop(data_dir, data_dir.load())  # the deployment has no cluster
             raise
+
+
+def _data_key(url: str) -> WrappedKey | None:
+    return asyncio.run(stored_key(open_objects(access_from_environment(url))))
 
 
 async def inspect_backup(access: ObjectStoreAccess, time_us: int | None, snapshot: str) -> RestorePlan:

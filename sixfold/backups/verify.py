@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import typer
 
-from backup.locks import RENEW_S, acquire, release
+from backup.locks import release
 from backup.restore_plan import RestorePlan, plan_restore
 from backup.store import BackupStore
 from backup.verification import BackupVerifier, VerificationResult
@@ -94,20 +94,14 @@ def verify(
 
 
 async def _verify_objects(store: BackupStore) -> VerificationResult:
-    holder, verifier = f"verify {secrets.token_hex(8)}", BackupVerifier(store)
-    reading = asyncio.create_task(verifier.run(await acquire(store, holder, time.time())))
-    renew_at_s = time.monotonic() + RENEW_S
+    async def show_progress(_: int) -> None:
+        spinner.update(f"{size_text(verifier.found.size_bytes)} read")
+
+    holder, verifier = f"verify {secrets.token_hex(8)}", BackupVerifier(store, show_progress)
     try:
         with console.status("reading") as spinner:
-            while not reading.done():
-                await asyncio.wait([reading], timeout=_POLL_S)
-                spinner.update(f"{size_text(verifier.found.size_bytes)} read")
-                if time.monotonic() > renew_at_s:
-                    await acquire(store, holder, time.time())
-                    renew_at_s += RENEW_S
-        return reading.result()
+            return await verifier.run_with_lock(holder, time.time)
     finally:
-        reading.cancel()
         await release(store, holder)
 
 

@@ -17,7 +17,18 @@ from proto import archive_pb2 as pb
 from runtime.encryption.master_key import KeySource
 from runtime.objects.access import ARCHIVE_KEY, access_from_environment
 from runtime.objects.opening import open_objects
+from sixfold.backups.schedules import (
+    NO_CHANGES,
+    KeepDaily,
+    KeepMonthly,
+    KeepWeekly,
+    ScheduleOptions,
+    SnapshotAt,
+    VerifyEvery,
+    changed_schedules,
+)
 from sixfold.backups.snapshots import delete_snapshot, list_snapshots
+from sixfold.backups.takeover import TakeOver, take_over_backup
 from sixfold.backups.verify import RestoreTest, verify
 from sixfold.catch_up import catch_up
 from sixfold.control_client import ControlClient
@@ -115,6 +126,12 @@ def backup(
     postgres: PostgresToVerify = None,
     mysql: MySqlToVerify = None,
     rate: Rate = None,
+    take_over: TakeOver = False,
+    keep_daily: KeepDaily = None,
+    keep_weekly: KeepWeekly = None,
+    keep_monthly: KeepMonthly = None,
+    snapshot_at: SnapshotAt = None,
+    verify_every: VerifyEvery = None,
     wait: Wait = False,
     as_json: AsJson = False,
     dir: Dir = DEFAULT_DIR,
@@ -133,10 +150,12 @@ def backup(
     `delete-snapshot` deletes one. With a URL, these three need no running
     deployment; an encrypted backup needs its master key.
     """
-    if (rate or keep) and where in (None, "off", *_ACTIONS):
-        raise typer.BadParameter(
-            "the backup's URL is required too", param_hint="--rate" if rate else "--keep"
-        )
+    schedules = ScheduleOptions(keep_daily, keep_weekly, keep_monthly, snapshot_at, verify_every)
+    for option, given in {"--rate": rate, "--keep": keep, "--take-over": take_over}.items():
+        if given and where in (None, "off", *_ACTIONS):
+            raise typer.BadParameter("the backup's URL is required too", param_hint=option)
+    if schedules != NO_CHANGES and where in ("off", *_ACTIONS):
+        raise typer.BadParameter(f"the options of schedules do not apply to `{where}`")
     if (words and where not in _ACTIONS) or (no_restore and where != "verify"):
         raise typer.BadParameter(_USAGE)
     if (postgres, mysql) != (None, None) and (where != "verify" or no_restore):
@@ -152,13 +171,16 @@ def backup(
             "omit the master key: a backup is encrypted if and only if its deployment is"
         )
     with connect(dir, control) as client:
-        request = pb.SetBackupRequest(cluster=cluster, bytes_per_s=rate or 0, keep_s=keep or 0)
-        _configure(client, request, where, dir, wait=wait and where != "off", as_json=as_json)
+        request = pb.SetBackupRequest(
+            cluster=cluster, bytes_per_s=rate or 0, keep_s=keep or 0, take_over=take_over
+        )
+        _configure(client, request, schedules, where, dir, wait=wait and where != "off", as_json=as_json)
 
 
 def _configure(
     client: ControlClient,
     request: pb.SetBackupRequest,
+    schedules: ScheduleOptions,
     where: str | None,
     dir: Path,
     *,
@@ -172,11 +194,19 @@ def _configure(
     before = client.status(cluster)
     if not before.HasField("volume"):
         raise CommandFailed(no_such_cluster(cluster))
+    has_schedules = bool(changed_schedules(client, cluster, schedules).record)  # this validates the options
+    if has_schedules and where is None and not before.backup.url:
+        raise CommandFailed(f"{cluster} has no backup configured: specify its URL too")
     if where == "off":
         client.change(pb.SetBackupRequest(cluster=cluster, off=True))
     elif where is not None:
         request.access.CopyFrom(_access(where, dir))
-        client.change(request)
+        if request.take_over:
+            take_over_backup(client, request)
+        else:
+            client.change(request)
+    if has_schedules:
+        client.change(changed_schedules(client, cluster, schedules))  # a job may have run meanwhile
     if wait:
         _wait_until_uploaded(client, cluster, before.vdl, quietly=as_json)
     found = client.status(cluster).backup

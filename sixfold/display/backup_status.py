@@ -1,12 +1,15 @@
-"""The line of `status` and `backup` that describes a backup."""
+"""The lines of `status` and `backup` that describe a backup."""
 
 import math
+import time
+from collections.abc import Iterator
 from datetime import datetime
 
 from rich.text import Text
 
 from proto.archive_pb2 import BackupStatus
 from sixfold.display.output import counted, size_text
+from sixfold.parsing.times import format_time
 
 
 def encryption_label(master_id: str) -> str:
@@ -33,4 +36,28 @@ def backup_line(backup: BackupStatus) -> Text:
     if backup.restorable:
         parts.append(size_text(backup.size_bytes))
     line = Text("   ".join(parts), style="" if backup.restorable else "yellow")
+    for each in _schedule_lines(backup):
+        line.append(f"\n{each}")
+    if backup.verify_schedule.problems:
+        line.append(
+            f"\nThe last verification found {counted(backup.verify_schedule.problems, 'problem')}:"
+            f" {backup.verify_schedule.first_problem}. `sixfold backup verify` lists all.",
+            style="red",
+        )
     return line.append(f"\nThe backup is stalled: {backup.held_by}", style="red") if backup.held_by else line
+
+
+def _schedule_lines(backup: BackupStatus) -> Iterator[str]:
+    if backup.HasField("snapshot_schedule"):
+        it = backup.snapshot_schedule
+        kept = f"keeps {it.daily} daily, {it.weekly} weekly, {it.monthly} monthly"
+        yield f"  {counted(it.count, 'scheduled snapshot')}   {kept}   {_runs(it.last_s, it.next_s)}"
+    if backup.HasField("verify_schedule"):
+        interval = backup.verify_schedule.expression.removeprefix("rate(").removesuffix(")")
+        runs = _runs(backup.verify_schedule.last_s, backup.verify_schedule.next_s)
+        yield f"  verified every {interval.removeprefix('1 ')}   {runs}"
+
+
+def _runs(last_s: float, next_s: float) -> str:
+    last = f"last {format_time(last_s)}   " if last_s else ""
+    return f"{last}{'next' if next_s > time.time() else 'due since'} {format_time(next_s)}"

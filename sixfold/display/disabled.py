@@ -48,8 +48,8 @@ def text_output(*, as_json: bool) -> AbstractContextManager[object]:
     return redirect_stdout(sys.stderr) if as_json else nullcontext()
 
 
-def print_json(cluster: str, time_us: int, status: ClusterStatus) -> None:
+def print_json(cluster: str, time_us: int, status: ClusterStatus, **more: object) -> None:
     """Print the JSON result. `time_us` is the restore point."""
     disabled = [json_object(each) for each in disabled_in(status)]
     result = {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
-    typer.echo(json.dumps(result))
+    typer.echo(json.dumps(result | more))

@@ -145,8 +145,8 @@ def _deployment(folder: DataDirectory) -> Iterator[Finding]:
 
 
 def _backup(status: pb.ClusterStatus) -> _Results:
-    backup, line = status.backup, backup_line(status.backup).plain.replace("\n", ". ")
-    if backup.held_by:
+    backup, line = status.backup, backup_line(status.backup).plain.replace("\n  ", "   ").replace("\n", ". ")
+    if backup.held_by or backup.verify_schedule.problems:
         yield "error", line
     else:
         yield "ok" if backup.restorable and backup.behind_s <= _BACKUP_LAG_S_MAX else "warning", line

@@ -1,11 +1,16 @@
 """Snapshots in a backup outlive their cluster, and `backup verify` finds each kind of damaged object."""
 
 import json
+import shutil
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from sixfold.errors import CommandFailed
 from sixfold.testing.commands import SIXFOLD
 from sixfold.testing.temporary import reserved_ports, temporary_cluster, temporary_folder
 from tests.harness.waiting import wait_until
@@ -50,3 +55,67 @@ def test_backup_commands_work_without_the_cluster(tmp_path: Path) -> None:
             data = file.read_bytes()
             file.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
         assert f"{folder}/" in _backup("verify", url, status=1)
+
+
+def _status(commands, *options) -> dict:
+    return json.loads(commands.run("backup", *options, "--json"))
+
+
+def test_schedules_and_the_takeover_of_an_encrypted_backup(tmp_path: Path) -> None:
+    url, key = str(tmp_path / "backup"), ("--master-key-file", str(tmp_path / "key"))
+    with temporary_cluster(*key) as old, reserved_ports() as port, temporary_folder() as new:
+        old.run("sql", stdin="CREATE TABLE t AS SELECT 'early' AS word;")
+        old.run(
+            "backup", url, "--keep-daily", "7", "--keep-monthly", "12", "--verify-every", "7 days", "--wait"
+        )
+        wait_until(lambda: _status(old)["snapshot_schedule"]["last_s"], "the first scheduled snapshot")
+        wait_until(lambda: _status(old)["verify_schedule"]["last_s"], "the first verification")
+        shown = old.run("backup", "--keep-weekly", "4", "--snapshot-at", "1:30")
+        assert (
+            "1 scheduled snapshot   keeps 7 daily, 4 weekly, 12 monthly" in shown and "problem" not in shown
+        )
+        assert _status(old)["snapshot_schedule"]["next_s"] % 86_400 == 5400
+
+        with old.connect() as session, _writing(session), pytest.raises(CommandFailed, match="still writing"):
+            new.run("restore", "--from", url, "--base-port", str(port), "--take-over", *key, "main")
+        old.run("backup", "off")
+        new.run("sql", stdin="INSERT INTO t VALUES ('successor');")
+        new.run("backup", url, "--take-over", "--verify-every", "1 day", "--wait")
+        with pytest.raises(CommandFailed, match="another cluster"):
+            old.run("backup", url)
+        old.run("down")
+
+        wait_until(lambda: _status(new)["verify_schedule"]["last_s"], "the successor's verification")
+        assert _status(new)["verify_schedule"]["problems"] == 0 and _status(new)["gaps"] == 1
+        (snapshot,) = json.loads(new.run("backup", "snapshots", "--json"))["snapshots"]
+        result = new.run("restore", "--from", url, snapshot["name"], "before")
+        assert "off until you configure them again: scheduled snapshots" in result
+        new.run("restore", "--from", url, "after")
+        words = {name: new.run("sql", stdin="TABLE t;", cluster=name) for name in ("before", "after")}
+        assert (
+            "early" in words["before"]
+            and "successor" not in words["before"]
+            and "successor" in words["after"]
+        )
+
+        shutil.rmtree(Path(url, "bases", "0"))
+        new.run("backup", "--verify-every", "1 day")
+        wait_until(lambda: "The last verification found" in new.run("status"), "the damage")
+        assert _status(new, "--verify-every", "off")["verify_schedule"] is None
+
+
+@contextmanager
+def _writing(session):
+    stop = threading.Event()
+
+    def write() -> None:
+        while not stop.wait(0.5):
+            session.execute("INSERT INTO t VALUES ('former')")
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            stop.set()
+        writer.result()

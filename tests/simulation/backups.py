@@ -31,7 +31,9 @@ from backup.restore_plan import chunks_from, earliest_us, plan_restore
 from backup.snapshots import without_snapshot
 from backup.store import BackupStore
 from backup.verification import BackupVerifier
+from cluster.schedules import SnapshotRetention
 from cluster.volume_names import restoring
+from control_plane.backup import maintenance
 from control_plane.state import rules
 from control_plane.state.backups import snapshots_to_back_up
 from control_plane.state.fork_points import ANY_LSN, Bound
@@ -53,6 +55,8 @@ from volume.ids import VolumeId
 
 SECONDS: Final = 8.0
 _QUIET_S: Final = 90.0
+_SCHEDULES_FROM_SEED: Final = 1000
+"""Lower seeds, which caught_by.json refers to, run no scheduled snapshots and verifications."""
 _SMALL: Final = {
     backup.merging: {"_CHUNKS_MIN": 2, "_MERGED_BYTES_MAX": 6_000},
     backup.store: {"_INDEXES_KEPT": 4},
@@ -158,6 +162,27 @@ class OperatorWorkload:
     async def snapshot(self) -> None:
         if len(self.snapshots) < 2 and (id := await self._fork(name := self.name("snapshot"))):
             self.snapshots[name] = self.ledger.origins[id]
+
+    async def scheduled_snapshot(self) -> None:
+        """Take the next day's snapshot. It must have every commit that was durable before."""
+        self.counts["days"] += 1
+        world, keep = self.world, SnapshotRetention(1, 1, 0)
+        owed = self.ledger.durable[world.state.volume("main").id]
+        job = partial(maintenance.take_snapshot, keep=keep, now_s=self.counts["days"] * 86_400)
+        if await self.ask(lambda: world.backups.with_uploader("main", job)):
+            index = await BackupStore(SimObjects(self.rng, world.stores["main"].stored)).index()
+            (base,) = [each.base for each in index.snapshots if each.name.startswith("scheduled:")][-1:]
+            found = self.ledger.at_lsn(VolumeId(int(base.name.split("/")[2].split("-")[0])), base.lsn)
+            assert found.volume != owed.volume or owed in found.history(), f"{found} lacks {owed}"
+            self.counts["scheduled"] += 1
+
+    async def scheduled_verification(self) -> None:
+        async def verify(uploader) -> None:
+            problems = await maintenance.verify(uploader, SimClock())
+            assert not problems, f"a false alarm: {problems[0]}"
+            self.counts["verified"] += 1
+
+        await self.ask(lambda: self.world.backups.with_uploader("main", verify))
 
     async def delete_snapshot(self) -> None:
         """Delete a snapshot from the deployment or from the backup."""
@@ -323,7 +348,7 @@ async def _run_seed(seed: int, trace: Trace) -> dict[str, int]:
     users = OperatorWorkload(world)
     try:
         async with asyncio.timeout(SECONDS + _QUIET_S):
-            await world.until_failure(_scenario(world, users))
+            await world.until_failure(_scenario(world, users, seed >= _SCHEDULES_FROM_SEED))
     except TimeoutError:
         troubles = {name: each.errors for name, each in world.backups.uploaders.items()}
         raise AssertionError(f"not quiescent: {troubles}\n  {world.describe()}") from None
@@ -349,7 +374,7 @@ def _is_backed_up(world: BackupWorld, time_s: float) -> bool:
     )
 
 
-async def _scenario(world: BackupWorld, users: OperatorWorkload) -> None:
+async def _scenario(world: BackupWorld, users: OperatorWorkload, has_schedules: bool) -> None:
     auditor, injector = RestoreChecker(users), BackupFaultInjector(world)
     await world.start()
     await (await world.start_writer()).opened.wait()
@@ -360,7 +385,9 @@ async def _scenario(world: BackupWorld, users: OperatorWorkload) -> None:
     await writer_dies_without_a_quorum(injector)
     if world.rng.random() < 0.6:
         world.start_second()
+    jobs = (users.scheduled_snapshot, users.scheduled_verification) if has_schedules else ()
     using = asyncio.gather(
+        *(users.repeat(1.0, job) for job in jobs),
         users.repeat(2.0, users.backtrack, users.clone, users.snapshot, users.delete_snapshot),
         users.repeat(4.0, auditor.restore_some_time),
         users.repeat(1.5, auditor.inspect),

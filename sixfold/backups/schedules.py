@@ -1,0 +1,118 @@
+"""The options of `sixfold backup` that schedule snapshots and verification, and the records that they change."""
+
+import json
+import re
+import time
+from dataclasses import asdict, replace
+from typing import Annotated, Final, NamedTuple
+
+import typer
+
+from cluster.schedule_expressions import next_time_s
+from cluster.schedules import SNAPSHOTS_KEPT_MAX, Job, Schedule, backup_schedule_prefix, parse_schedule
+from proto.clusters_pb2 import PutRecordsRequest, Record
+from sixfold.api_records import record_of
+from sixfold.control_client import ControlClient
+from sixfold.errors import CommandFailed
+from sixfold.parsing.times import parse_duration
+
+_PANEL: Final = "Schedules"
+_SNAPSHOT_AT: Final = "cron(0 3 * * ? *)"
+_OFF: Final = "off"
+
+
+def _parse_time_of_day(text: str) -> str:
+    if (found := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", text)) is None:
+        raise typer.BadParameter(f"invalid time of day {text}: use hours and minutes in UTC, such as 03:00")
+    return f"cron({int(found[2])} {int(found[1])} * * ? *)"
+
+
+def _parse_interval(text: str) -> str:
+    if text == _OFF:
+        return text
+    hours, rest = divmod(int(parse_duration(text).total_seconds()), 3600)
+    if rest or not 1 <= hours <= 365 * 24:
+        raise typer.BadParameter(f"invalid interval {text}: use whole hours up to a year, such as '7 days'")
+    count, unit = (hours, "hour") if hours % 24 else (hours // 24, "day")
+    return f"rate({count} {unit}{'s' if count > 1 else ''})"
+
+
+def _count_option(help: str) -> object:
+    return typer.Option(min=0, max=SNAPSHOTS_KEPT_MAX, metavar="N", help=help, rich_help_panel=_PANEL)
+
+
+KeepDaily = Annotated[int | None, _count_option("Take a snapshot every day, and keep those of N days.")]
+KeepWeekly = Annotated[int | None, _count_option("Keep the last daily snapshot of each of N weeks.")]
+KeepMonthly = Annotated[int | None, _count_option("Keep the last daily snapshot of each of N months.")]
+SnapshotAt = Annotated[
+    str | None,
+    typer.Option(
+        parser=_parse_time_of_day,
+        metavar="HH:MM",
+        help="The time of the daily snapshot, in UTC. Default: 03:00.",
+        rich_help_panel=_PANEL,
+    ),
+]
+VerifyEvery = Annotated[
+    str | None,
+    typer.Option(
+        parser=_parse_interval,
+        metavar="LENGTH|off",
+        help="Verify the backup's objects now, and then at this interval.",
+        rich_help_panel=_PANEL,
+    ),
+]
+
+
+class ScheduleOptions(NamedTuple):
+    """The requested changes. None leaves a setting as it is, and the last two are schedule expressions."""
+
+    daily: int | None = None
+    weekly: int | None = None
+    monthly: int | None = None
+    snapshot_at: str | None = None
+    verify_every: str | None = None
+
+
+NO_CHANGES: Final = ScheduleOptions()
+
+
+def changed_schedules(client: ControlClient, cluster: str, options: ScheduleOptions) -> PutRecordsRequest:
+    """Return the request that applies the options. A new schedule is due at once."""
+    request = PutRecordsRequest()
+    if options._replace(verify_every=None) != NO_CHANGES:
+        record, old = _stored(client, cluster, Job.BACKUP_SNAPSHOT)
+        request.record.append(_with_schedule(record, _snapshot_schedule(old, options)))
+    if every := options.verify_every:
+        record, old = _stored(client, cluster, Job.BACKUP_VERIFY)
+        new = None if every == _OFF else replace(old, expression=every, next_s=time.time())
+        request.record.append(_with_schedule(record, new))
+    return request
+
+
+def _stored(client: ControlClient, cluster: str, job: Job) -> tuple[Record, Schedule]:
+    record = record_of(client, backup_schedule_prefix(job), cluster)
+    return record, parse_schedule(record.json) if record.json else Schedule(job, job, "", time.time())
+
+
+def _snapshot_schedule(old: Schedule, options: ScheduleOptions) -> Schedule | None:
+    new = replace(
+        old,
+        expression=options.snapshot_at or old.expression or _SNAPSHOT_AT,
+        daily=old.daily if options.daily is None else options.daily,
+        weekly=old.weekly if options.weekly is None else options.weekly,
+        monthly=old.monthly if options.monthly is None else options.monthly,
+    )
+    if not any(new.retention):
+        if options.snapshot_at:
+            raise CommandFailed("--snapshot-at also needs --keep-daily, --keep-weekly or --keep-monthly")
+        return None
+    if old.next_s > time.time():
+        return replace(new, next_s=next_time_s(new.expression, time.time()))
+    return new
+
+
+def _with_schedule(record: Record, schedule: Schedule | None) -> Record:
+    """Without a schedule, the record is deleted. The fields of later releases are kept."""
+    record.json = json.dumps(json.loads(record.json or "{}") | asdict(schedule)) if schedule else ""
+    return record
