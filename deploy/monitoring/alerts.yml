@@ -48,6 +48,9 @@ groups:
         expr: sixfold_backup_behind_seconds > 60 or sixfold_backup_held == 1
         for: 5m
         labels: {severity: warning}
+      - alert: SixfoldBackupDamaged
+        expr: sixfold_backup_verify_problems > 0
+        labels: {severity: critical}
       - alert: SixfoldScheduleOverdue
         expr: sixfold_schedule_overdue_seconds > 3600
         labels: {severity: warning}

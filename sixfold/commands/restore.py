@@ -68,7 +68,7 @@ def restore(
 ) -> None:
     """Restore a snapshot or a backup into a new cluster. With --at, do a point-in-time restore.
 
-    The snapshot or backup is not modified. With --from, the cluster is
+    Only --take-over modifies the source. With --from, the cluster is
     available at once, and fetches its data in the background. If the data
     directory has no deployment, the command starts one, and takes --base-port,
     --set, --postgres and --mysql as `up` does.

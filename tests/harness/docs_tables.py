@@ -44,6 +44,7 @@ METRICS_FILES: Final = {
     "control plane": "control_plane/status/gauges.py",
     "control plane, by `stranger` or `person`": "control_plane/auth/audit.py",
     "control plane, by backup": "control_plane/backup/rpc.py",
+    "control plane, by scheduled backup": "control_plane/backup/schedule_status.py",
     "control plane, usage by cluster": "control_plane/metering/rpc.py",
     "control plane, by region": "control_plane/regions/report.py",
     "control plane, by cluster": "control_plane/capacity/rpc.py",

@@ -73,6 +73,7 @@ PROTO_EDGES: Final = {
     "control_plane/regions/report.py",
     "control_plane/backup/restore_rpc.py",
     "control_plane/backup/rpc.py",
+    "control_plane/backup/schedule_status.py",
     "control_plane/backup/nodes.py",
     "control_plane/machines/rpc.py",
     "control_plane/machines/registry.py",
