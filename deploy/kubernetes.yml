@@ -1,106 +1,202 @@
-# A deployment of three machines: one pod in each zone. docs/operate/kubernetes.md explains it.
-# It is one List, so that the three StatefulSets can share their parts (&name defines one, *name repeats it).
+# Rendered from deploy/helm/sixfold by `make manifest`. docs/operate/kubernetes.md explains it.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: "sixfold"}
+spec:
+  selector: {matchLabels: {app: "sixfold"}}
+  maxUnavailable: 1
+---
 apiVersion: v1
-kind: List
-items:
-  # Clients connect here. Every pod forwards them to the writer (5440) or to a reader (5441).
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: sixfold}
+kind: ServiceAccount
+metadata: {name: "sixfold"}
+---
+# The first pod puts a join token for each other pod into this Secret. Pods may do nothing else in Kubernetes.
+apiVersion: v1
+kind: Secret
+metadata: {name: sixfold-invitations}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: "sixfold"}
+rules: [{apiGroups: [""], resources: [secrets], resourceNames: [sixfold-invitations], verbs: [patch]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "sixfold"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "sixfold"}
+subjects: [{kind: ServiceAccount, name: "sixfold"}]
+---
+# Clients connect here. Every pod forwards them to the writer (5440) or to a reader (5441).
+apiVersion: v1
+kind: Service
+metadata:
+  name: "sixfold"
+spec:
+  selector: {app: "sixfold"}
+  ports: [{name: writer, port: 5440}, {name: readers, port: 5441}]
+---
+# Gives each pod a name that outlasts its IP address. Pods must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata: {name: sixfold-machines}
+spec:
+  selector: {app: "sixfold"}
+  clusterIP: None
+  publishNotReadyAddresses: true
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: sixfold-az1}
+spec:
+  serviceName: sixfold-machines
+  updateStrategy: {type: OnDelete}  # otherwise a new image would restart all three zones at once
+  selector: {matchLabels: {app: "sixfold", az: az1}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: "50Gi"}}
+  template:
+    metadata: {labels: {app: "sixfold", az: az1}}
     spec:
-      selector: &all {app: sixfold}
-      ports: [{name: writer, port: 5440}, {name: readers, port: 5441}]
-
-  # Gives each pod a name that outlasts its IP address. Pods must find each other before they are ready.
-  - apiVersion: v1
-    kind: Service
-    metadata: {name: sixfold-machines}
-    spec: {selector: *all, clusterIP: None, publishNotReadyAddresses: true}
-
-  - apiVersion: policy/v1
-    kind: PodDisruptionBudget
-    metadata: {name: sixfold}
-    spec: {selector: {matchLabels: *all}, maxUnavailable: 1}
-
-  # The first pod puts a join token for each other pod into this Secret. Pods may do nothing else in Kubernetes.
-  - {apiVersion: v1, kind: Secret, metadata: {name: sixfold-invitations}}
-  - {apiVersion: v1, kind: ServiceAccount, metadata: {name: sixfold}}
-  - apiVersion: rbac.authorization.k8s.io/v1
-    kind: Role
-    metadata: {name: sixfold}
-    rules: [{apiGroups: [""], resources: [secrets], resourceNames: [sixfold-invitations], verbs: [patch]}]
-  - apiVersion: rbac.authorization.k8s.io/v1
-    kind: RoleBinding
-    metadata: {name: sixfold}
-    roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sixfold}
-    subjects: [{kind: ServiceAccount, name: sixfold}]
-
-  - apiVersion: apps/v1
-    kind: StatefulSet
-    metadata: {name: sixfold-az1}
+      serviceAccountName: "sixfold"
+      enableServiceLinks: false
+      shareProcessNamespace: true  # the pod's init process then reaps exited processes
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {labelSelector: {matchLabels: {app: "sixfold"}}, topologyKey: kubernetes.io/hostname}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {labelSelector: {matchLabels: {app: "sixfold"}}, topologyKey: topology.kubernetes.io/zone}
+      containers:
+        - name: machine
+          image: "sixfold-machine"
+          imagePullPolicy: IfNotPresent
+          args: ["--az","$(AZ)","--listen","$(POD).$(DOMAIN)"]
+          env:
+            - {name: AZ, valueFrom: {fieldRef: {fieldPath: "metadata.labels['az']"}}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
+            - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
+            - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
+          securityContext: {privileged: true}  # for /dev/fuse, and to mount
+          resources: {"requests":{"cpu":"1","memory":"2Gi"}}
+          readinessProbe:  # the writer answers through this pod
+            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+            periodSeconds: 5
+            timeoutSeconds: 4
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: invitations, mountPath: /invitations}
+            - {name: password, mountPath: /run/secrets/password, subPath: password}
+      volumes:
+        - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
+        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: sixfold-az2}
+spec:
+  serviceName: sixfold-machines
+  updateStrategy: {type: OnDelete}  # otherwise a new image would restart all three zones at once
+  selector: {matchLabels: {app: "sixfold", az: az2}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: "50Gi"}}
+  template:
+    metadata: {labels: {app: "sixfold", az: az2}}
     spec:
-      serviceName: sixfold-machines
-      updateStrategy: {type: OnDelete}  # otherwise a new image would restart all three zones at once
-      selector: {matchLabels: &az1 {app: sixfold, az: az1}}
-      volumeClaimTemplates: &disk
-        - metadata: {name: data}
-          spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 50Gi}}}
-      template:
-        metadata: {labels: *az1}
-        spec: &pod
-          serviceAccountName: sixfold
-          enableServiceLinks: false
-          shareProcessNamespace: true  # the pod's init process then reaps exited processes
-          terminationGracePeriodSeconds: 60
-          affinity:
-            podAntiAffinity:
-              requiredDuringSchedulingIgnoredDuringExecution:
-                - {labelSelector: {matchLabels: *all}, topologyKey: kubernetes.io/hostname}
-              preferredDuringSchedulingIgnoredDuringExecution:
-                - weight: 100
-                  podAffinityTerm: {labelSelector: {matchLabels: *all}, topologyKey: topology.kubernetes.io/zone}
-          containers:
-            - name: machine
-              image: sixfold-machine
-              imagePullPolicy: IfNotPresent
-              args: [--az, $(AZ), --listen, $(POD).$(DOMAIN)]
-              env:
-                - {name: AZ, valueFrom: {fieldRef: {fieldPath: "metadata.labels['az']"}}}
-                - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-                - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-                - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
-                - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
-                - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
-              securityContext: {privileged: true}  # for /dev/fuse, and to mount
-              resources: {requests: {cpu: "1", memory: 2Gi}}
-              readinessProbe:  # the writer answers through this pod
-                exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
-                periodSeconds: 5
-                timeoutSeconds: 4
-              volumeMounts:
-                - {name: data, mountPath: /data}
-                - {name: invitations, mountPath: /invitations}
-                - {name: password, mountPath: /run/secrets/password, subPath: password}
-          volumes:
-            - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
-            - {name: password, secret: {secretName: sixfold-password, defaultMode: 256}}
-
-  - apiVersion: apps/v1
-    kind: StatefulSet
-    metadata: {name: sixfold-az2}
+      serviceAccountName: "sixfold"
+      enableServiceLinks: false
+      shareProcessNamespace: true  # the pod's init process then reaps exited processes
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {labelSelector: {matchLabels: {app: "sixfold"}}, topologyKey: kubernetes.io/hostname}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {labelSelector: {matchLabels: {app: "sixfold"}}, topologyKey: topology.kubernetes.io/zone}
+      containers:
+        - name: machine
+          image: "sixfold-machine"
+          imagePullPolicy: IfNotPresent
+          args: ["--az","$(AZ)","--listen","$(POD).$(DOMAIN)"]
+          env:
+            - {name: AZ, valueFrom: {fieldRef: {fieldPath: "metadata.labels['az']"}}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
+            - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
+            - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
+          securityContext: {privileged: true}  # for /dev/fuse, and to mount
+          resources: {"requests":{"cpu":"1","memory":"2Gi"}}
+          readinessProbe:  # the writer answers through this pod
+            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+            periodSeconds: 5
+            timeoutSeconds: 4
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: invitations, mountPath: /invitations}
+            - {name: password, mountPath: /run/secrets/password, subPath: password}
+      volumes:
+        - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
+        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: sixfold-az3}
+spec:
+  serviceName: sixfold-machines
+  updateStrategy: {type: OnDelete}  # otherwise a new image would restart all three zones at once
+  selector: {matchLabels: {app: "sixfold", az: az3}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: "50Gi"}}
+  template:
+    metadata: {labels: {app: "sixfold", az: az3}}
     spec:
-      serviceName: sixfold-machines
-      updateStrategy: {type: OnDelete}
-      selector: {matchLabels: &az2 {app: sixfold, az: az2}}
-      volumeClaimTemplates: *disk
-      template: {metadata: {labels: *az2}, spec: *pod}
-
-  - apiVersion: apps/v1
-    kind: StatefulSet
-    metadata: {name: sixfold-az3}
-    spec:
-      serviceName: sixfold-machines
-      updateStrategy: {type: OnDelete}
-      selector: {matchLabels: &az3 {app: sixfold, az: az3}}
-      volumeClaimTemplates: *disk
-      template: {metadata: {labels: *az3}, spec: *pod}
+      serviceAccountName: "sixfold"
+      enableServiceLinks: false
+      shareProcessNamespace: true  # the pod's init process then reaps exited processes
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {labelSelector: {matchLabels: {app: "sixfold"}}, topologyKey: kubernetes.io/hostname}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {labelSelector: {matchLabels: {app: "sixfold"}}, topologyKey: topology.kubernetes.io/zone}
+      containers:
+        - name: machine
+          image: "sixfold-machine"
+          imagePullPolicy: IfNotPresent
+          args: ["--az","$(AZ)","--listen","$(POD).$(DOMAIN)"]
+          env:
+            - {name: AZ, valueFrom: {fieldRef: {fieldPath: "metadata.labels['az']"}}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
+            - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
+            - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
+          securityContext: {privileged: true}  # for /dev/fuse, and to mount
+          resources: {"requests":{"cpu":"1","memory":"2Gi"}}
+          readinessProbe:  # the writer answers through this pod
+            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+            periodSeconds: 5
+            timeoutSeconds: 4
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: invitations, mountPath: /invitations}
+            - {name: password, mountPath: /run/secrets/password, subPath: password}
+      volumes:
+        - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
+        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256}}

@@ -1,4 +1,8 @@
-"""deploy/kubernetes.yml before a real API server, without nodes. `make test-kubernetes` runs this file by its name."""
+"""The Helm chart, and the manifest that is rendered from it, against a real API server without nodes.
+
+`make test-kubernetes` runs this file by its name. As a program, it downloads the tools, and with --render it also
+writes the manifest.
+"""
 
 import base64
 import json
@@ -22,14 +26,42 @@ from db_instance.engines import programs
 from deploy.container.invitations import add_to_secret
 from tests.harness.waiting import wait_until
 
-_MANIFEST = (Path(__file__).parents[2] / "deploy" / "kubernetes.yml").read_text()
+_CHART = Path(__file__).parents[2] / "deploy" / "helm" / "sixfold"
+_MANIFEST_FILE = _CHART.parents[1] / "kubernetes.yml"
+_MANIFEST = _MANIFEST_FILE.read_text()
 _PACKAGES = ("kubernetes-server >=1.34,<1.35", "kubernetes-client >=1.34,<1.35", "etcd")
 _KUBERNETES = programs.Package("Kubernetes", "1.34", "kube-apiserver", _PACKAGES)
+_HELM = programs.Package("Helm", "4", "helm", ("kubernetes-helm >=4,<5",))
 _BIN = _KUBERNETES.shared / "bin"
+_EVERY_VALUE = {
+    "image": "registry.example/sixfold:2",
+    "imagePullPolicy": "Always",
+    "imagePullSecrets": [{"name": "registry"}],
+    "passwordSecret": "mine",
+    "extraArgs": ["--set", "search_path=a, 'b: c'"],
+    "storage": {"size": "1Ti", "className": "fast"},
+    "resources": {"limits": {"memory": "8Gi"}},
+    "requireZones": True,
+    "nodeSelector": {"disk": "nvme"},
+    "tolerations": [{"key": "database", "operator": "Exists"}],
+    "service": {
+        "type": "LoadBalancer",
+        "annotations": {"a": "b"},
+        "loadBalancerSourceRanges": ["10.1.0.0/16"],
+    },
+    "clusterDomain": "corp.example",
+}
+
+
+def _rendered() -> str:
+    command = [_HELM.shared / "bin" / "helm", "template", "sixfold", _CHART]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+    header = "# Rendered from deploy/helm/sixfold by `make manifest`. docs/operate/kubernetes.md explains it."
+    return "".join(f"{line}\n" for line in (header, *lines) if line and not line.startswith("# Source:"))
 
 
 class Server:
-    """A Kubernetes API server on loopback, and kubectl for it."""
+    """A Kubernetes API server on loopback, and kubectl and helm for it."""
 
     def __init__(self, folder: Path, address: str) -> None:
         self.folder, self.address, self.token = folder, address, secrets.token_hex()
@@ -41,6 +73,24 @@ class Server:
         return subprocess.run(
             command, input=stdin, capture_output=True, text=True, env={"HOME": str(self.folder)}, timeout=60
         )
+
+    def helm(self, *words: str, values: object = None, status: int = 0) -> str:
+        command = [_HELM.shared / "bin" / "helm", f"--kube-apiserver=https://{self.address}"]
+        command += [f"--kube-token={self.token}", f"--kube-ca-file={self.authority}", *words]
+        command += ["--values=-"] if values else []
+        result = subprocess.run(
+            command,
+            input=json.dumps(values),
+            capture_output=True,
+            text=True,
+            env={"HOME": str(self.folder)},
+            timeout=60,
+        )
+        assert result.returncode == status, result.stderr
+        return result.stdout + result.stderr
+
+    def items(self, kinds: str, namespace: str) -> list[dict]:
+        return json.loads(self.must("get", kinds, f"--namespace={namespace}", "--output=json"))["items"]
 
     def is_ready(self) -> bool:
         try:
@@ -91,8 +141,12 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         yield server
 
 
-def _apply(*more: str) -> list[str]:
-    return ["apply", "--namespace=shop", "--validate=strict", "--filename=-", *more]
+def _apply(*more: str, namespace: str = "shop") -> list[str]:
+    return ["apply", f"--namespace={namespace}", "--validate=strict", "--filename=-", *more]
+
+
+def test_the_manifest_is_the_rendered_chart() -> None:
+    assert _rendered() == _MANIFEST, "run `make manifest`"
 
 
 def test_the_server_accepts_the_manifest_without_a_warning(server: Server) -> None:
@@ -104,20 +158,76 @@ def test_a_misspelt_field_fails(server: Server) -> None:
         *_apply("--dry-run=server"), stdin=_MANIFEST.replace("readinessProbe", "readynessProbe")
     )
     assert result.returncode != 0
-    assert 'unknown field "readynessProbe"' in result.stderr
+    assert "unknown field" in result.stderr and "readynessProbe" in result.stderr
 
 
-def test_the_server_accepts_the_pods(server: Server) -> None:
-    """It checks a pod more strictly than a template. No controller runs here, so the test makes the pods."""
-    server.must(*_apply(), stdin=_MANIFEST)
-    sets = json.loads(server.must("get", "statefulsets", "--namespace=shop", "--output=json"))["items"]
-    for each in sets:
+def _accepted_pods(server: Server, namespace: str) -> list[dict]:
+    """The server checks a pod more strictly than a template. No controller runs here, so this makes the pods."""
+    pods = []
+    for each in server.items("statefulsets", namespace):
         pod = {"apiVersion": "v1", "kind": "Pod", **each["spec"]["template"]}
         pod["metadata"]["name"] = f"{each['metadata']['name']}-0"
         for claim in (it["metadata"]["name"] for it in each["spec"]["volumeClaimTemplates"]):
             pod["spec"]["volumes"].append({"name": claim, "persistentVolumeClaim": {"claimName": claim}})
-        server.must(*_apply("--dry-run=server"), stdin=json.dumps(pod))
-    assert [each["spec"]["template"]["metadata"]["labels"]["az"] for each in sets] == ["az1", "az2", "az3"]
+        server.must(*_apply("--dry-run=server", namespace=namespace), stdin=json.dumps(pod))
+        pods.append(pod)
+    return pods
+
+
+def test_the_server_accepts_the_pods(server: Server) -> None:
+    server.must(*_apply(), stdin=_MANIFEST)
+    assert [each["metadata"]["labels"]["az"] for each in _accepted_pods(server, "shop")] == [
+        "az1",
+        "az2",
+        "az3",
+    ]
+
+
+def test_two_releases_share_a_namespace_and_every_value_reaches_its_object(server: Server) -> None:
+    server.helm("install", "plain", str(_CHART), "--namespace=two", "--create-namespace")
+    server.helm("install", "custom", str(_CHART), "--namespace=two", values=_EVERY_VALUE)
+    assert [each["metadata"]["labels"]["app"] for each in _accepted_pods(server, "two")] == 3 * [
+        "custom"
+    ] + 3 * ["plain"]
+    server.helm("uninstall", "plain", "--namespace=two")
+    stored = json.dumps(server.items("statefulsets,services", "two"))
+    assert [each for each in _texts(_EVERY_VALUE) if f'{each}"' not in stored] == []
+    assert "preferredDuringScheduling" not in stored and "plain" not in stored
+
+
+def _texts(value: object) -> list[str]:
+    if isinstance(value, dict | list):
+        return [
+            text for each in (value.values() if isinstance(value, dict) else value) for text in _texts(each)
+        ]
+    return [value] if isinstance(value, str) else []
+
+
+def test_helm_adopts_the_manifest_and_an_upgrade_keeps_the_join_tokens(server: Server) -> None:
+    def identities() -> list[str]:
+        return [each["metadata"]["uid"] for each in server.items("statefulsets,services", "old")]
+
+    server.must("create", "namespace", "old")
+    server.must(*_apply(namespace="old"), stdin=_MANIFEST)
+    token = json.dumps({"stringData": {"machine": "token"}})
+    server.must("patch", "secret", "sixfold-invitations", "--namespace=old", f"--patch={token}")
+    before = identities()
+    server.helm(
+        "install", "sixfold", str(_CHART), "--namespace=old", "--take-ownership", "--server-side=false"
+    )
+    server.helm("upgrade", "sixfold", str(_CHART), "--namespace=old", "--reuse-values", "--set=image=newer")
+    assert identities() == before
+    assert {each["spec"]["containers"][0]["image"] for each in _accepted_pods(server, "old")} == {"newer"}
+    assert "machine" in server.must(
+        "get", "secret", "sixfold-invitations", "--namespace=old", "--output=jsonpath={.data}"
+    )
+
+
+def test_helm_refuses_a_misspelt_value_and_a_name_that_is_no_host_name(server: Server) -> None:
+    assert "sise" in server.helm(
+        "template", "shop", str(_CHART), values={"storage": {"sise": "1Gi"}}, status=1
+    )
+    assert "host names" in server.helm("template", "my.shop", str(_CHART), status=1)
 
 
 def test_a_pod_can_store_join_tokens_and_no_other_secret(server: Server, tmp_path: Path) -> None:
@@ -138,6 +248,12 @@ def test_a_pod_can_store_join_tokens_and_no_other_secret(server: Server, tmp_pat
 
 if __name__ == "__main__":
     # Before pytest, so that the download does not count towards a test's time limit.
-    programs.PACKAGES["kubernetes"] = _KUBERNETES
-    sys.argv[1:] = ["--engine", "kubernetes", str(_KUBERNETES.shared)]
-    os._exit(programs.main())
+    renders = sys.argv[1:] == ["--render"]
+    for package in (_HELM,) if renders else (_HELM, _KUBERNETES):
+        programs.PACKAGES["tool"] = package
+        sys.argv[1:] = ["--engine", "tool", str(package.shared)]
+        if status := programs.main():
+            os._exit(status)
+    if renders:
+        _MANIFEST_FILE.write_text(_rendered())
+    os._exit(0)

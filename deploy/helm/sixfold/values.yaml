@@ -1,0 +1,34 @@
+# docs/operate/kubernetes.md explains the chart. The names of all objects begin with the release's name.
+
+# The image of `docker build -f deploy/Dockerfile --target machine`. A change takes effect as you delete each pod.
+image: sixfold-machine
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# An existing Secret with the key `password`. Default: RELEASE-password.
+passwordSecret: ""
+
+# More options for `sixfold up`, such as [--set, max_connections=200].
+extraArgs: []
+
+# The claim of each pod, for two of the six copies. Kubernetes refuses to change these after the installation.
+storage:
+  size: 50Gi
+  className: ""
+
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+
+# Pods never share a node. With true, they never share a zone either.
+requireZones: false
+nodeSelector: {}
+tolerations: []
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+# A machine is identified by its DNS name, so do not change this after the installation.
+clusterDomain: cluster.local
