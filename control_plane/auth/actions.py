@@ -15,7 +15,7 @@ from control_plane.state.aurora import DEFAULTS_PREFIX
 from proto.clusters_pb2 import GetRecordsRequest, PutRecordsRequest
 from proto.control_pb2 import ScrubRequest
 
-_SECRETS: Final = ("arn:aws:secretsmanager:", RECORD_PREFIX, SCRIPT_PREFIX, DEFAULTS_PREFIX)
+_SECRETS: Final = ("arn:aws:secretsmanager:", SCRIPT_PREFIX, DEFAULTS_PREFIX)
 """The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
 
 _BACKUP_SCHEDULES: Final = tuple(map(backup_schedule_prefix, BACKUP_JOBS))
@@ -54,9 +54,7 @@ def action_of(method: str, request: bytes) -> Action:
     """
     name = short_name(method)
     if name == "Clusters/GetRecords":
-        prefix = GetRecordsRequest.FromString(request).prefix
-        has_secrets = any(prefix.startswith(each) or each.startswith(prefix) for each in _SECRETS)
-        return Action.USE if has_secrets else Action.LOOK
+        return _action_to_read(GetRecordsRequest.FromString(request).prefix)
     if name == "Clusters/PutRecords":
         keys = [each.key for each in PutRecordsRequest.FromString(request).record]
         if any(key.startswith(_BACKUP_SCHEDULES) for key in keys):
@@ -64,6 +62,15 @@ def action_of(method: str, request: bytes) -> Action:
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
         return Action.LOOK
     return METHODS.get(name, Action.ADMINISTER)
+
+
+def _action_to_read(prefix: str) -> Action:
+    def overlaps(other: str) -> bool:
+        return prefix.startswith(other) or other.startswith(prefix)
+
+    if overlaps(RECORD_PREFIX):  # an import has the password of a server outside the deployment
+        return Action.ADMINISTER
+    return Action.USE if any(map(overlaps, _SECRETS)) else Action.LOOK
 
 
 def describe_request(method: str, request: bytes) -> str:

@@ -22,6 +22,7 @@ from sixfold.history.engine import Server
 from sixfold.importing.importer import EngineImport, Importer
 from sixfold.local.readiness import READY_S_MAX, status_with_retry
 from sixfold.sql_target import status_and_address
+from volume.errors import NotAllowed
 from volume.typed_json import as_json
 
 _POLL_S: Final = 0.05
@@ -63,7 +64,10 @@ class ImportingCluster:
         self.name: Final = name
         self.dir: Final = dir
         self.control: Final = control
-        self._record = record_of(client, RECORD_PREFIX, name)
+        try:
+            self._record = record_of(client, RECORD_PREFIX, name)
+        except NotAllowed as error:
+            raise CommandFailed(f"cannot start or end an import: {error}") from error
         self.job = parse_import(self._record.json)
 
     def command(self, word: str, *options: str) -> str:

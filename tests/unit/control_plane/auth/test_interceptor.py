@@ -96,7 +96,7 @@ async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
             (old, _STATUS, "of old has expired"),
             (gone, _STATUS, "of gone was revoked"),
             (looker, _FAILOVER, "requires the role operate, but lea has the role look"),
-            (looker, clusters_pb2.GetRecordsRequest(), "operate"),
+            (looker, clusters_pb2.GetRecordsRequest(), "administer"),
             (looker, clusters_pb2.GetRecordsRequest(prefix="arn:aws:secretsmanager:x"), "operate"),
             (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "administer"),
             (looker, pb.ActForRequest(method=CONTROL.method(type(_FAILOVER))), "own processes"),

@@ -79,7 +79,15 @@ def test_an_import_reaches_only_its_own_cluster_and_prevents_its_deletion():
         begin_deletion(state, "shop")
 
 
-@pytest.mark.parametrize("prefix", ["sixfold:", RECORD_PREFIX + "shop", SCRIPT_PREFIX])
-def test_the_role_look_cannot_read_passwords_or_scripts(prefix):
+@pytest.mark.parametrize(
+    ("prefix", "action"),
+    [
+        ("", Action.ADMINISTER),
+        ("sixfold:", Action.ADMINISTER),
+        (RECORD_PREFIX + "shop", Action.ADMINISTER),
+        (SCRIPT_PREFIX, Action.USE),
+    ],
+)
+def test_only_administrators_read_an_import_and_only_operators_a_script(prefix, action):
     request = GetRecordsRequest(prefix=prefix).SerializeToString()
-    assert action_of("/sixfold.clusters.Clusters/GetRecords", request) is Action.USE
+    assert action_of("/sixfold.clusters.Clusters/GetRecords", request) is action
