@@ -40,15 +40,19 @@ def commit_reader(segment: SegmentStore, timeline: Timeline) -> CommitsOf:
 
     It caches its results, so the searches of one request read each layer once.
     """
-    return cache(lambda name: commits_in(segment.layers.deltas.records_of(name, timeline)))
+    return cache(lambda name: segment.layers.deltas.commits_of(name, timeline))
 
 
 async def last_commit(
     segment: SegmentStore, bound: CommitBound, timeline: Timeline, commits_of: CommitsOf | None = None
 ) -> Commit:
     """Return the last valid commit within the bound that ends in this segment, or NO_COMMIT."""
-    counts = timeline.counts
-    for count, frame in enumerate(reversed(segment.memory.frames)):
+    counts, frames = timeline.counts, segment.memory.frames
+    oldest = commits_in(
+        it for frame in frames[:_FRAMES_PER_STEP] for it in frame_records(frame) if counts(it.lsn)
+    )
+    is_before_memory = oldest and not bound.allows(oldest[0])
+    for count, frame in enumerate(() if is_before_memory else reversed(frames)):
         if read_header(frame).first_lsn <= bound.lsn:
             commits = commits_in(record for record in frame_records(frame) if counts(record.lsn))
             if found := list(filter(bound.allows, commits)):

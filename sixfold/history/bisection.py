@@ -50,13 +50,12 @@ class Bisection(Generic[A]):
             return None
         low_us, high_us = since_us, _begin_of(last, since_us, until_us)
         while high_us - low_us > 1:
-            # Without this test, the idle time between the last two commits would be halved down to a microsecond.
-            if self._commit_at(high_us - 1) == before:
-                break
             middle_us = (low_us + high_us) // 2
             commit, answer = self.state_at(middle_us)
             if answer == new:
                 high_us = _begin_of(commit, low_us, middle_us)
+            elif commit == before and self._commit_at(high_us - 1) == before:
+                break  # otherwise the idle time between the last two commits would be halved down to a microsecond
             else:
                 before, old, low_us = commit, answer, middle_us
         return Change(old, max(before.time_us, since_us), new, high_us)

@@ -1,8 +1,11 @@
 """Reads the delta layers of one segment as a log, with their records in LSN order."""
 
 import asyncio
+from array import array
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
+from typing import NamedTuple
 
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.layer_directory import LayerDirectory
@@ -10,6 +13,16 @@ from storage_node.segment.chain import KeyRun, key_runs
 from volume.ids import LSN_ZERO, Epoch, Lsn
 from volume.redo_record import NO_COMMIT, Commit, RedoRecord, iter_records, key_of
 from volume.timeline import EMPTY_TIMELINE, Timeline
+
+
+class _Index(NamedTuple):
+    """The LSNs of one delta layer's records, and the LSNs and stamps of its commits. All are ascending, and include
+    annulled ones."""
+
+    name: str
+    lsns: "array[int]"
+    commit_lsns: "array[int]"
+    commit_stamps: "array[int]"
 
 
 class DeltaRecords:
@@ -22,6 +35,8 @@ class DeltaRecords:
         self._ends_in = Epoch(0)
         self._runs: dict[str, list[KeyRun]] = {}
         """The runs of delta layers that `read_runs` has read."""
+        self._index: _Index | None = None
+        """Of the layer that `commits_of` has read last. The search for a restore point asks for it several times."""
 
     def counted_end(self, info: LayerInfo, timeline: Timeline) -> Lsn:
         """Return the layer's last valid LSN, or 0 if it has none. An image has only one LSN."""
@@ -43,6 +58,27 @@ class DeltaRecords:
         reader = self._folder.whole(name)
         found = (record for entry in reader.entries() for record in iter_records(reader.blob(entry)))
         return sorted((each for each in found if timeline.counts(each.lsn)), key=attrgetter("lsn"))
+
+    def commits_of(self, name: str, timeline: Timeline) -> list[Commit]:
+        """Return the valid commits of one delta layer, ascending."""
+        if self._index is None or self._index.name != name:
+            commits = commits_in(records := self.records_of(name))
+            self._index = _Index(
+                name,
+                array("Q", (each.lsn for each in records)),
+                array("Q", (each.lsn for each in commits)),
+                array("Q", (each.time_us for each in commits)),
+            )
+        pairs = zip(map(Lsn, self._index.commit_lsns), self._index.commit_stamps, strict=True)
+        return [Commit(lsn, stamp) for lsn, stamp in pairs if timeline.counts(lsn)]
+
+    def last_counted(self, name: str, limit: Lsn, timeline: Timeline) -> Lsn:
+        """Return the last valid LSN of one delta layer at or below `limit`, or 0."""
+        if self._index is not None and self._index.name == name:
+            below = self._index.lsns[: bisect_right(self._index.lsns, limit)]
+            return next(filter(timeline.counts, map(Lsn, reversed(below))), LSN_ZERO)
+        last = self.last_record(name, lambda each: each.lsn <= limit and timeline.counts(each.lsn))
+        return last.lsn if last else LSN_ZERO
 
     def last_record(self, name: str, fits: Callable[[RedoRecord], bool]) -> RedoRecord | None:
         """Return the newest record of a delta layer that satisfies `fits`.

@@ -259,6 +259,24 @@ def test_the_end_of_a_cut_layer_is_found_without_reading_its_older_pages() -> No
     run(main())
 
 
+def test_a_search_for_a_restore_point_reads_its_layer_once() -> None:
+    async def main() -> None:
+        layered = LayeredLog()
+        for page in PAGES:
+            layered.write(page)
+        await layered.flush()
+        (info,) = layered.map.layers
+        deltas, lsns = layered.map.deltas, [each.lsn for each in layered.log.records]
+        assert [each.lsn for each in deltas.commits_of(info.name, layered.log.timeline)] == lsns
+        layered.map.reader(info.name).blob = None  # any further read fails
+        timeline = layered.log.timeline.annul(99, lsns[2], 1000)
+        assert [each.lsn for each in deltas.commits_of(info.name, timeline)] == lsns[:3]
+        found = [deltas.last_counted(info.name, limit, timeline) for limit in (0, *lsns)]
+        assert found == [0, *lsns[:3], lsns[2], lsns[2]]
+
+    run(main())
+
+
 def test_reads_walk_few_layers_however_long_the_history() -> None:
     async def main() -> None:
         layered = LayeredLog()
