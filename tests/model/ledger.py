@@ -53,6 +53,10 @@ class ClusterModel:
     paused: bool = False
     source: str = ""
     """The cluster or snapshot that `reset` copies; empty if the model does not know one."""
+    proxy: str = ""
+    """The host of its RDS Proxy."""
+    secret: str = ""
+    """The ARN of its managed master password."""
 
 
 @dataclass

@@ -72,6 +72,13 @@ def _create(world: World, region: Deployment, rows: Rows, *arguments: str) -> st
     return new
 
 
+def a_copy(world: World) -> str:
+    """Return a cluster other than `main` in the primary region. If there is none, `main` is cloned."""
+    region = world.primary
+    names = list(region.ledger.clusters)[1:]
+    return _prefer_last(world, names) if names else _create(world, region, region.ledger.main.rows, "clone")
+
+
 # Writes and copies
 
 

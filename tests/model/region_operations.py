@@ -1,8 +1,8 @@
-"""The operations of the model-based test that make `main` a global database, and change its primary."""
+"""The operations of the model-based test that make a cluster a global database, and change its primary."""
 
 from tests.model.deployment import Deployment, NotYet, eventually
 from tests.model.ledger import ClusterModel, Violation
-from tests.model.operations import back_up, key_option, operation
+from tests.model.operations import LONG_WEIGHTS, a_copy, back_up, key_option, operation
 from tests.model.plan import Interrupt
 from tests.model.world import World
 from volume.ids import MAIN_VOLUME
@@ -55,6 +55,41 @@ def switchover(world: World) -> None:
         world.command(asked, "switchover", "--to", secondary.name, done=lambda: _is_primary(secondary))
     world.regions.reverse()
     _wait_for_regions(world)
+
+
+@operation(1, LONG_WEIGHTS)
+def follow_copy(world: World) -> None:
+    """A cluster other than `main` gets a secondary region, switches over and back, and loses that region again."""
+    home, name, other = world.primary, a_copy(world), world.new_deployment("region")
+    of_copy = ("--cluster", name)
+    home.succeed("capacity", *of_copy, "--min", "0.5", "--no-gateway")
+    world.write(home, name)
+    source = back_up(world, home, name)
+    arguments = [
+        "follow",
+        f"127.0.0.1:{home.port}",
+        *of_copy,
+        "--from",
+        str(source.location),
+        *key_option(source),
+    ]
+    other.succeed(*arguments, "--name", other.name, *other.first_options)
+    own = home.json("regions", *of_copy)["own"]
+    for to in (other.name, own):
+        with world.under_load(home, name):
+            world.command(
+                home,
+                "switchover",
+                *of_copy,
+                "--to",
+                to,
+                done=lambda to=to: home.json("regions", *of_copy)["primary"] == to,
+            )
+        world.write(home, name)
+        other.wait_for_instances(MAIN_VOLUME, home.ledger.clusters[name].rows)
+        world.check_region(home)
+    other.succeed("leave")
+    world.erase(other)
 
 
 @operation(1.5)

@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 
 import tests.model.region_operations  # noqa: F401 - registers its operations
+from tests.model.api_operations import check_proxies_and_secrets
 from tests.model.deployment import Deployment, eventually
 from tests.model.ledger import Rows, Violation, compare
 from tests.model.operations import LONG_WEIGHTS, OPERATIONS, WEIGHTS, back_up, key_option
@@ -38,6 +39,7 @@ def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Failure | None:
             world.step, world.rng = step, Random(step.seed)
             OPERATIONS[step.operation](world)
             world.check()
+            check_proxies_and_secrets(world)
             if step.interrupt:
                 world.check_inventory()
         log("final check")
