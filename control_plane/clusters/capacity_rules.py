@@ -26,6 +26,12 @@ def set_capacity(
     before = state.spec(name).capacity
     if capacity.has_gateway and (why := why_no_gateway(state, name)):
         raise InvalidRequest(f"{name} supports neither the gateway nor auto-pause: {why}")
+    if before.gateway and not capacity.gateway and _needs_gateway_for_tokens(state, name):
+        raise InvalidRequest(
+            f"cannot disable the gateway of {name}: with MySQL, IAM authentication needs it. Disable that first,"
+            f" with `aws rds modify-db-cluster --db-cluster-identifier {name}"
+            " --no-enable-iam-database-authentication`"
+        )
     resized = (
         restart and capacity.is_limited and (not before.is_limited or capacity.min_acu != before.min_acu)
     )
@@ -41,14 +47,17 @@ def set_capacity(
 
 def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
     """Enable the gateway if the cluster needs it for IAM tokens, which an unmodified MySQL cannot check."""
-    spec = state.spec(name)
-    if not spec.options.tokens or state.engine_of(name) is not EngineName.MYSQL:
+    if not _needs_gateway_for_tokens(state, name):
         return state
     if why := why_no_gateway(state, name):
         raise InvalidRequest(
             f"with MySQL, IAM authentication needs the gateway, which {name} does not support: {why}"
         )
-    return set_capacity(state, name, replace(spec.capacity, gateway=True), now_s)
+    return set_capacity(state, name, replace(state.spec(name).capacity, gateway=True), now_s)
+
+
+def _needs_gateway_for_tokens(state: State, name: str) -> bool:
+    return state.spec(name).options.tokens and state.engine_of(name) is EngineName.MYSQL
 
 
 def why_no_gateway(state: State, name: str) -> str:

@@ -1,7 +1,7 @@
 """The RPC handlers of proto/clusters.proto. A change runs to completion even if its caller disconnects."""
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 
 from clients.capacity import capacity_from
@@ -26,7 +26,7 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, put_custom
 from control_plane.state import aurora, clones, cluster_specs, rules
-from control_plane.state.api_records import put_api_records
+from control_plane.state.api_records import check_client_may_write, put_api_records
 from control_plane.state.fork_points import RestorePoint
 from control_plane.state.model import ApiRecord, Instance, WriterTerm
 from control_plane.state.software import request_software, requested_software
@@ -283,7 +283,9 @@ class SoftwareHandlers:
         return FetchReply(**download._asdict())
 
 
-def with_records(state: State, records: Iterable[pb.Record]) -> State:
+def with_records(state: State, records: Sequence[pb.Record]) -> State:
+    for each in records:
+        check_client_may_write(each.key)
     return put_api_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )

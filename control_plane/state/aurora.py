@@ -71,7 +71,7 @@ def _put(state: State, record: ApiRecord) -> State:
 
 
 def _values(state: State, key: str) -> dict[str, str]:
-    """Return the record's JSON object. Clients can write records, so anything else counts as empty."""
+    """Return the record's JSON object. Anything else counts as empty."""
     try:
         found = json.loads(state.memos[key].json) if key in state.memos else {}
         return {name: str(value) for name, value in found.items()}

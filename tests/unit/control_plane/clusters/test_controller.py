@@ -5,11 +5,13 @@ from itertools import count
 
 import pytest
 
+from proto.capacity_pb2 import Capacity, SetCapacityRequest
 from proto.clusters_pb2 import (
     ChangeClusterRequest,
     DropInstanceRequest,
     MakeClusterRequest,
     MakeInstanceRequest,
+    Options,
     PutRecordsRequest,
     Record,
 )
@@ -172,3 +174,28 @@ async def test_an_interrupted_backtrack_leaves_the_old_data_or_the_earlier_data(
         assert deployment.rows() == ["early", "late"]
     assert writes > 3, "some crashes came between the fork and the switch"
     await eventually(lambda: deployment.rows() == ["early"])
+
+
+@simulated
+async def test_no_client_writes_the_records_of_the_control_plane(world):
+    deployment = await world.deploy()
+    settings = Record(key="sixfold:instance-settings/db1", json='{"archive_command": "true"}')
+    for request in (
+        PutRecordsRequest(record=[settings]),
+        ChangeClusterRequest(name="main", record=[settings]),
+    ):
+        with pytest.raises(InvalidRequest, match="only the control plane writes it"):
+            await deployment.ask(request)
+    await deployment.ask(PutRecordsRequest(record=[Record(key="sixfold:prepare/main", json='"SELECT 1"')]))
+
+
+@simulated
+async def test_the_gateway_stays_while_the_iam_tokens_of_mysql_need_it(world):
+    deployment = await world.deploy()
+    await deployment.ask(MakeClusterRequest(name="blog", engine="mysql", options=Options(tokens=True)))
+    no_gateway = SetCapacityRequest(cluster="blog", capacity=Capacity(gateway=False))
+    with pytest.raises(InvalidRequest, match="IAM authentication needs it"):
+        await deployment.ask(no_gateway)
+    await deployment.ask(ChangeClusterRequest(name="blog", tokens=False))
+    await deployment.ask(no_gateway)
+    assert not (await deployment.clusters())["blog"].capacity.gateway
