@@ -61,6 +61,8 @@ def status_and_address(
         for each in status.instances:
             if each.report.state == "ok" and (each.report.follows or each.report.HasField("member")):
                 return status, each.report.sql_address
+        if len(status.instances) > 1:
+            raise CommandFailed("no reader is available now: `sixfold status` shows why")
         raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
     if instance is None:
         return status, endpoint
