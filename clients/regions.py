@@ -6,7 +6,7 @@ from typing import Final
 
 from clients.as_json import json_object
 from clients.service import Service
-from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
+from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionFacts, RegionState
 from proto import regions_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.rpc.transport import Transport
@@ -22,14 +22,15 @@ _NAME: Final = re.compile(r"[a-z0-9-]{0,40}")
 
 async def meet(
     transport: Transport, region: Region, topology: GlobalTopology, awaits: str, timeout_s: float
-) -> tuple[GlobalTopology, Progress, bool]:
+) -> tuple[GlobalTopology, Progress, RegionFacts]:
     """Exchange the topology with a region.
 
-    Returns its topology, its progress, and whether it lacks a backup.
+    Returns its topology, its progress, and its other facts.
     """
     request = pb.MeetRequest(charter=pb.Charter(**asdict(topology)), region=region.name, awaits=awaits)
     reply = await REGIONS.ask(transport, region.control, request, pb.MeetReply, timeout_s)
-    return topology_from(reply.charter), progress_from(reply.progress), reply.lacks_backup
+    facts = RegionFacts(reply.cluster, reply.lacks_backup)
+    return topology_from(reply.charter), progress_from(reply.progress), facts
 
 
 def region_from(message: pb.Region) -> Region:

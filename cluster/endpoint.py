@@ -23,7 +23,8 @@ BUILT_IN_ENDPOINTS: Final = (WRITER_ENDPOINT, READER_ENDPOINT, SAME_PORT_READER_
 CUSTOM_ENDPOINTS_MAX: Final = 8
 
 PRIMARY_REGION: Final = "~primary"
-"""In a secondary region the cluster endpoint is a relay, which routes to a cluster of this name."""
+"""In a secondary region the cluster endpoint is a relay, which routes to a cluster of this name. For a cluster other
+than `main`, a slash and its name follow."""
 
 
 class BalancingPolicy(StrEnum):

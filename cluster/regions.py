@@ -6,6 +6,13 @@ A *position* is a point in the engine's log, as text. Only an engine can parse o
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from volume.ids import MAIN_VOLUME
+
+
+def cluster_option(cluster: str) -> str:
+    """Return the option, with a leading space, that a suggested command needs to act on this cluster."""
+    return "" if cluster in ("", MAIN_VOLUME) else f" --cluster {cluster}"
+
 
 @dataclass(frozen=True, slots=True)
 class Region:
@@ -121,6 +128,13 @@ class RegionState:
 
 NO_REGION_STATE: Final = RegionState()
 """The state of a cluster that has never had another region."""
+
+
+class RegionFacts(NamedTuple):
+    """What a region reports about itself besides its progress. RegionStatus in proto/regions.proto has the fields."""
+
+    cluster: str = ""
+    lacks_backup: bool = False
 
 
 class Progress(NamedTuple):

@@ -26,7 +26,7 @@ from control_plane.pki.certificate_authority import is_open_to_all
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients, member_messages
-from control_plane.regions.rpc import RegionHandlers
+from control_plane.regions.router import RegionRouter
 from control_plane.state import multi_writer, rules
 from control_plane.state.cluster_specs import check_not_idle, idle_reason
 from control_plane.state.machine_model import LOOPBACK
@@ -65,7 +65,7 @@ class ControlServer:
         machines: MachineRegistry,
         end: Callable[[], None],
         backup: BackupHandlers | None = None,
-        regions: RegionHandlers | None = None,
+        regions: RegionRouter | None = None,
         capacity: CapacityHandlers | None = None,
         deployment: str = "",
         conflicts: AddressConflicts | None = None,
@@ -270,7 +270,7 @@ class ControlServer:
             status.claimed_by.extend(self._conflicts.claimed_by())
         if self._backup and (backup := await self._backup.status_of(cluster)):
             status.backup.CopyFrom(backup)
-        if self._regions and cluster == MAIN_VOLUME and (regions := await self._regions.status()):
+        if self._regions and (regions := await self._regions.status(cluster)):
             status.regions.CopyFrom(regions)
         return pb.StatusReply(status=status, json=json.dumps(json_object(status)))
 

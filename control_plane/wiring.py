@@ -43,8 +43,9 @@ from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.regions.controller import RegionController
+from control_plane.regions.registry import RegionControllers
 from control_plane.regions.report import RegionMetrics
-from control_plane.regions.rpc import RegionHandlers
+from control_plane.regions.router import RegionRouter
 from control_plane.rpc import ControlServer, own_status
 from control_plane.schedules.jobs import backup_jobs, cluster_jobs
 from control_plane.schedules.scheduler import Scheduler
@@ -102,8 +103,11 @@ class Components:
         forks = Forks(metadata, rpc_clients, self._volumes)
         self._clusters = Clusters(rpc_clients, metadata, poller, forks, machines, clock)
         self._controller = ClusterController(metadata, self._clusters, machines, clock)
-        self.regions: Final = RegionController(
-            metadata, self._clusters, self.transport, clock, self._region_transport
+        self.regions: Final = RegionControllers(
+            metadata,
+            lambda name: RegionController(
+                name, metadata, self._clusters, self.transport, clock, self._region_transport
+            ),
         )
 
     async def assemble(self, leadership: Leadership, end: Callable[[], None]) -> None:
@@ -140,11 +144,11 @@ class Components:
             upgrades=upgrades,
         ).handlers(self._controller)
 
-    async def _add_regions(self) -> RegionHandlers:
-        handlers = RegionHandlers(self.regions, self._metadata, self.transport, self._clock)
+    async def _add_regions(self) -> RegionRouter:
+        handlers = RegionRouter(self.regions, self._metadata, self.transport, self._clock)
         await handlers.start(self._config.dir)
         self.handlers |= REGIONS.handlers_of(handlers)
-        self.registry.register(RegionMetrics(self.regions, self._clock))
+        self.registry.register(RegionMetrics(self.regions, self._metadata, self._clock))
         self.loops.append(self.regions.run)
         return handlers
 

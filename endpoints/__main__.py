@@ -151,7 +151,7 @@ class Endpoints:
         if endpoint.gateway:
             relay = self.gateways.listener(endpoint)
         else:
-            kind = RegionRelay if endpoint.cluster == PRIMARY_REGION else Relay
+            kind = RegionRelay if endpoint.cluster.startswith(PRIMARY_REGION) else Relay
             relay = kind(
                 endpoint.address, partial(self._choose, endpoint), partial(self._resume_cluster, endpoint)
             )

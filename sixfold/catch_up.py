@@ -6,10 +6,10 @@ some lag.
 
 import typer
 
+from cluster.regions import cluster_option
 from proto.regions_pb2 import CatchUpRequest
 from sixfold.control_client import ControlClient
 from volume.errors import InvalidRequest, VolumeBusy
-from volume.ids import MAIN_VOLUME
 
 
 def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None:
@@ -17,11 +17,11 @@ def catch_up(client: ControlClient, cluster: str, at: str | None = None) -> None
 
     The command continues in both cases, because the primary may be lost. `at` is the requested point in time.
     """
-    if cluster != MAIN_VOLUME or (at or "now").strip().lower() != "now":
+    if (at or "now").strip().lower() != "now":
         return
     try:
-        client.ask_region(CatchUpRequest())
+        client.ask_region(CatchUpRequest(cluster=cluster))
     except VolumeBusy as error:
-        typer.echo(f"Warning: {error}. `sixfold regions` shows the lag.", err=True)
+        typer.echo(f"Warning: {error}. `sixfold regions{cluster_option(cluster)}` shows the lag.", err=True)
     except InvalidRequest:
-        pass  # the control plane runs an older release
+        pass  # it is not a cluster, or the control plane runs an older release

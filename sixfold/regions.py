@@ -7,13 +7,30 @@ from proto import regions_pb2 as pb
 from sixfold.control_client import ControlClient
 from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
-from sixfold.errors import CommandFailed
+from sixfold.errors import CommandFailed, OlderCluster
 from sixfold.local.readiness import READY_S_MAX, status_with_retry
+from volume.errors import no_such_cluster
+from volume.ids import MAIN_VOLUME
 
 
-def leave_region(client: ControlClient, region: str | None) -> None:
+def check_supports_regions(client: ControlClient, cluster: str) -> None:
+    """Refuse a control plane of an older release, which would apply a request about the cluster to `main`."""
+    if cluster == MAIN_VOLUME:
+        return
+    found = next((each for each in client.describe() if each.name == cluster and not each.is_snapshot), None)
+    if found is None:
+        raise CommandFailed(no_such_cluster(cluster))
+    if not found.HasField("has_regions"):
+        raise OlderCluster(
+            f"the deployment of {cluster} runs an older release of Sixfold, in which only {MAIN_VOLUME} can"
+            " have regions: upgrade it first"
+        )
+
+
+def leave_region(client: ControlClient, cluster: str, region: str | None) -> None:
     """Permanently detach this region, or remove the named secondary region."""
-    last = client.ask_region(pb.LeaveRequest(region=region or ""))
+    check_supports_regions(client, cluster)
+    last = client.ask_region(pb.LeaveRequest(region=region or "", cluster=cluster))
     if region and region != last.own:
         console.out(
             f"Removed {region}. If it is still running, it serves stale reads until you run `sixfold"
@@ -21,7 +38,7 @@ def leave_region(client: ControlClient, region: str | None) -> None:
         )
         return
     console.out(f"Detached {last.own}. It now accepts writes.")
-    print_disabled(status_with_retry(client))
+    print_disabled(status_with_retry(client, cluster))
     if last.charter and last.charter.region(last.own):
         console.out(
             f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
@@ -30,10 +47,10 @@ def leave_region(client: ControlClient, region: str | None) -> None:
 
 
 def wait_for_regions(
-    client: ControlClient, condition: Callable[[pb.GlobalStatus], bool], failure: str
+    client: ControlClient, cluster: str, condition: Callable[[pb.GlobalStatus], bool], failure: str
 ) -> None:
     deadline_s = time.monotonic() + READY_S_MAX
-    while not condition(found := status_with_retry(client).regions):
+    while not condition(found := status_with_retry(client, cluster).regions):
         if found.trouble or time.monotonic() > deadline_s:
             states = "; ".join(f"{each.name}: {each.state}" for each in found.members)
             raise CommandFailed(f"{failure} ({found.trouble or states})")

@@ -16,6 +16,7 @@ from api.rds.master_secret import password_change, secret_of
 from api.rds.model import fields_to_store
 from api.rds.parameter_groups import CLUSTER_GROUPS
 from api.rds.published import default_port
+from api.rds.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
 from api.rds.renaming import new_cluster_name, rename_cluster
 from api.rds.serverless import SCALING, capacity_change
 from api.rds.snapshots import make_final_snapshot, snapshot_record
@@ -158,6 +159,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
     record = inventory.record("cluster", cluster.name)
     if given.get("EnableIAMDatabaseAuthentication") and not cluster.options.tokens:
         check_takes_tokens(control, engine_named(ENGINES[cluster.engine]), running_series(cluster))
+    if given.get("RotateMasterUserPassword") and await is_secondary(control, cluster):
+        raise invalid_cluster_state(f"{cluster.name} {HAS_PRIMARYS_PASSWORDS}")
     if series := upgrade_target(cluster, record.fields, given):
         label, given = (
             given["EngineVersion"],

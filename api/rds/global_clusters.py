@@ -1,10 +1,11 @@
 """Global clusters. A name is only an API record in this region, and its member's record has that name.
 
-The global cluster of `main` also presents the regions of `main`. Any other has at most its primary cluster.
+A global cluster presents the regions of that member. Regions that only the command line has set up appear as a
+global cluster with the member's name, which has no record.
 """
 
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from api.arns import ACCOUNT, arn, name_in, new_name
@@ -14,20 +15,19 @@ from api.rds.descriptions import cluster_fields, resource_id
 from api.rds.engines import ENGINES, engine_named
 from api.rds.inventory import Inventory, read_inventory
 from api.rds.listing import paged
-from api.rds.regions import detach_secondary, fail_over, regions_of, switch_over
+from api.rds.regions import detach_secondary, fail_over, may_have_regions, regions_of, switch_over
 from api.rds.tags import tags_in
 from api.rds.versions import checked_series
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.software import DEFAULT_SERIES
 from proto import clusters_pb2
 from proto import regions_pb2 as pb
-from runtime.aws_signature import REGION
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
 HOW_TO_ADD_REGIONS: Final = (
-    f"only the cluster {MAIN_VOLUME} can have secondary regions, and each is a deployment of its own: start it"
-    " with `sixfold follow` (docs/operate/regions.md)"
+    "each secondary region is a deployment of its own: start it with `sixfold follow --cluster NAME`"
+    " (docs/operate/regions.md)"
 )
 
 _KIND: Final = "global-cluster"
@@ -47,7 +47,7 @@ _OF_THE_CLUSTER: Final = (
 
 @dataclass(frozen=True, slots=True)
 class _Global:
-    """One global cluster. `regions` is empty unless it is that of `main`."""
+    """One global cluster. `regions` is empty unless its member has other regions."""
 
     inventory: Inventory
     record: ApiRecord
@@ -67,22 +67,23 @@ class _Global:
         if self.is_of_main:
             return MAIN_VOLUME if self.regions.members or self.record.fields[_HAS_MAIN] else ""
         clusters = self.inventory.records_of("cluster").items()
-        return next((name for name, each in clusters if each.fields.get(_NAME) == self.name), "")
+        unnamed = self.name if self.regions.members and not self.record.version else ""
+        return next((name for name, each in clusters if each.fields.get(_NAME) == self.name), unnamed)
 
     @property
     def members(self) -> dict[str, pb.RegionStatus]:
         """The members by ARN."""
         if self.source and not self.regions.members:
             return {self.inventory.arn("cluster", self.source): pb.RegionStatus(role="primary", state="ok")}
-        return {self._arn_of(each.name): each for each in self.regions.members}
+        return {self._arn_of(each): each for each in self.regions.members}
 
-    def _arn_of(self, region: str) -> str:
-        """Return a member's ARN. This region's ARNs always contain REGION, so another region of that name
-        needs another cluster name.
-        """
-        if region == self.regions.own:
-            return arn("cluster", MAIN_VOLUME)
-        return f"arn:aws:rds:{region}:{ACCOUNT}:cluster:{MAIN_VOLUME}{'-peer' if region == REGION else ''}"
+    def _arn_of(self, region: pb.RegionStatus) -> str:
+        """Return a member's ARN. If another region's would equal this region's, it gets a suffix."""
+        own = self.inventory.arn("cluster", self.source)
+        if region.name == self.regions.own:
+            return own
+        other = f"arn:aws:rds:{region.name}:{ACCOUNT}:cluster:{region.cluster or MAIN_VOLUME}"
+        return f"{other}-peer" if other == own else other
 
     def member(self, identifier: str) -> pb.RegionStatus:
         """Find a member by its ARN or its region's name. A cluster's name means this region."""
@@ -153,7 +154,8 @@ def joining(inventory: Inventory, given: Fields) -> tuple[Fields, list[clusters_
     if not given.get(_NAME):
         return given, []
     found = _Global(inventory, inventory.record(_KIND, name_in(given[_NAME])), pb.GlobalStatus())
-    if not found.record.version and found.name != MAIN_VOLUME:
+    namesake = inventory.clusters.get(found.name)
+    if not found.record.version and not (namesake and may_have_regions(namesake)):
         raise ApiError("GlobalClusterNotFoundFault", f"Global cluster {found.name} not found.")
     if found.source or found.is_of_main or not found.record.version:
         raise invalid_combination(
@@ -198,18 +200,15 @@ async def remove_from_global_cluster(control: ControlClient, given: Fields) -> F
     member = found.member(given["DbClusterIdentifier"])
     if member.role == "primary" and found.regions.members:
         raise ApiError(_STATE, f"{member.name} is the primary: remove the secondaries first, or switch over")
-    if not found.regions.members:
-        left = found.record.with_fields({_HAS_MAIN: False}) if found.is_of_main else found.record
-        return await _save(control, found, left, "")
-    # Without a record, the global cluster would vanish with its last secondary.
-    if not found.record.version:
-        await _save(control, found, found.record, MAIN_VOLUME)
-    stays = member.name != found.regions.own
-    await detach_secondary(control, found.regions, member)
-    found = await _named(control, given)
-    return await _save(
-        control, found, found.record.with_fields({_HAS_MAIN: stays}), MAIN_VOLUME if stays else ""
-    )
+    source, stays = found.source, member.name != found.regions.own
+    if found.regions.members:
+        # Without a record, the global cluster would vanish with its last secondary.
+        if not found.record.version:
+            await _save(control, found, found.record, source)
+        await detach_secondary(control, source, found.regions, member)
+        found = await _named(control, given)
+    record = found.record.with_fields({_HAS_MAIN: stays}) if found.is_of_main else found.record
+    return await _save(control, found, record, source if stays else "")
 
 
 async def switchover_global_cluster(control: ControlClient, given: Fields) -> Fields:
@@ -224,26 +223,36 @@ async def failover_global_cluster(control: ControlClient, given: Fields) -> Fiel
     target = found.member(given["TargetDbClusterIdentifier"])
     try:
         if target.role != "primary" and given.get("AllowDataLoss"):
-            await fail_over(control, found.regions, target)
+            await fail_over(control, found.source, found.regions, target)
         elif target.role != "primary":
-            await switch_over(control, target)
+            await switch_over(control, found.source, target)
     except (InvalidRequest, VolumeBusy) as error:
         raise ApiError(_STATE, str(error)) from error
     return {"GlobalCluster": _fields(await _named(control, given))}
 
 
 async def _read_global_clusters(control: ControlClient) -> tuple[Inventory, list[_Global]]:
-    """Read the global clusters. If only the command line has set up the regions of `main`, theirs is named `main`."""
-    inventory, regions = await read_inventory(control), await regions_of(control)
-    records = list(inventory.records_of(_KIND).values())
-    if regions.members and not any(
-        _HAS_MAIN in each.fields or name_in(each.key) == MAIN_VOLUME for each in records
-    ):
-        records.append(ApiRecord(arn(_KIND, MAIN_VOLUME), {_HAS_MAIN: True}))
-    return inventory, [
-        _Global(inventory, each, regions if _HAS_MAIN in each.fields else pb.GlobalStatus())
-        for each in records
-    ]
+    inventory = await read_inventory(control)
+    clusters = filter(may_have_regions, inventory.clusters.values())
+    regions = {each.name: await regions_of(control, each.name) for each in clusters}
+    records, everyone = inventory.records_of(_KIND), []
+    for record in records.values():
+        found = _Global(inventory, record, pb.GlobalStatus())
+        source = MAIN_VOLUME if found.is_of_main else found.source
+        everyone.append(replace(found, regions=regions.pop(source, found.regions)))
+    for name, of_cluster in regions.items():
+        if of_cluster.members and name not in records:
+            everyone.append(_Global(inventory, _unnamed_record(inventory, name), of_cluster))
+    return inventory, everyone
+
+
+def _unnamed_record(inventory: Inventory, cluster: str) -> ApiRecord:
+    """Return the record, which is not stored, for regions that only the command line has set up."""
+    if cluster == MAIN_VOLUME:
+        return ApiRecord(arn(_KIND, cluster), {_HAS_MAIN: True})
+    described = cluster_fields(inventory, inventory.cluster(cluster))
+    id = {"GlobalClusterResourceId": f"global-{described['DbClusterResourceId']}"}
+    return ApiRecord(arn(_KIND, cluster), pick(described, *_OF_THE_CLUSTER) | id)
 
 
 async def _named(control: ControlClient, given: Fields) -> _Global:

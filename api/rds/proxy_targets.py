@@ -8,7 +8,7 @@ from api.rds.inventory import Inventory
 from api.rds.listing import filtered, paged
 from api.rds.proxies import FAMILIES
 from api.rds.proxy_records import read_proxy, save
-from api.rds.regions import regions_of
+from api.rds.regions import is_secondary
 from api.records import Fields
 from proto import clusters_pb2 as pb
 from volume.ids import MAIN_VOLUME
@@ -27,7 +27,7 @@ async def register_db_proxy_targets(control: ControlClient, given: Fields) -> Fi
         raise invalid_cluster_state(
             "the gateway does not serve a multi-writer cluster: use its cluster endpoint"
         )
-    if cluster.name == MAIN_VOLUME and (regions := await regions_of(control)).own != regions.primary:
+    if await is_secondary(control, cluster):
         raise invalid_cluster_state("the gateway does not serve a secondary region: use its reader endpoint")
     # The proxy's record is stored too, so that this fails if the proxy or its endpoints change meanwhile.
     await save(control, cluster.name, proxy.route_to(cluster.name, proxy.endpoints), proxy.record.saved())

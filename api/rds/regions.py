@@ -6,9 +6,14 @@ from dataclasses import replace
 from typing import Final
 
 from api.control_client import ASK_S_MAX, ControlClient
-from proto import control_pb2
+from proto import clusters_pb2, control_pb2
 from proto import regions_pb2 as pb
-from volume.errors import DeadlineExceeded, PeerUnavailable, VolumeBusy
+from volume.errors import DeadlineExceeded, InvalidRequest, PeerUnavailable, VolumeBusy
+from volume.ids import MAIN_VOLUME
+
+HAS_PRIMARYS_PASSWORDS: Final = (
+    "is a secondary region, and has the passwords of its primary: switch over first"
+)
 
 _CHANGE_S_MAX: Final = 40.0
 _BEGUN_S_MAX: Final = 15.0
@@ -18,28 +23,45 @@ _REACH_S: Final = 3.0
 _POLL_S: Final = 0.2
 
 
-async def regions_of(control: ControlClient, timeout_s: float = ASK_S_MAX) -> pb.GlobalStatus:
-    """Return the global status, which is empty if there are no other regions."""
-    return (await control.ask(control_pb2.StatusRequest(), control_pb2.StatusReply, timeout_s)).status.regions
+async def regions_of(control: ControlClient, cluster: str, timeout_s: float = ASK_S_MAX) -> pb.GlobalStatus:
+    """Return the cluster's global status, which is empty if there are no other regions."""
+    request = control_pb2.StatusRequest(cluster=cluster)
+    return (await control.ask(request, control_pb2.StatusReply, timeout_s)).status.regions
 
 
-async def switch_over(control: ControlClient, target: pb.RegionStatus) -> None:
-    region_state = await control.ask(pb.SwitchoverRequest(to=target.name), pb.Standing, _CHANGE_S_MAX)
-    await _wait_until_begun(control, region_state)
+def may_have_regions(cluster: clusters_pb2.Cluster) -> bool:
+    """A control plane of an older release does not report whether `main` has regions."""
+    return cluster.has_regions if cluster.HasField("has_regions") else cluster.name == MAIN_VOLUME
 
 
-async def fail_over(control: ControlClient, regions: pb.GlobalStatus, target: pb.RegionStatus) -> None:
+async def is_secondary(control: ControlClient, cluster: clusters_pb2.Cluster) -> bool:
+    regions = await regions_of(control, cluster.name) if may_have_regions(cluster) else pb.GlobalStatus()
+    return regions.own != regions.primary
+
+
+async def switch_over(control: ControlClient, cluster: str, target: pb.RegionStatus) -> None:
+    region_state = await control.ask(
+        pb.SwitchoverRequest(to=target.name, cluster=cluster), pb.Standing, _CHANGE_S_MAX
+    )
+    await _wait_until_begun(control, cluster, region_state)
+
+
+async def fail_over(
+    control: ControlClient, cluster: str, regions: pb.GlobalStatus, target: pb.RegionStatus
+) -> None:
     """Promote the target, even if the primary is reachable."""
     there = await _control_client_of(control, regions, target)
     if there is None:
         raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
     await _note_if_other_region(control, there, f"Regions/Promote region={target.name}")
-    region_state = await there.ask(pb.PromoteRequest(force=True), pb.Standing, _CHANGE_S_MAX)
-    await _wait_until_begun(control, region_state)
+    region_state = await there.ask(
+        pb.PromoteRequest(force=True, cluster=target.cluster), pb.Standing, _CHANGE_S_MAX
+    )
+    await _wait_until_begun(control, cluster, region_state)
 
 
 async def detach_secondary(
-    control: ControlClient, regions: pb.GlobalStatus, secondary: pb.RegionStatus
+    control: ControlClient, cluster: str, regions: pb.GlobalStatus, secondary: pb.RegionStatus
 ) -> None:
     """Detach a secondary region as a standalone cluster.
 
@@ -47,7 +69,8 @@ async def detach_secondary(
     """
     there = await _control_client_of(control, regions, secondary)
     await _note_if_other_region(control, there or control, f"Regions/Leave region={secondary.name}")
-    await (there or control).change(pb.LeaveRequest(region=secondary.name), _CHANGE_S_MAX)
+    request = pb.LeaveRequest(region=secondary.name, cluster=secondary.cluster if there else cluster)
+    await (there or control).change(request, _CHANGE_S_MAX)
 
 
 async def _note_if_other_region(control: ControlClient, there: ControlClient, what: str) -> None:
@@ -69,17 +92,19 @@ async def _control_client_of(
         control, transport=control.region_transport or control.transport, address=region.control, caller=None
     )
     try:
-        found = await regions_of(there, _REACH_S)
-    except (PeerUnavailable, DeadlineExceeded):
+        found = await regions_of(there, region.cluster, _REACH_S)
+    except (PeerUnavailable, DeadlineExceeded, InvalidRequest):
         return None
     shared_primary_terms = {each.id for each in found.reigns} & {each.id for each in regions.reigns}
     return there if found.own == region.name and shared_primary_terms else None
 
 
-async def _wait_until_begun(control: ControlClient, region_state: pb.Standing) -> None:
+async def _wait_until_begun(control: ControlClient, cluster: str, region_state: pb.Standing) -> None:
     """Wait until this region learns that the new primary serves clients. Time out silently."""
     id = region_state.charter.reigns[-1].id
     with suppress(TimeoutError):
         async with asyncio.timeout(_BEGUN_S_MAX):
-            while not any(each.id == id and each.begun for each in (await regions_of(control)).reigns):
+            while not any(
+                each.id == id and each.begun for each in (await regions_of(control, cluster)).reigns
+            ):
                 await asyncio.sleep(_POLL_S)

@@ -9,6 +9,7 @@ from typing import Final
 from api.control_client import ControlClient
 from api.rds.failover import wait_until
 from api.rds.inventory import read_inventory
+from api.rds.regions import HAS_PRIMARYS_PASSWORDS, is_secondary
 from api.records import ApiRecord, Fields, pick, put_records
 from api.schedules import schedule_record, with_schedule
 from api.secretsmanager.store import invalid_parameter, invalid_request, live_secret
@@ -47,9 +48,11 @@ async def rotate_secret(control: ControlClient, given: Fields) -> Fields:
     }
     request = pb.ChangeClusterRequest(name=secret.cluster)
     if given.get("RotateImmediately", True):
-        user = (await read_inventory(control)).cluster(secret.cluster).options.admin.user
+        cluster = (await read_inventory(control)).cluster(secret.cluster)
+        if await is_secondary(control, cluster):
+            raise invalid_request(f"{cluster.name} {HAS_PRIMARYS_PASSWORDS}.")
         request.password = secrets.token_urlsafe(PASSWORD_BYTES)
-        fields = with_password(fields, id, user, request.password, now_s)
+        fields = with_password(fields, id, cluster.options.admin.user, request.password, now_s)
     record = with_schedule(await schedule_record(control, secret.cluster, _SCHEDULE), schedule)
     request.record.extend([replace(secret, fields=fields).saved(), record.saved()])
     await control.change(request)

@@ -11,6 +11,7 @@ from control_plane.state.backups import backup_of
 from control_plane.state.cluster_specs import check_cluster, check_instance_name
 from control_plane.state.model import ApiRecord
 from control_plane.state.retention import is_pending
+from control_plane.state.rules import check_no_regions
 from control_plane.state.state import State
 from control_plane.state.upgrades import has_work, upgrade_of
 from volume.errors import InvalidRequest
@@ -37,6 +38,7 @@ def rename_cluster(state: State, old: str, new: str) -> State:
             for it in state.upgrades
             if it.cluster != new
         ),
+        region_states=tuple((new if name == old else name, it) for name, it in state.region_states),
         memos={it.key: it for it in (_moved(each, old, new) for each in state.memos.values())},
     )
 
@@ -58,6 +60,7 @@ def _check_cluster_rename(state: State, old: str, new: str) -> None:
         rules.check_name_unused(state, taken, action)
     if MAIN_VOLUME in (old, new):
         raise InvalidRequest(f"{action}: the first cluster is always called {MAIN_VOLUME}")
+    check_no_regions(state, old, action)
     if (backup := backup_of(state, old)) and backup.on:
         raise InvalidRequest(
             f"{action} while it is being backed up: turn its backup off, and on again afterwards"

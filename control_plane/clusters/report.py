@@ -58,6 +58,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         is_snapshot=not state.is_cluster(volume.name),
         ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
         source=state.source_of(volume.name),
+        has_regions=bool(state.region_state(volume.name).others),
         created_s=record.created_s,
         moment_s=spec.moment_s,
         expires_s=spec.expires_s,

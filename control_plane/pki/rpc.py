@@ -20,6 +20,7 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.tls_by_token import AUTHORITY_METHOD, check_token
 from runtime.tls.directory import write_policy
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
+from volume.ids import MAIN_VOLUME
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _NAMES_MAX: Final = 1000
@@ -141,12 +142,13 @@ class PkiHandlers:
             check_token(token)
 
         def rule(state: State) -> State:
-            region = next((each for each in state.standing.others if each.name == request.region), None)
+            regions = state.region_state(request.cluster or MAIN_VOLUME).others
+            region = next((each for each in regions if each.name == request.region), None)
             if region is None:
                 raise InvalidRequest(
                     f"no other region is named {request.region!r}; `sixfold regions` lists them"
                 )
-            others = {each.control for each in state.standing.others} - {region.control}
+            others = {each.control for each in state.other_regions()} - {region.control}
             kept = [each for each in state.region_tokens if each.control in others]
             return replace(state, region_tokens=(*kept, *[RegionToken(region.control, token)] * bool(token)))
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from clients.instance import login_from, survey
 from clients.regions import meet
-from cluster.regions import Progress, Region, RegionState
+from cluster.regions import Progress, Region, RegionFacts, RegionState, cluster_option
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.metadata.metadata import Metadata
 from control_plane.state import regions as rules
@@ -28,12 +28,12 @@ from volume.errors import (
     VolumeBusy,
     VolumeError,
 )
-from volume.ids import MAIN_VOLUME
 
 events = get_logger("control.regions")
 
 LOST: Final = "lost-"
-"""The name prefix of the snapshot that keeps the data discarded in a failback. The term follows it."""
+"""The name prefix of the snapshot that keeps the data discarded in a failback. The term and
+`rules.lost_snapshot_suffix` follow it."""
 
 SOON_S: Final = 0.05
 _POLL_S: Final = 1.0
@@ -44,23 +44,25 @@ _EXCHANGE_TIMEOUT_S: Final = 3.0
 _UNKNOWN: Final = Progress(problem="not heard yet")
 
 
-def _problem_with(region: Region, error: VolumeError) -> str:
+def _problem_with(cluster: str, region: Region, error: VolumeError) -> str:
     if isinstance(error, NotTrusted | NotAllowed):
-        return f"{error} (`sixfold region-token {region.name}`)"
+        return f"{error} (`sixfold region-token {region.name}{cluster_option(cluster)}`)"
     return str(error) if isinstance(error, InvalidRequest) else "no answer"
 
 
 class RegionController:
-    """The controller of this region's part in a global database."""
+    """The controller of one cluster's part in a global database."""
 
     def __init__(
         self,
+        cluster: str,
         metadata: Metadata,
         clusters: Clusters,
         transport: Transport,
         clock: Clock,
         region_transport: Transport | None = None,
     ) -> None:
+        self.cluster: Final = cluster
         self.region_transport: Final = region_transport or transport
         """The transport to the other regions."""
         self.region_state = RegionState()
@@ -68,8 +70,8 @@ class RegionController:
         """Why the failback has failed."""
         self.silent: set[str] = set()
         """The regions that did not respond to the last request."""
-        self.lacks_backup: dict[str, bool] = {}
-        """By region: whether it had no backup when it last reported."""
+        self.facts: dict[str, RegionFacts] = {}
+        """By region: what it has reported last."""
         self._seen: dict[str, Progress] = {}
         self._metadata = metadata
         self._clusters = clusters
@@ -90,14 +92,6 @@ class RegionController:
         """
         await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
 
-    async def exchange_with_all(self) -> None:
-        """Exchange the topology with all other regions.
-
-        Call this before any instance gets an assignment: another region may have been promoted while this one
-        was down.
-        """
-        await asyncio.gather(*map(self.meet, self.region_state.others))
-
     async def run(self) -> None:
         """Exchange the topology and watch the writer, until cancelled."""
         while True:
@@ -117,17 +111,20 @@ class RegionController:
 
     async def _change(self, rule: Callable[[RegionState], RegionState]) -> RegionState:
         state = await self._metadata.change(
-            lambda state: rules.with_region_state(state, rule(state.standing))
+            lambda state: rules.with_region_state(state, self.cluster, rule(state.region_state(self.cluster)))
         )
-        old, new = self.region_state, state.standing
+        old, new = self.region_state, state.region_state(self.cluster)
         if new != old and (topology := new.charter):
             self.region_state, self._changed_s = new, self._clock.monotonic()
             if old.charter is None or old.charter.mark != topology.mark:
                 self._seen, self._failback_attempts, self.stuck = {}, 0, ""
                 events.info(
-                    "region.primary", primary=topology.primary_term.primary, term=topology.primary_term.term
+                    "region.primary",
+                    cluster=self.cluster,
+                    primary=topology.primary_term.primary,
+                    term=topology.primary_term.term,
                 )
-            self._clusters.routing_table.route_to_primary(topology if new.follows else None)
+            self._clusters.routing_table.route_to_primary(self.cluster, topology if new.follows else None)
             self._clusters.wake()
             self._wakeup.set()
         return new
@@ -135,12 +132,12 @@ class RegionController:
     async def meet(self, region: Region, awaits: str = "") -> Progress:
         assert self.region_state.charter is not None
         try:
-            received, progress, self.lacks_backup[region.name] = await meet(
+            received, progress, self.facts[region.name] = await meet(
                 self.region_transport, region, self.region_state.charter, awaits, _EXCHANGE_TIMEOUT_S
             )
             await self.change(lambda own: rules.merge_topology(own, received))
         except VolumeError as error:
-            progress = Progress(problem=_problem_with(region, error))
+            progress = Progress(problem=_problem_with(self.cluster, region, error))
             self.silent.add(region.name)
         else:
             self.silent.discard(region.name)
@@ -148,18 +145,18 @@ class RegionController:
                 return _UNKNOWN
         return self._record_progress(region.name, progress)
 
-    async def note_own_backup(self) -> bool:
-        """Update this region's entry in `lacks_backup`, and return it."""
+    async def note_own_facts(self) -> RegionFacts:
+        """Update this region's entry in `facts`, and return it."""
         backups = (await self._metadata.state()).backups
-        lacks = not any(each.on and each.cluster == MAIN_VOLUME for each in backups)
-        self.lacks_backup[self.region_state.own] = lacks
-        return lacks
+        lacks_backup = not any(each.on and each.cluster == self.cluster for each in backups)
+        self.facts[self.region_state.own] = facts = RegionFacts(self.cluster, lacks_backup)
+        return facts
 
     async def survey(self, awaits: str = "") -> Progress:
         """Ask this region's writer for its progress. The result is valid for the current region state."""
         async with self._progress_lock:
             try:
-                database, writer = (await self._metadata.state()).database(MAIN_VOLUME), await self.writer()
+                database, writer = (await self._metadata.state()).database(self.cluster), await self.writer()
                 positions = {name: each.position for name, each in self._seen.items()}
                 progress = await survey(self._transport, writer.address, database, positions, awaits)
                 if await self.writer() != writer or database.region_state != self.region_state:
@@ -173,13 +170,13 @@ class RegionController:
     def _record_progress(self, name: str, progress: Progress) -> Progress:
         before = self.progress_of(name)
         if bool(before.problem) != bool(progress.problem):
-            events.info("region.state", region=name, state=progress.problem or "ok")
+            events.info("region.state", cluster=self.cluster, region=name, state=progress.problem or "ok")
         self._seen[name] = progress._replace(complete_s=max(before.complete_s, progress.complete_s))
         return self._seen[name]
 
     async def writer(self) -> Instance:
         state = await self._metadata.state()
-        writer = state.writer_of(MAIN_VOLUME)
+        writer = state.writer_of(self.cluster)
         for each in state.instances:
             if each.id == writer:
                 return each
@@ -188,7 +185,7 @@ class RegionController:
     async def user(self) -> str:
         """Return the database role with which secondary regions log in to this one."""
         writer = await self.writer()
-        seen = self._clusters.failover_of(MAIN_VOLUME).instance_watch.seen.get(writer.id)
+        seen = self._clusters.failover_of(self.cluster).instance_watch.seen.get(writer.id)
         if seen is None or seen.report is None or not seen.report.serves:
             raise VolumeBusy(f"{writer.id} is not accepting connections yet; try again")
         return login_from(seen.report.login).user
@@ -213,16 +210,18 @@ class RegionController:
         if (time_s := rules.failback_time_s(self.region_state, self._failback_attempts)) <= 0:
             self.stuck = "its data has diverged from the primary's"
             return
-        if not (await self._metadata.state()).has_volume(f"{LOST}{term}"):
-            await self._clusters.forks.fork(MAIN_VOLUME, f"{LOST}{term}")
+        state = await self._metadata.state()
+        snapshot = f"{LOST}{term}{rules.lost_snapshot_suffix(state, self.cluster)}"
+        if not state.has_volume(snapshot):
+            await self._clusters.forks.fork(self.cluster, snapshot)
         # If the database was idle, the oldest retained point in time may be early enough.
         oldest = (
-            () if self._failback_attempts else (await self._metadata.state()).vdl_samples(MAIN_VOLUME)[:2]
+            () if self._failback_attempts else (await self._metadata.state()).vdl_samples(self.cluster)[:2]
         )
         for to_s in (min(time_s, self._clock.now()), *(each.time_s for each in oldest)):
             with suppress(LsnCollected):
-                await self._clusters.backtrack(MAIN_VOLUME, round(1e6 * to_s))
+                await self._clusters.backtrack(self.cluster, round(1e6 * to_s))
                 self._failback_attempts += 1
-                events.warning("region.went_back", to_s=to_s, snapshot=f"{LOST}{term}")
+                events.warning("region.went_back", to_s=to_s, snapshot=snapshot)
                 return
         self.stuck = "its history does not reach back to the promotion"

@@ -1,24 +1,27 @@
 """The regions in `sixfold status` and in the metrics."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import asdict
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from cluster.regions import Region
+from cluster.regions import Region, RegionFacts
+from control_plane.metadata.metadata import Metadata
 from control_plane.regions.controller import LOST, RegionController
-from control_plane.state.model import PlacedVolume
+from control_plane.regions.registry import RegionControllers
+from control_plane.state.regions import lost_snapshot_suffix
+from control_plane.state.state import State
 from proto import regions_pb2 as pb
 from runtime.clock import Clock
+from volume.ids import MAIN_VOLUME
 
 
-def global_status(
-    regions: RegionController, volumes: Iterable[PlacedVolume], now_s: float
-) -> pb.GlobalStatus | None:
+def global_status(regions: RegionController, state: State, now_s: float) -> pb.GlobalStatus | None:
     region_state, topology = regions.region_state, regions.region_state.charter
     if topology is None or not region_state.others:
         return None
+    lost = rf"{LOST}\d+{re.escape(lost_snapshot_suffix(state, regions.cluster))}"
     return pb.GlobalStatus(
         own=region_state.own,
         primary=topology.primary_term.primary,
@@ -26,7 +29,7 @@ def global_status(
         members=[_member(it, regions, now_s, follows=it != topology.primary) for it in topology.regions],
         reigns=[pb.Reign(**asdict(each)) for each in topology.reigns],
         trouble=regions.stuck if topology.region(region_state.own) else "the primary has removed it",
-        lost=[each.name for each in volumes if re.fullmatch(rf"{LOST}\d+", each.name)],
+        lost=[each.name for each in state.volumes() if re.fullmatch(lost, each.name)],
     )
 
 
@@ -39,7 +42,7 @@ def _member(region: Region, regions: RegionController, now_s: float, *, follows:
         control=region.control,
         state=seen.problem or "ok",
         holds_commits=seen.holds_commits,
-        lacks_backup=regions.lacks_backup.get(region.name, False),
+        **regions.facts.get(region.name, RegionFacts())._asdict(),
     )
     if follows and not seen.problem:
         found.lag_s, found.lag_bytes = seen.lag_s, seen.lag_bytes
@@ -49,14 +52,15 @@ def _member(region: Region, regions: RegionController, now_s: float, *, follows:
 
 
 class RegionMetrics:
-    """The Prometheus collector for the regions of a global database."""
+    """The Prometheus collector for the regions of all global databases. Those of `main` have no label `cluster`."""
 
-    def __init__(self, regions: RegionController, clock: Clock) -> None:
-        self._regions = regions
+    def __init__(self, controllers: RegionControllers, metadata: Metadata, clock: Clock) -> None:
+        self._controllers = controllers
+        self._metadata = metadata
         self._clock = clock
 
     def collect(self) -> Iterator[Metric]:
-        by = ["region"]
+        by = ["region", "cluster"]
         lag = GaugeMetricFamily("sixfold_region_lag_seconds", "Replica lag of a secondary region", labels=by)
         well = GaugeMetricFamily(
             "sixfold_region_ok", "1 while the region responds and, as a secondary, replicates", labels=by
@@ -65,11 +69,13 @@ class RegionMetrics:
         holds = GaugeMetricFamily(
             "sixfold_region_commits_wait", "1 while no secondary region is within the lag limit", labels=by
         )
-        found = global_status(self._regions, (), self._clock.now())
-        for each in found.members if found else ():
-            if each.HasField("lag_s"):
-                lag.add_metric([each.name], each.lag_s)
-            well.add_metric([each.name], each.state == "ok")
-            primary.add_metric([each.name], each.role == "primary")
-            holds.add_metric([each.name], each.holds_commits)
+        for controller in self._controllers.all():
+            found = global_status(controller, self._metadata.known, self._clock.now())
+            for each in found.members if found else ():
+                labels = [each.name] if controller.cluster == MAIN_VOLUME else [each.name, controller.cluster]
+                if each.HasField("lag_s"):
+                    lag.add_metric(labels, each.lag_s)
+                well.add_metric(labels, each.state == "ok")
+                primary.add_metric(labels, each.role == "primary")
+                holds.add_metric(labels, each.holds_commits)
         yield from (lag, well, primary, holds)

@@ -5,17 +5,12 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict, replace
 from functools import partial
-from pathlib import Path
 from typing import Final
-
-from google.protobuf.message import DecodeError
 
 from clients.instance import ask_writer
 from clients.regions import (
-    FIRST_REGION_STATE,
     REGIONS,
     region_from,
-    region_state_from,
     region_state_message,
     topology_from,
 )
@@ -33,18 +28,16 @@ from volume.errors import (
     DeadlineExceeded,
     InvalidRequest,
     PeerUnavailable,
-    UnknownFormat,
     VolumeBusy,
     VolumeError,
 )
-from volume.ids import MAIN_VOLUME
 
 _STEP_S: Final = 15.0
 """How long each step of a switchover may take."""
 
 
 class RegionHandlers:
-    """The RPC handlers for requests from operators and from other regions."""
+    """The RPC handlers for requests from operators and from other regions about one cluster."""
 
     def __init__(
         self, regions: RegionController, metadata: Metadata, transport: Transport, clock: Clock
@@ -53,16 +46,6 @@ class RegionHandlers:
         self._metadata = metadata
         self._transport = transport
         self._clock = clock
-
-    async def start(self, folder: Path) -> None:
-        """Load the region state. `sixfold follow` leaves the initial one in `folder`."""
-        file = folder / FIRST_REGION_STATE
-        try:
-            first = region_state_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
-        except DecodeError as error:
-            raise UnknownFormat(f"{file} is corrupt: run `sixfold follow` with an empty --dir") from error
-        await self._regions.start(first)
-        file.unlink(missing_ok=True)
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
         regions, received = self._regions, topology_from(request.charter)
@@ -75,22 +58,15 @@ class RegionHandlers:
         return pb.MeetReply(
             charter=asdict(regions.region_state)["charter"],
             progress=pb.Progress(**progress._asdict()),
-            lacks_backup=await regions.note_own_backup(),
+            **(await regions.note_own_facts())._asdict(),
         )
 
     async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
         regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
-        if (await self._metadata.state()).writer_group:
-            raise InvalidRequest(
-                "a multi-writer cluster cannot have secondary regions. Create a single-writer cluster"
-                " from its backup with `sixfold restore --from`, and use that as the primary"
-            )
-        if (await self._metadata.state()).spec(MAIN_VOLUME).capacity.has_gateway:
-            raise InvalidRequest(
-                "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
-                " capacity --no-gateway --min 0.5` there first"
-            )
-        writer, volume = await regions.writer(), (await self._metadata.state()).volume(MAIN_VOLUME)
+        state = await self._metadata.state()
+        rules.check_can_be_primary(state, regions.cluster)
+        rules.check_own_address(state, regions.cluster, own.sql)
+        writer, volume = await regions.writer(), state.volume(regions.cluster)
         writer_state = await ask_writer(self._transport, writer.address, volume.id)
         if writer_state.refuses_readers:
             raise InvalidRequest(
@@ -201,9 +177,8 @@ class RegionHandlers:
         return region_state_message(last)
 
     async def status(self) -> pb.GlobalStatus | None:
-        if self._regions.region_state.others:
-            await self._regions.note_own_backup()
-        return global_status(self._regions, (await self._metadata.state()).volumes(), self._clock.now())
+        await self._regions.note_own_facts()
+        return global_status(self._regions, await self._metadata.state(), self._clock.now())
 
     def _region_state(self, database: str) -> RegionState:
         """Return the region state.

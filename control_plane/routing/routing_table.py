@@ -36,8 +36,8 @@ class RoutingTable:
         """Increases with every change."""
         self._targets: dict[str, tuple[Target, ...]] = {}
         """By cluster."""
-        self._primary = ""
-        """The name of the primary region, if this region is a secondary."""
+        self._primaries: dict[str, str] = {}
+        """The name of the primary region of each cluster that is a secondary."""
         self.gateways: Final = GatewayRegistry(RealClock(), self.note_change)
         self._base_port = base_port
         self._metadata = metadata
@@ -51,16 +51,19 @@ class RoutingTable:
                 del self._targets[cluster]
             self.note_change()
 
-    def route_to_primary(self, topology: GlobalTopology | None) -> None:
-        """Route the cluster endpoint of `main` to the primary region or, with None, to the local writer.
+    def route_to_primary(self, cluster: str, topology: GlobalTopology | None) -> None:
+        """Route the cluster endpoint to the primary region or, with None, to the local writer.
 
         Clients wait until the primary serves. Before that, its endpoint may still route back here.
         """
-        self._primary = topology.primary.name if topology else ""
-        addresses = [topology.primary.sql] if topology and topology.primary_term.begun else []
-        self._targets[PRIMARY_REGION] = tuple(
-            Target(self._primary, each, True, True, PRIMARY_REGION) for each in addresses
-        )
+        relayed = _relayed_name(cluster)
+        self._primaries.pop(cluster, None)
+        self._targets.pop(relayed, None)
+        if topology:
+            primary = topology.primary
+            self._primaries[cluster] = primary.name
+            if topology.primary_term.begun:
+                self._targets[relayed] = (Target(primary.name, primary.sql, True, True, relayed),)
         self.note_change()
 
     def targets(self) -> list[Target]:
@@ -72,14 +75,14 @@ class RoutingTable:
         for each in state.endpoints:
             if each.name != WRITER_ENDPOINT or state.is_multi_writer(each.cluster):
                 found.append(each)
-            elif each.cluster == MAIN_VOLUME and self._primary:
-                found.append(Endpoint(self._primary, each.address, cluster=PRIMARY_REGION))
+            elif primary := self._primaries.get(each.cluster):
+                found.append(Endpoint(primary, each.address, cluster=_relayed_name(each.cluster)))
             else:
                 found += self._to_writer(state, replace(each, spread=BalancingPolicy.WRITER))
         has_gateway = {each.cluster for each in found if each.name == GATEWAY_ENDPOINT}
         found += [each for each in proxy_endpoints(state) if each.cluster in has_gateway]
         return [
-            it if it.cluster == PRIMARY_REGION else replace(it, engine=state.engine_of(it.cluster))
+            it if it.cluster.startswith(PRIMARY_REGION) else replace(it, engine=state.engine_of(it.cluster))
             for it in found
         ]
 
@@ -124,3 +127,8 @@ class RoutingTable:
     def note_change(self) -> None:
         self.version += 1
         self.changed.set()
+
+
+def _relayed_name(cluster: str) -> str:
+    """Return the name under which the endpoints process knows a secondary cluster's primary region."""
+    return PRIMARY_REGION if cluster == MAIN_VOLUME else f"{PRIMARY_REGION}/{cluster}"

@@ -101,6 +101,8 @@ def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -
     secret, options = state.memos.get(due.schedule.secret), state.spec(due.cluster).options
     if secret is None or secret.cluster != due.cluster or options.admin is None:
         return put_api_records(state, [replace(due.record, json="")])
+    if state.region_state(due.cluster).follows:
+        raise InvalidRequest(f"cannot rotate the password of {due.cluster} while it is a secondary region")
     user, database = options.admin.user, options.admin.database
     try:
         fields = with_password(json.loads(secret.json), new.version_id, user, new.password, now_s)

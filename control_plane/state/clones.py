@@ -11,6 +11,7 @@ from control_plane.state.backups import backup_of
 from control_plane.state.fork_points import ANY_LSN
 from control_plane.state.history_starts import history_start, set_history_start
 from control_plane.state.model import ApiRecord
+from control_plane.state.rules import check_no_regions
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
@@ -37,6 +38,7 @@ def check_resettable(state: State, name: str) -> None:
         raise InvalidRequest(f"{refusal}: it is not a clone, or its source was deleted")
     if not state.writer_terms(name):
         raise InvalidRequest(f"{refusal}: it has never had a writer")
+    check_no_regions(state, name, refusal)
     if (backup := backup_of(state, name)) and backup.on:
         raise InvalidRequest(f"{refusal}: its backup cannot continue with other data; turn it off first")
 

@@ -15,7 +15,7 @@ from control_plane.state.clones import is_staging
 from control_plane.state.imports import import_of
 from control_plane.state.model import Instance
 from control_plane.state.proxies import proxy_endpoints
-from control_plane.state.rules import change_spec, put_endpoints, put_nodes, transition
+from control_plane.state.rules import change_spec, check_no_regions, put_endpoints, put_nodes, transition
 from control_plane.state.software import requested_software
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
@@ -63,10 +63,8 @@ def idle_reason(state: State, name: str) -> str:
 
 
 def set_stopped(state: State, name: str, stopped: bool) -> State:
-    if stopped and state.region_state(name).others:
-        raise InvalidRequest(
-            f"cannot stop {name}: it is a region of a global database; run `sixfold leave` first"
-        )
+    if stopped:
+        check_no_regions(state, name, f"cannot stop {name}")
     return transition(state, name, Transition.STOP if stopped else Transition.START)
 
 
@@ -105,6 +103,7 @@ def set_parameters(state: State, name: str, options: ClusterParameters) -> State
 
 def set_port(state: State, name: str, port: int, default_port: int) -> State:
     """Set the cluster's port; 0 selects that of `main`. Instances whose address changes must restart."""
+    check_no_regions(state, name, f"cannot change the port of {name}")
     moved = change_spec(move_to_port(state, name, port or default_port), name, port=port)
     return moved if moved.instances == state.instances else transition(moved, name, Transition.RESTART)
 

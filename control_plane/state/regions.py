@@ -12,28 +12,66 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
-from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState
+from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState, cluster_option
 from control_plane.state.state import State
+from control_plane.state.upgrades import is_upgrading
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
 PRIMARY_TERMS_KEPT: Final = 64
 MAX_LAG_S: Final = (1.0, 86_400.0)
 """The range of the replica lag limit."""
+_NAME_KEPT: Final = 32
+"""So many characters of a cluster's name fit into that of a snapshot."""
 
 
-def with_region_state(state: State, region_state: RegionState) -> State:
-    """Store the region state.
+def with_region_state(state: State, cluster: str, region_state: RegionState) -> State:
+    """Store the cluster's region state.
 
     A secondary that becomes writable continues the primary's database, although its volume started as a copy.
+    Only `main` can start like that. Any other cluster was a primary first, and keeps its owner.
     """
-    if region_state == state.standing:
+    before = state.region_state(cluster)
+    if region_state == before:
         return state
-    if state.standing.follows and not region_state.follows:
-        old = state.record(MAIN_VOLUME)
-        new = replace(old, owner=0, histories_used=0, history=max(old.history, old.histories_used))
+    if region_state.others and not before.others and not region_state.follows:
+        check_can_be_primary(state, cluster)
+    if before.follows and not region_state.follows:
+        old = state.record(cluster)
+        owner = 0 if cluster == MAIN_VOLUME else old.owner
+        new = replace(old, owner=owner, histories_used=0, history=max(old.history, old.histories_used))
         state = replace(state, records={**state.records, old.volume.id: new})
-    return replace(state, standing=replace(region_state, serial=state.standing.serial + 1))
+    region_state = replace(region_state, serial=before.serial + 1)
+    if cluster == MAIN_VOLUME:
+        return replace(state, standing=region_state)
+    return replace(state, region_states=tuple((dict(state.region_states) | {cluster: region_state}).items()))
+
+
+def check_can_be_primary(state: State, cluster: str) -> None:
+    """Raise InvalidRequest unless the cluster can get a secondary region."""
+    if state.is_multi_writer(cluster):
+        raise InvalidRequest(
+            "a multi-writer cluster cannot have secondary regions. Create a single-writer cluster"
+            " from its backup with `sixfold restore --from`, and use that as the primary"
+        )
+    if state.spec(cluster).capacity.has_gateway:
+        raise InvalidRequest(
+            "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
+            f" capacity{cluster_option(cluster)} --no-gateway --min 0.5` there first"
+        )
+    if not state.spec(cluster).runs or all(each.leaving for each in state.instances_of(cluster)):
+        raise InvalidRequest(f"{cluster} has no running instance: start it, or add one, and try again")
+    if is_upgrading(state, cluster):
+        raise InvalidRequest(f"{cluster} is being upgraded: add the region afterwards")
+
+
+def check_own_address(state: State, cluster: str, address: str) -> None:
+    """Reject the endpoint of another cluster as this one's address, because a secondary would replicate from it."""
+    for each in state.endpoints:
+        if each.address == address and each.cluster != cluster:
+            raise InvalidRequest(
+                f"{address} is an endpoint of {each.cluster}, not of {cluster}: correct the URL or --cluster"
+            )
 
 
 def topology_of(region_state: RegionState) -> GlobalTopology:
@@ -187,6 +225,11 @@ def failback_time_s(region_state: RegionState, tries: int) -> float:
     Clocks may differ. A time that is too early is safe, and one that is too late is detected.
     """
     return region_state.back_to_s - 0.25 * 4.0**tries
+
+
+def lost_snapshot_suffix(state: State, cluster: str) -> str:
+    """Return what follows `lost-TERM` in the name of a failback's snapshot. No two clusters have the same."""
+    return "" if cluster == MAIN_VOLUME else f"-{cluster[:_NAME_KEPT]}-{state.record(cluster).number}"
 
 
 def check_backtrack_allowed(state: State, cluster: str) -> None:

@@ -208,10 +208,18 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
     return _with(state, new, left)
 
 
+def check_no_regions(state: State, cluster: str, action: str) -> None:
+    """Raise InvalidRequest if the cluster has other regions. `action` is as in "cannot delete shop"."""
+    if state.region_state(cluster).others:
+        raise InvalidRequest(
+            f"{action}: it is a region of a global database; run `sixfold leave` in each secondary region first"
+        )
+
+
 def delete_volume(state: State, name: str) -> State:
     """Delete a volume and free its name.
 
-    This also removes the cluster's endpoints and API records, and all members of the volume's groups.
+    This also removes the cluster's endpoints, API records and region state, and all members of the volume's groups.
     """
     old = state.record(name)
     for other in state.volumes():
@@ -225,6 +233,7 @@ def delete_volume(state: State, name: str) -> State:
     )
     state = replace(state, memos={it.key: it for it in state.memos.values() if it.cluster != name})
     state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
+    state = replace(state, region_states=tuple(each for each in state.region_states if each[0] != name))
     return replace(state, endpoints=tuple(each for each in state.endpoints if each.cluster != name))
 
 

@@ -8,7 +8,7 @@ from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
 from cluster.ports import CONTROL_PORT
-from cluster.regions import NO_REGION_STATE, RegionState
+from cluster.regions import NO_REGION_STATE, Region, RegionState
 from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
@@ -101,6 +101,8 @@ class State:
     shared: SharedSettings = field(default_factory=SharedSettings)
     upgrades: tuple[Upgrade, ...] = ()
     """At most one for each cluster. The key exists only after the first upgrade, because older releases reject it."""
+    region_states: tuple[tuple[str, RegionState], ...] = ()
+    """The region states of the clusters other than `main`, by name. The key exists only once there has been one."""
 
     def machine(self, name: str) -> Machine:
         for each in self.machines:
@@ -176,12 +178,17 @@ class State:
                 return each
         raise InvalidRequest(f"no instance is named {id!r}")
 
-    # The metadata has room for one region state and one writer group. Both belong to `main`.
-
     def region_state(self, cluster: str) -> RegionState:
-        return self.standing if cluster == MAIN_VOLUME else NO_REGION_STATE
+        if cluster == MAIN_VOLUME:
+            return self.standing
+        return next((each for name, each in self.region_states if name == cluster), NO_REGION_STATE)
+
+    def other_regions(self) -> list[Region]:
+        """Return the other regions of all clusters."""
+        return [*self.standing.others, *(it for _, each in self.region_states for it in each.others)]
 
     def group_of(self, cluster: str) -> WriterGroup | None:
+        """Return the cluster's writer group. The metadata has room for one, which belongs to `main`."""
         return self.writer_group if cluster == MAIN_VOLUME else None
 
     def is_multi_writer(self, cluster: str) -> bool:

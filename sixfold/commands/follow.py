@@ -17,6 +17,8 @@ from clients.regions import FIRST_REGION_STATE
 from cluster.regions import Region, RegionState
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import regions_pb2 as pb
+from proto.status_pb2 import ClusterStatus
+from runtime.addresses import address_at, host_and_port
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.opening import open_objects, write_privately
 from runtime.password_file import password_in_environment, write_password
@@ -29,8 +31,8 @@ from sixfold.local.settings import check_engines, check_ports, new_spec
 from sixfold.local.source_binaries import with_source_binaries
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, use_master_key
 from sixfold.options import DEFAULT_DIR, Dir, connect
-from sixfold.parsing.region_urls import parse_region
-from sixfold.regions import wait_for_regions
+from sixfold.parsing.region_urls import names_control_plane, parse_region
+from sixfold.regions import check_supports_regions, wait_for_regions
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME
@@ -49,6 +51,9 @@ PrimaryUrl = Annotated[
 PrimaryBackup = Annotated[
     str, typer.Option("--from", metavar="URL", help="The primary region's backup location.")
 ]
+PrimaryCluster = Annotated[
+    str, typer.Option(metavar="NAME", help="The cluster of the primary region. It is `main` in the new one.")
+]
 RegionName = Annotated[
     str, typer.Option(metavar="REGION", help="This region's name. Default: region2, region3, ...")
 ]
@@ -65,6 +70,7 @@ OwnUrl = Annotated[
 def follow(
     cluster_url: PrimaryUrl,
     backup: PrimaryBackup,
+    cluster: PrimaryCluster = MAIN_VOLUME,
     name: RegionName = "",
     primary_name: PrimaryName = "",
     own_url: OwnUrl = None,
@@ -93,14 +99,16 @@ def follow(
     access = backup_access(backup, key)
     # Refuse a wrong backup before anything changes.
     with console.status("waiting for the first base backup"):
-        engine = asyncio.run(_wait_for_backup(access, 0.0)).properties.engine
+        engine = asyncio.run(_wait_for_backup(access, cluster, 0.0)).properties.engine
     settings = with_source_binaries(settings, engine, access.url)
     spec = new_spec(engine, settings)
     own = parse_region(name, own_url or spec.endpoint)
     check_ports(spec, ())
     check_engines(data_dir, replace(settings, engine=engine))
     use_master_key(data_dir, key)
-    region_state = _join(primary, own, access)
+    region_state = _join(primary, cluster, own, access, is_exact=names_control_plane(cluster_url))
+    assert region_state.charter is not None
+    primary = replace(primary, sql=region_state.charter.primary.sql)
     file = data_dir.data_dir(spec.control.id) / FIRST_REGION_STATE
     try:
         write_privately(file, pb.Standing(**asdict(region_state)).SerializeToString())
@@ -111,7 +119,7 @@ def follow(
     except (CommandFailed, VolumeError, OSError) as error:
         if not data_dir.exists():
             file.unlink(missing_ok=True)
-        undo = command("leave", region_state.own, dir=dir, control=primary.control)
+        undo = command("leave", region_state.own, dir=dir, control=primary.control, cluster=cluster)
         raise CommandFailed(
             f"{error}. The primary retains log for {region_state.own} until you run `{undo}`"
         ) from error
@@ -130,14 +138,21 @@ def _print_next_steps(spec: DeploymentSpec, region_state: RegionState, dir: Path
         console.out(f"Next, give it an access token of the primary: {token_command}")
 
 
-def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionState:
+def _join(
+    primary: Region, cluster: str, own: Region, backup: ObjectStoreAccess, *, is_exact: bool
+) -> RegionState:
     """Register with the primary. It retains its log only from now on, so wait until the backup reaches this
-    time.
+    time. Unless `is_exact`, the primary's address is that of its deployment, and not of the cluster.
     """
     joined_s = time.time()
     try:
         with connect(DEFAULT_DIR, primary.control) as client:
-            request = pb.JoinRequest(region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)))
+            check_supports_regions(client, cluster)
+            if cluster != MAIN_VOLUME and not is_exact:
+                primary = replace(primary, sql=_endpoint_of(client.status(cluster), primary))
+            request = pb.JoinRequest(
+                region=pb.Region(**asdict(own)), primary=pb.Region(**asdict(primary)), cluster=cluster
+            )
             region_state = client.ask_region(request)
     except NotTrusted as error:
         raise CommandFailed(f"{error}. {_CREDENTIALS_HINT}") from error
@@ -147,11 +162,18 @@ def _join(primary: Region, own: Region, backup: ObjectStoreAccess) -> RegionStat
             " ?control=HOST:PORT to its URL"
         ) from error
     with console.status("waiting for the backup's next upload"):
-        asyncio.run(_wait_for_backup(backup, joined_s))
+        asyncio.run(_wait_for_backup(backup, cluster, joined_s))
     return region_state
 
 
-async def _wait_for_backup(access: ObjectStoreAccess, time_s: float) -> RestorePlan:
+def _endpoint_of(status: ClusterStatus, deployment: Region) -> str:
+    """Return the cluster endpoint. On several machines, each of them has it on the same port."""
+    if not status.machines:
+        return status.endpoint
+    return address_at(host_and_port(deployment.sql)[0], host_and_port(status.endpoint)[1])
+
+
+async def _wait_for_backup(access: ObjectStoreAccess, cluster: str, time_s: float) -> RestorePlan:
     """Wait until the backup reaches `time_s`. After a timeout an older one is accepted, because the primary
     may have been idle.
     """
@@ -159,6 +181,11 @@ async def _wait_for_backup(access: ObjectStoreAccess, time_s: float) -> RestoreP
     store = BackupStore(open_objects(access))
     while True:
         index, is_late = await store.index(), time.monotonic() > deadline_s
+        if index.cluster != cluster:
+            raise CommandFailed(
+                f"{access.url} is the backup of {index.cluster}, not of {cluster}: use --cluster"
+                f" {index.cluster}, or back up {cluster} to an empty location"
+            )
         if is_late or any(span.bases for span in index.spans):
             restore_plan = await plan_restore(store, index)
             if is_late or wall_us(restore_plan.mark.time_us) >= 1e6 * time_s:
@@ -169,7 +196,7 @@ async def _wait_for_backup(access: ObjectStoreAccess, time_s: float) -> RestoreP
 def _wait_for_replication(dir: Path, primary: Region) -> None:
     failure = f"nothing is being replicated: check that the backup is a recent one of {primary.sql}"
     with connect(dir) as client:
-        wait_for_regions(client, _is_replicating, failure)
+        wait_for_regions(client, MAIN_VOLUME, _is_replicating, failure)
 
 
 def _is_replicating(status: pb.GlobalStatus) -> bool:

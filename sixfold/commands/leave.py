@@ -11,12 +11,13 @@ from proto.status_pb2 import ClusterStatus
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.machine_status import replacement_advice
 from sixfold.display.output import console, counted, on_interrupt
-from sixfold.display.region_status import is_secondary
+from sixfold.display.region_status import is_secondary, own_cluster_option
 from sixfold.errors import CommandFailed
 from sixfold.local.stop import stop
-from sixfold.options import DEFAULT_DIR, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from sixfold.regions import leave_region
 from volume.errors import MachineRemoved, PeerUnavailable
+from volume.ids import MAIN_VOLUME
 
 POLL_S: Final = 0.5
 SILENCE_S_MAX: Final = 20.0
@@ -64,6 +65,7 @@ def leave(
     lost: Lost = False,
     stand_ins: StandIns = False,
     dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
     """Remove a machine from its deployment, or detach a secondary region.
@@ -74,13 +76,13 @@ def leave(
     folder = DataDirectory(dir)
     own = None if control else folder.load().machine
     with connect(dir, control) as client:
-        machine = _resolve_machine(name, own, found := client.status())
+        machine = _resolve_machine(name, own, found := client.status(cluster))
         if machine is None:
             if lost or stand_ins:
                 raise CommandFailed(
                     "--lost and --stand-ins apply only to machines: `sixfold status` lists them"
                 )
-            return leave_region(client, name)
+            return leave_region(client, cluster, name)
         is_own = own is not None and own.name == machine
         request = pb.LeaveRequest(machine=machine, stand_ins=stand_ins or lost, lost=lost)
         hint = f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
@@ -104,7 +106,7 @@ def _resolve_machine(name: str | None, own: MachineSpec | None, found: ClusterSt
         if found.machines and is_secondary(found) and own:
             raise CommandFailed(
                 f"specify what to remove: this machine (`sixfold leave {own.name}`), or this whole"
-                f" region (`sixfold leave {found.regions.own}`)"
+                f" region (`sixfold leave {found.regions.own}{own_cluster_option(found.regions)}`)"
             )
         return own.name if own else None
     if any(each.name == name for each in found.regions.members) or not found.machines:

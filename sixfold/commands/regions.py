@@ -15,9 +15,10 @@ from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time, region_notes, regions_table
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import status_with_retry
-from sixfold.options import DEFAULT_DIR, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
 from sixfold.parsing.times import parse_duration
-from sixfold.regions import wait_for_regions
+from sixfold.regions import check_supports_regions, wait_for_regions
+from volume.ids import MAIN_VOLUME
 
 _NO_LIMIT: Final = ("off", "none")
 
@@ -32,13 +33,15 @@ def regions(
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
     dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
     """Show the primary and secondary regions and their lag, or limit the lag."""
     with connect(dir, control) as client:
+        check_supports_regions(client, cluster)
         if max_lag is not None:
-            client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag)))
-        found = client.status().regions
+            client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag), cluster=cluster))
+        found = client.status(cluster).regions
     if as_json:
         typer.echo(json.dumps(json_object(found)))
     elif not found.members:
@@ -71,13 +74,17 @@ def switchover(
         ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
     """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
     started_s = time.monotonic()
     with connect(dir, control) as client:
-        primary_term = _wait_for_primary(client, client.ask_region(pb.SwitchoverRequest(to=to or "")))
-        warning = backup_warning(status_with_retry(client).regions)
+        check_supports_regions(client, cluster)
+        primary_term = _wait_for_primary(
+            client, cluster, client.ask_region(pb.SwitchoverRequest(to=to or "", cluster=cluster))
+        )
+        warning = backup_warning(status_with_retry(client, cluster).regions)
     console.out(
         f"Switched over to {primary_term.primary} in {time.monotonic() - started_s:.1f} s. No commits were lost."
     )
@@ -88,6 +95,7 @@ def switchover(
 def promote(
     force: Annotated[bool, typer.Option("--force", help="Promote even if the primary is reachable.")] = False,
     dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
     """Promote this region after the primary is lost. The latest commits may be missing.
@@ -97,10 +105,11 @@ def promote(
     """
     started_s = time.monotonic()
     with connect(dir, control) as client:
-        before = client.status().regions
-        region_state = client.ask_region(pb.PromoteRequest(force=force))
-        primary_term = _wait_for_primary(client, region_state)
-        after = status_with_retry(client)
+        check_supports_regions(client, cluster)
+        before = client.status(cluster).regions
+        region_state = client.ask_region(pb.PromoteRequest(force=force, cluster=cluster))
+        primary_term = _wait_for_primary(client, cluster, region_state)
+        after = status_with_retry(client, cluster)
     console.out(f"Promoted {primary_term.primary} to primary in {time.monotonic() - started_s:.1f} s.")
     console.out(
         f"It has everything that {before.primary} committed up to {exact_time(primary_term.cut_s)}, {max(0.0, primary_term.since_s - primary_term.cut_s):.1f}"
@@ -117,11 +126,12 @@ def promote(
         typer.echo(f"Warning: {warning}", err=True)
 
 
-def _wait_for_primary(client: ControlClient, region_state: RegionState) -> PrimaryTerm:
+def _wait_for_primary(client: ControlClient, cluster: str, region_state: RegionState) -> PrimaryTerm:
     assert region_state.charter is not None
     primary_term = region_state.charter.primary_term
     wait_for_regions(
         client,
+        cluster,
         lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
         f"{primary_term.primary} is the primary, but is not accepting connections yet",
     )

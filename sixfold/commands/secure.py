@@ -21,7 +21,9 @@ from runtime.user_files import chunks_of, decode_text
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
-from sixfold.options import DEFAULT_DIR, Control, Dir, connect, control_address
+from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect, control_address
+from sixfold.regions import check_supports_regions
+from volume.ids import MAIN_VOLUME
 
 
 def certificate(
@@ -92,6 +94,7 @@ def region_token(
         bool, typer.Option("--remove", help="Remove the token, and connect to the region without TLS.")
     ] = False,
     dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
     """Store an access token for another region that requires TLS.
@@ -108,7 +111,10 @@ def region_token(
         if not token:
             raise CommandFailed(f"no token was given: create one with `sixfold token make` in {region}")
     with connect(dir, control) as client:
-        client.ask(pb.SetRegionTokenRequest(region=region, token=token), pb.SetRegionTokenReply)
+        check_supports_regions(client, cluster)
+        client.ask(
+            pb.SetRegionTokenRequest(region=region, token=token, cluster=cluster), pb.SetRegionTokenReply
+        )
     console.out(
         f"Now connecting to {region} {'with this token' if token else 'without TLS'}. `sixfold regions`"
         " shows whether it is reachable."

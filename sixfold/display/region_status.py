@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from rich.table import Table
 from rich.text import Text
 
+from cluster.regions import cluster_option
 from proto.regions_pb2 import GlobalStatus
 from proto.status_pb2 import ClusterStatus
 from sixfold.display.output import new_table
@@ -22,6 +23,14 @@ def is_halted(status: ClusterStatus) -> bool:
     return is_secondary(status) and bool(
         regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
     )
+
+
+def own_cluster_option(regions: GlobalStatus) -> str:
+    return _cluster_option_in(regions, regions.own)
+
+
+def _cluster_option_in(regions: GlobalStatus, region: str) -> str:
+    return cluster_option(next((each.cluster for each in regions.members if each.name == region), ""))
 
 
 def regions_table(regions: GlobalStatus) -> Table:
@@ -43,20 +52,22 @@ def backup_warning(regions: GlobalStatus) -> str:
         return ""
     return (
         f"The primary region {regions.primary} has no backup. Each region has its own:"
-        f" run `sixfold backup URL` in {regions.primary}, with an empty location."
+        f" run `sixfold backup URL{_cluster_option_in(regions, regions.primary)}` in {regions.primary}, with an empty location."
     )
 
 
 def region_notes(regions: GlobalStatus) -> list[Text]:
-    notes = []
+    notes, option = [], own_cluster_option(regions)
     if warning := backup_warning(regions):
         notes.append(Text(warning, style="yellow"))
     if regions.trouble:
-        way_out = "Run `sixfold follow` with an empty --dir, or detach this region with `sixfold leave`."
+        way_out = (
+            f"Run `sixfold follow` with an empty --dir, or detach this region with `sixfold leave{option}`."
+        )
         notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"
-        line = f"Commits are blocked: {why}. Unblock them with `sixfold regions --max-lag off`."
+        line = f"Commits are blocked: {why}. Unblock them with `sixfold regions{option} --max-lag off`."
         notes.append(Text(line, style="red"))
     for name in regions.lost:
         how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold delete {name}`"

@@ -14,6 +14,11 @@ _SCHEMES: Final = ("", "postgresql", "postgres", "mysql", "sixfold")
 _NO_PASSWORD: Final = "remove the password from the URL, and put it in SIXFOLD_PASSWORD"
 
 
+def names_control_plane(url: str) -> bool:
+    """Return whether a URL that `parse_region` accepts has the parameter `control`."""
+    return "control" in parse_qs(url.partition("?")[2])
+
+
 def parse_region(name: str, url: str) -> Region:
     """Parse a region's URL. Raises CommandFailed, which never quotes the URL because it may contain a
     password.

@@ -1,6 +1,10 @@
 """A global cluster on two real regions, each with its own api process."""
 
+import psycopg
+
 from tests.aws.aws_tools import client_of, refused
+from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
+from tests.harness.real_cluster import Cluster
 from tests.harness.real_regions import global_database
 
 OWN = "arn:aws:rds:us-west-2:000000000000:cluster:main"
@@ -14,7 +18,7 @@ def members(answer):
     }
 
 
-def test_any_cluster_is_the_primary_of_a_global_cluster_but_has_no_secondary(rds):
+def test_any_cluster_is_the_primary_of_a_global_cluster(rds):
     new = {"Engine": "aurora-postgresql", "MasterUsername": "keeper", "MasterUserPassword": "a password"}
     empty = rds.create_global_cluster(**WORLD, Engine="aurora-postgresql", DatabaseName="shop")
     assert members(empty) == {}
@@ -36,6 +40,42 @@ def test_any_cluster_is_the_primary_of_a_global_cluster_but_has_no_secondary(rds
         rds.delete_global_cluster(**each)
     with refused("GlobalClusterNotFoundFault"):
         rds.describe_global_clusters(**WORLD)
+
+
+def test_a_cluster_of_the_api_gets_a_secondary_region_and_switches_over(cluster, rds, tmp_path):
+    west, backup, named = Cluster(tmp_path), str(tmp_path / "backup"), {"GlobalClusterIdentifier": "earth"}
+    other = "arn:aws:rds:west:000000000000:cluster:main"
+
+    def read_in_west():
+        try:
+            login = {"user": ADMIN, "password": PASSWORD, "dbname": "shop", "connect_timeout": 5}
+            with psycopg.connect(host="127.0.0.1", port=west.port + 1, **login) as session:
+                return session.execute("SELECT sum(n), pg_is_in_recovery() FROM numbers").fetchone()
+        except psycopg.Error:
+            return None
+
+    with own_cluster(cluster, rds, "store", "aurora-postgresql", "aurora-postgresql17", instances=1) as store:
+        own = store.described()["DBClusterArn"]
+        rds.create_global_cluster(**named, SourceDBClusterIdentifier=own)
+        cluster.must("backup", backup, "--cluster", "store")
+        follow = ("follow", f"127.0.0.1:{cluster.port}", "--from", backup, "--base-port", str(west.port))
+        try:
+            west.must(*follow, "--cluster", "store", "--name", "west")
+            store.sql("CREATE TABLE numbers AS SELECT 1 AS n")
+            west.until(lambda: read_in_west() == (1, True))
+
+            answer = rds.switchover_global_cluster(**named, TargetDbClusterIdentifier=other)
+            assert members(answer) == {own: False, other: True}
+            west.until(lambda: read_in_west() == (1, False))
+            assert not cluster.status()["regions"], "main has nothing to do with it"
+
+            rds.remove_from_global_cluster(**named, DbClusterIdentifier=own)
+            store.until_available()
+            store.sql("INSERT INTO numbers VALUES (2)")
+            assert (store.sql("SELECT sum(n) FROM numbers"), read_in_west()) == (3, (1, False))
+        finally:
+            west.down()
+    rds.delete_global_cluster(**named)
 
 
 def test_switchover_failover_and_removal_change_who_writes(tmp_path):

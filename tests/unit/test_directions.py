@@ -66,6 +66,7 @@ PROTO_EDGES: Final = {
     "launcher/etcd.py",
     "control_plane/metering/rpc.py",
     "control_plane/metering/load_rpc.py",
+    "control_plane/regions/router.py",
     "control_plane/regions/rpc.py",
     "control_plane/pki/rpc.py",
     "control_plane/upgrades/rpc.py",

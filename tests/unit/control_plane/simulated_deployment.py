@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from clients.services import MACHINES
+from cluster.regions import GlobalTopology
 from control_plane import config, service, wiring
 from control_plane.election import leadership
 from control_plane.machines.join_rules import found
@@ -266,10 +267,13 @@ class World:
         await deployment.until_serving()
         return deployment
 
-    def rows_of(self, control: str, reader: Deployment) -> list[str] | None:
-        """Return the rows that `reader` can replicate from the deployment with this control plane."""
+    def rows_of(self, topology: GlobalTopology, reader: Deployment) -> list[str] | None:
+        """Return the rows that `reader` can replicate from the primary of this topology."""
+        control = topology.primary.control
         (source,) = (each for each in self.deployments if each.control == control)
-        engines = (each.engine for each in source.processes() if each.is_primary)
+        engines = (
+            it.engine for it in source.processes(None) if it.is_primary and it.global_database == topology.id
+        )
         is_connected = self.replicates and not self.network.is_cut(control, reader.control)
         return next((each.rows for each in engines), None) if is_connected else None
 

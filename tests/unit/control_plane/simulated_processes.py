@@ -17,7 +17,7 @@ from clients.control import CONTROL
 from clients.instance import INSTANCE
 from clients.regions import region_state_from
 from clients.services import MACHINES
-from cluster.regions import Progress
+from cluster.regions import GlobalTopology, Progress
 from db_instance.roles.region import RegionReplication
 from proto import capacity_pb2, control_pb2, instance_pb2, machines_pb2, regions_pb2
 from runtime.rpc.transport import Handlers
@@ -103,6 +103,10 @@ class SimInstance:
         self._role_task: asyncio.Task[None] | None = None
         self._version = 1
         self._changed = asyncio.Event()
+
+    @property
+    def global_database(self) -> str:
+        return self._assignment.database.standing.charter.id
 
     @property
     def is_primary(self) -> bool:
@@ -202,7 +206,7 @@ class SimInstance:
     async def _replicate(self, engine: SimEngine) -> None:
         region_state = region_state_from(self._assignment.database.standing)
         while self.serves and region_state.follows:
-            if (rows := self._agent.primary_rows(region_state.charter.primary.control)) is not None:
+            if (rows := self._agent.primary_rows(region_state.charter)) is not None:
                 read_s = SimClock().now()
                 if len(rows) > len(engine.rows):
                     await engine.store(rows=[*engine.rows, *rows[len(engine.rows) :]])
@@ -251,11 +255,11 @@ class SimAgent:
         network: Network,
         control: str,
         on_change: Callable[[], None],
-        primary_rows: Callable[[str], list[str] | None],
+        primary_rows: Callable[[GlobalTopology], list[str] | None],
     ) -> None:
         """`on_change` is called when an instance starts, or begins or ceases to serve.
 
-        `primary_rows` returns what a secondary region can read from the region with this control plane.
+        `primary_rows` returns what a secondary region can read from the primary of this topology.
         """
         self.name, self.network, self.control = name, network, control
         self.on_change, self.primary_rows = on_change, primary_rows

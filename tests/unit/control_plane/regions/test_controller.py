@@ -6,6 +6,8 @@ from itertools import count
 import pytest
 
 from clients.regions import FIRST_REGION_STATE
+from proto.clusters_pb2 import ChangeClusterRequest, ResetClusterRequest
+from proto.control_pb2 import DeleteClusterRequest
 from proto.regions_pb2 import (
     CatchUpRequest,
     JoinRequest,
@@ -26,17 +28,23 @@ async def global_database(world: World) -> tuple[Deployment, Deployment]:
     """Deploy the primary region `east` with one row, and the secondary region `west`."""
     east = await world.deploy()
     await east.insert("first")
-    west_control = east.control.replace("10.1.", "10.2.")
+    west = await add_secondary(world, east)
+    assert (west.rows(), accepts_writes(west)) == (["first"], False)
+    return east, west
+
+
+async def add_secondary(world: World, east: Deployment, cluster: str = "") -> Deployment:
+    west_control = east.control.replace("10.1.", f"10.{len(world.deployments) + 1}.")
     joined = await east.ask(
         JoinRequest(
             region=Region(name="west", sql="west:5440", control=west_control),
             primary=Region(name="east", sql="east:5440", control=east.control),
+            cluster=cluster,
         )
     )
     west = await world.deploy(files={FIRST_REGION_STATE: joined.SerializeToString()})
     await west.ask(CatchUpRequest())
-    assert (west.rows(), accepts_writes(west)) == (["first"], False)
-    return east, west
+    return west
 
 
 def forbid_two_primaries(world: World) -> None:
@@ -155,3 +163,57 @@ async def test_a_secondary_that_leaves_accepts_writes_and_stops_replicating(worl
     await west.insert("west only")
     await asyncio.sleep(0.5)
     assert (east.rows(), west.rows()) == (["first", "east only"], ["first", "west only"])
+
+
+@simulated
+async def test_another_cluster_switches_over_and_fails_back_without_changing_main(world):
+    east, west_of_main = await global_database(world)
+    await east.clone("shop")
+    west = await add_secondary(world, east, "shop")
+    writer_of_main = east.writer().engine
+
+    def check() -> None:
+        assert not (accepts_writes(west) and any(each.accepts_writes for each in east.processes("shop")))
+
+    world.invariants.append(check)
+    await west.ask(SwitchoverRequest())
+    await eventually(lambda: accepts_writes(west))
+    await east.restart_control_plane()
+    await west.insert("of shop")
+    await eventually(lambda: east.rows("shop") == ["first", "of shop"])
+
+    await asyncio.sleep(1)
+    partition(world, east, west)
+    world.invariants.remove(check)
+    await asyncio.sleep(0.2)
+    await west.insert("lost")
+    await east.ask(PromoteRequest(force=True, cluster="shop"))
+    world.network.heal()
+    await eventually(lambda: west.rows() == east.rows("shop") == ["first", "of shop"])
+
+    assert east.writer().engine is writer_of_main
+    await until_replicating(east, west_of_main)
+    assert [each.cluster for each in (await west.status()).regions.members] == ["shop", "main"]
+
+
+@simulated
+async def test_a_cluster_keeps_its_name_address_and_data_while_it_has_regions(world):
+    east = await world.deploy()
+    await east.clone("shop", ttl_s=3)
+    west = await add_secondary(world, east, "shop")
+    await asyncio.sleep(4)
+    for request in (
+        DeleteClusterRequest(name="shop"),
+        ResetClusterRequest(name="shop"),
+        ChangeClusterRequest(name="shop", new_name="store"),
+        ChangeClusterRequest(name="shop", port=5999),
+        ChangeClusterRequest(name="shop", stopped=True),
+    ):
+        with pytest.raises(InvalidRequest, match="region of a global database"):
+            await east.ask(request)
+
+    await west.ask(LeaveRequest())
+    await eventually(lambda: not east.processes("shop"))  # its time to live is over
+    await east.clone("shop")
+    with pytest.raises(InvalidRequest, match="no other regions"):
+        await east.ask(SwitchoverRequest(cluster="shop"))
