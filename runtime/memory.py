@@ -1,4 +1,4 @@
-"""Heap memory: buffers for large messages, and the return of an idle process's free memory to the kernel."""
+"""Buffers for large messages and scans, and the return of an idle process's free memory to the kernel."""
 
 import asyncio
 import ctypes
@@ -6,8 +6,9 @@ import time
 from typing import Final
 
 from runtime import linux
+from runtime.buffer_pool import BufferPool
 from runtime.clock import until_tick
-from volume.limits import MIB
+from volume.limits import MIB, PAGE_SIZE_BYTES, READ_PAGES_MAX
 
 _POLL_S: Final = 4.0
 _IDLE_CPU_S: Final = 0.1
@@ -16,6 +17,9 @@ _IDLE_CPU_S: Final = 0.1
 _PIECE_BYTES: Final = 8 * MIB
 _KEPT_BYTES: Final = 32 * MIB
 """A busy process keeps this much free memory. Otherwise each large message gets new memory, with a fault for each page."""
+
+scan_buffers: Final = BufferPool(96, READ_PAGES_MAX * PAGE_SIZE_BYTES)
+"""For the pages of large reads, while they are in the page cache or wait to be written to the local cache."""
 
 _new_bytes: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_void_p, ctypes.c_ssize_t)(
     ("PyBytes_FromStringAndSize", ctypes.pythonapi)
@@ -46,4 +50,5 @@ async def release_when_idle() -> None:
         cpu_s = time.process_time()
         if cpu_s - before_s < _IDLE_CPU_S < cpu_s - released_at_cpu_s:
             linux.release_free_memory()
+            scan_buffers.release_free_memory()
             released_at_cpu_s = cpu_s

@@ -149,15 +149,26 @@ static PyObject *new_content(Py_ssize_t count, u8 **data) {
     return aligned;
 }
 
+/* The caller's memory for pages. A memoryview keeps its memory in place for as long as it exists. */
+static PyObject *given_content(PyObject *view, Py_ssize_t count, u8 **data) {
+    Py_buffer buffer;
+    if (!PyMemoryView_Check(view)) return PyErr_Format(PyExc_TypeError, "the pages need a memoryview");
+    if (PyObject_GetBuffer(view, &buffer, PyBUF_WRITABLE) < 0) return NULL;
+    bool fits = buffer.len == count * PAGE_BYTES;
+    *data = buffer.buf;
+    PyBuffer_Release(&buffer);
+    return fits ? Py_NewRef(view) : PyErr_Format(PyExc_ValueError, "the memory does not have the size of the pages");
+}
+
 static PyObject *unpack_reply(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *message, *pages;
+    PyObject *message, *pages, *into = Py_None;
     Input input;
-    if (!PyArg_ParseTuple(args, "SO!", &message, &PyList_Type, &pages) || !open_input(message, &input)) return NULL;
+    if (!PyArg_ParseTuple(args, "SO!|O", &message, &PyList_Type, &pages, &into) || !open_input(message, &input)) return NULL;
     Reply reply = {.parts = {input.at, 0}};
     Result result = {.content = NULL};
     if (!lz4_decompress || !parse_pages(pages, &result.pages) || !parse_reply(input, &reply)) Py_RETURN_NONE;
     Py_ssize_t count = result.pages.count;
-    PyObject *content = new_content(count, &result.content);
+    PyObject *content = into == Py_None ? new_content(count, &result.content) : given_content(into, count, &result.content);
     if (!content) return NULL;
     if (unpack_blocks(reply, &result) && unpack_singles(reply, &result) && !memchr(result.is_found, false, (size_t)count))
         return Py_BuildValue("(y#N)", result.lsns, 8 * count, content);

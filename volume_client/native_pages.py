@@ -19,10 +19,11 @@ class NativePages(Protocol):
         """Return the `id` of an encoded ReadPagesReply, or 0 if the message does not begin with it."""
 
     def unpack_reply(
-        self, message: bytes, pages: list[PageNumber], /
+        self, message: bytes, pages: list[PageNumber], into: memoryview | None = None, /
     ) -> tuple[bytes, bytes | memoryview] | None:
         """Return the LSNs (8 bytes each) and the content of the requested pages, which are ascending.
 
+        The content is written to `into`, which has its size, or else to new memory.
         None leaves the reply to the Python fallback, PackedPages.unpack.
         """
 

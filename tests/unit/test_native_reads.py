@@ -22,6 +22,7 @@ from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GroupLog
 from volume import page_parts
 from volume.errors import CorruptPage, VolumeError
+from volume.limits import PAGE_SIZE_BYTES
 from volume.page import pack_page
 from volume.page_block import block_of, pack_block
 from volume.redo_record import encode_record
@@ -148,7 +149,8 @@ def unpacked_by_twin(reply: bytes, pages: list[int]) -> list[tuple[int, bytes]] 
 
 
 def unpacked_natively(reply: bytes, pages: list[int]) -> list[tuple[int, bytes]] | None:
-    found = native.unpack_reply(reply, pages)
+    used_before = memoryview(bytearray(b"x" * PAGE_SIZE_BYTES * len(pages))) if len(reply) % 2 else None
+    found = native.unpack_reply(reply, pages, used_before)
     return found and list(Versions(memoryview(found[0]).cast("Q"), found[1]))
 
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from clients.storage import StorageClient, decode_reply
 from proto import storage_pb2 as pb
 from runtime.clock import until_tick
+from runtime.memory import scan_buffers
 from runtime.rpc.storage_messages import pages_of
 from runtime.rpc.transport import Stream, Transport
 from volume.errors import (
@@ -21,7 +22,7 @@ from volume.errors import (
     error_from_text,
 )
 from volume.ids import Epoch, PageNumber, VolumeId
-from volume.limits import CALL_TIMEOUT_S
+from volume.limits import CALL_TIMEOUT_S, PAGE_SIZE_BYTES
 from volume_client import native_pages
 from volume_client.reading.read_plan import GroupRead
 from volume_client.versions import Version, Versions
@@ -164,9 +165,9 @@ class NodeStream:
         stream.cancel()
 
     def _take(self, message: bytes, _more: bool) -> bool:
-        if native := native_pages.native:
-            id = native.reply_id(message)
-            if (waiting := self._waiting.get(id)) and (found := native.unpack_reply(message, waiting.pages)):
+        if (native := native_pages.native) and (waiting := self._waiting.get(id := native.reply_id(message))):
+            buffer = scan_buffers.take(len(waiting.pages) * PAGE_SIZE_BYTES)
+            if found := native.unpack_reply(message, waiting.pages, buffer):
                 self._answer(id, Versions(memoryview(found[0]).cast("Q"), found[1]))
                 return True
         reply = decode_reply(pb.ReadPagesReply, message, self._address)
