@@ -6,13 +6,16 @@ x-machine: &machine
   init: true
   restart: unless-stopped
   stop_grace_period: 1m
-  # An instance mounts its volume through /dev/fuse, and keeps PostgreSQL in namespaces of its own.
+  # An instance mounts its volume through /dev/fuse, and keeps its engine in namespaces of its own.
   devices: ["/dev/fuse"]
   cap_add: [SYS_ADMIN]
   security_opt: ["apparmor:unconfined"]
   secrets: [password]
   environment:
     SIXFOLD_MACHINES: 172.28.1.11,172.28.2.12,172.28.3.13  # the first one creates the deployment and invites the others
+    # These two apply only to a new deployment.
+    SIXFOLD_ENGINE: ${SIXFOLD_ENGINE:-}
+    SIXFOLD_ENGINE_VERSION: ${SIXFOLD_ENGINE_VERSION:-}
 
 services:
   machine1:

@@ -42,12 +42,20 @@ def main() -> NoReturn:
             given.listen, machines, invitations.FOLDER, _answers
         ):
             _join(given.listen, machines, place)
+        up_options = [*_founding_options(), *up_options]
         if _PASSWORD_FILE.exists():
             folder.make()
             write_privately(folder.password_file, _PASSWORD_FILE.read_bytes())
     if given.listen == machines[0] and os.fork() == 0:
         _invite_others(machines)
     os.execvp("sixfold", ["sixfold", "up", *place, *up_options])
+
+
+def _founding_options() -> list[str]:
+    """Return the options of a new deployment. Its ports are the same for both engines."""
+    chosen = {"--engine": "SIXFOLD_ENGINE", "--engine-version": "SIXFOLD_ENGINE_VERSION"}
+    options = [f"{option}={os.environ[name]}" for option, name in chosen.items() if os.environ.get(name)]
+    return [f"--base-port={BASE_PORT}", *options]
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -103,6 +103,8 @@ def up_command(arguments: Sequence[str], engine: EngineName = EngineName.POSTGRE
             raise CannotStart(f"the container sets {name} itself: omit it")
     chosen = ["--set" if word == "-c" else word for word in arguments]
     fixed = ["--base-port", str(INNER_PORT), "--engine", engine]
+    if version := os.environ.get("SIXFOLD_ENGINE_VERSION"):
+        fixed += ["--engine-version", version]
     if engine is EngineName.POSTGRES:
         fixed += ["--set", f"hba_file={Path(__file__).with_name('pg_hba.conf')}"]
     return ["sixfold", "up", "--detach", *fixed, "--readers", "1", *chosen]

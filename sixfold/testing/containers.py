@@ -41,16 +41,19 @@ class SixfoldContainer(DockerContainer):
         password: str = "",
         dbname: str = "main",
         engine: str = EngineName.POSTGRES,
+        engine_version: str = "",
         **options: Any,
     ) -> None:
         super().__init__(image, **options)
         self.username, self.password, self.dbname = username, password or secrets.token_hex(16), dbname
-        self.engine = EngineName(engine)
+        self.engine, self.engine_version = EngineName(engine), engine_version
         self.with_exposed_ports(_PORT, *_CLONE_PORTS.values())
 
     def _configure(self) -> None:
         names = _VARIABLES[self.engine]
         self.with_envs(**dict(zip(names, (self.username, self.password, self.dbname), strict=True)))
+        if self.engine_version:
+            self.with_env("SIXFOLD_ENGINE_VERSION", self.engine_version)
         for option, right in _RIGHTS.items():
             self._kwargs[option] = list({*self._kwargs.get(option, ()), right})
 

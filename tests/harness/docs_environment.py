@@ -54,6 +54,7 @@ VARIABLES: Final = {
         "SIXFOLD_PROXY_HOST": "The loopback address of the container's proxy, whose clients need a password. The image sets it.",
     },
     "Compose and Kubernetes": {
+        "SIXFOLD_ENGINE SIXFOLD_ENGINE_VERSION": "The engine and the [version](../guides/versions.md) of a new deployment. The single container also reads the second.",
         "SIXFOLD_MACHINES": "The addresses of all machines, separated by commas or spaces. The first machine creates the deployment and invites the others.",
         "SIXFOLD_INVITATIONS_SECRET": "The [Kubernetes](../operate/kubernetes.md) Secret in which the first machine stores join tokens. Without it, the tokens are written to files.",
         "KUBERNETES_SERVICE_HOST KUBERNETES_SERVICE_PORT": "The API server that stores that Secret. Kubernetes sets both.",
