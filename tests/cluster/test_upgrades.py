@@ -186,7 +186,7 @@ def test_mysql_moves_one_series_at_a_time_and_keeps_its_accounts(tmp_path):
 
 def test_postgis_and_statistics_reach_a_version_whose_pg_upgrade_keeps_none(tmp_path):
     with _deployment(tmp_path, EngineName.POSTGRES, "--engine-version", "16") as cluster:
-        cluster.must("extensions", "add", "postgis")
+        cluster.must("extensions", "add", "postgis", "--allow-older")
         cluster.must("sql", "CREATE EXTENSION IF NOT EXISTS postgis")
         cluster.must("sql", "CREATE TABLE places AS SELECT ST_Point(3, 4) AS at FROM generate_series(1, 10)")
         cluster.must("clone", "try", "--upgrade", "17")
