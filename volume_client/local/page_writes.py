@@ -20,10 +20,24 @@ _BACKLOG_BYTES: Final = 24 * MIB
 def write_pieces(fd: int, direct_fd: int, pieces: Sequence[Piece]) -> None:
     """Write the pieces. Large ones, from scans, use O_DIRECT, which spares the kernel's page cache. Raises OSError."""
     may_bypass = direct_fd >= 0 and sum(len(pages) for _, pages in pieces) < _BACKLOG_BYTES
-    buffered = [
-        (at, pages) for at, pages in pieces if not (may_bypass and _write_direct(direct_fd, at, pages))
-    ]
+    buffered: list[Piece] = []
+    for run in _adjacent(pieces) if may_bypass else [pieces]:
+        if not (may_bypass and _write_direct(direct_fd, run)):
+            buffered += run
     write_buffered(fd, buffered)
+
+
+def _adjacent(pieces: Sequence[Piece]) -> list[list[Piece]]:
+    """Group consecutive large pieces that adjoin in the file. Each small piece forms its own group."""
+    runs: list[list[Piece]] = []
+    end = -1
+    for at, pages in pieces:
+        is_large = len(pages) >= _DIRECT_BYTES_MIN
+        if not is_large or at != end:
+            runs.append([])
+        runs[-1].append((at, pages))
+        end = at + len(pages) if is_large else -1
+    return runs
 
 
 def write_buffered(fd: int, pieces: list[Piece]) -> None:
@@ -35,8 +49,10 @@ def write_buffered(fd: int, pieces: list[Piece]) -> None:
         os.pwrite(fd, pages, at)
 
 
-def _write_direct(fd: int, at: int, pages: bytes | memoryview) -> bool:
-    """False if the piece is small, or the kernel refuses it. Only the memory of `native.unpack_reply` is aligned."""
+def _write_direct(fd: int, run: Sequence[Piece]) -> bool:
+    """False if the run is small, or the kernel refuses it. Only the memory of `native.unpack_reply` is aligned."""
+    buffers = [pages for _, pages in run]
+    size = sum(map(len, buffers))
     with suppress(OSError):  # if the disk has failed, the buffered write reports it
-        return len(pages) >= _DIRECT_BYTES_MIN and os.pwrite(fd, pages, at) == len(pages)
+        return size >= _DIRECT_BYTES_MIN and os.pwritev(fd, buffers, run[0][0]) == size
     return False
