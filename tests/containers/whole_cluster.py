@@ -16,6 +16,8 @@ from sixfold.testing.containers import SixfoldContainer
 from sixfold.testing.drivers import rows
 from tests.harness.waiting import wait_until
 
+pytestmark = pytest.mark.timeout(600)
+
 _IMAGE = os.environ.get("SIXFOLD_IMAGE", "sixfold")
 _SCRIPTS = "/docker-entrypoint-initdb.d"
 
