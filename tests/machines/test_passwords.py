@@ -2,11 +2,14 @@
 
 import json
 import secrets
+from contextlib import suppress
+from functools import partial
 
 import psycopg
 import pymysql
 import pytest
 
+from runtime.addresses import host_and_port
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import SQL_PORT, hosts, needs_root
 
@@ -50,6 +53,26 @@ def test_a_machine_joins_and_its_reader_follows(tmp_path, engine):
         )
         wait_until(lambda: _logs_in(engine, b, _PASSWORD), "a login at the new machine")
         assert not _logs_in(engine, b, _PASSWORD.strip())
+
+
+def _has_table(address):
+    host, port = host_and_port(address)
+    login = {"user": "sixfold", "password": _PASSWORD.encode(), "ssl": {"check_hostname": False}}
+    with suppress(pymysql.Error), pymysql.connect(host=host, port=port, **login) as connection:
+        return connection.cursor().execute("TABLE main.t") == 1
+    return False
+
+
+def test_mysql_readers_keep_running_when_a_new_writer_sets_the_password(tmp_path):
+    with hosts(1, tmp_path / "logs") as (a,):
+        _create(a, "mysql", "--readers", "2")
+        wait_until(lambda: a.run("failover").returncode == 0, "a failover", 120)
+        a.must("sql", "CREATE TABLE t AS SELECT 4711 AS n")
+        for each in a.status()["instances"]:
+            wait_until(partial(_has_table, each["sql_address"]), f"the table on {each['id']}", 120)
+        assert "replication has stopped" not in a.must("status")
+        assert _logs_in("mysql", a, _PASSWORD)
+        assert "denied" in a.run("sql", "DELETE FROM mysql.global_grants").stderr
 
 
 @pytest.mark.parametrize("engine", _ENGINES)

@@ -80,12 +80,18 @@ def first_statements(password: str, replica_password: str, privileges: str) -> l
 
 
 def password_statements(password: str, privileges: str) -> list[str]:
-    """Return idempotent statements that admit the administrator from other machines, with this password."""
+    """Return idempotent statements that admit the administrator from other machines, with this password.
+
+    They run in the init file, whose session has no account. Without AS, MySQL logs the grantor as ''@'', which stops
+    every replica.
+    """
     account, identified = f"{Login().user}@'%'", _identified_by(password)
+    grant, revoke = grants(account, privileges)
     return [
         f"CREATE USER IF NOT EXISTS {account} {identified}",
         f"ALTER USER {account} {identified}",
-        *grants(account, privileges),
+        f"{grant} AS {ROOT}@localhost",
+        revoke,
     ]
 
 
