@@ -21,6 +21,7 @@ from runtime.loops import cancel_and_wait
 from runtime.rpc.admission import Admission, caller_at
 from runtime.rpc.callers import Caller, set_caller
 from runtime.rpc.calls import error_to_send
+from runtime.rpc.pending_connections import PENDING_BYTES_MAX, TOO_MUCH_DATA
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.transport import Unary
 from volume.errors import NotTrusted, PeerUnavailable, UnknownFormat, error_by_name
@@ -60,6 +61,25 @@ async def call_once(address: str, method: str, request: bytes, protocol: int) ->
     raise PeerUnavailable(f"{method} at {address}: {details}") if raised is None else raised(message)
 
 
+class _Client(PipeEnd):
+    """A gRPC client's connection. It is closed if it sends too much while it is pending."""
+
+    def __init__(self, early: bytes, admission: Admission, who: Caller) -> None:
+        super().__init__(early)
+        self._admission = admission
+        self._who = who
+        self._received_bytes = len(early)
+
+    def data_received(self, data: bytes) -> None:
+        self._received_bytes += len(data)
+        is_pending = self.transport.abort in self._admission.pending_connections
+        if is_pending and self._received_bytes > PENDING_BYTES_MAX:
+            self._admission.policy.reject(self._who, TOO_MUCH_DATA)
+            self.transport.abort()
+        else:
+            super().data_received(data)
+
+
 class GrpcBridge:
     """Proxies connections to a gRPC server on a private UNIX socket. The first connection starts that server."""
 
@@ -88,7 +108,7 @@ class GrpcBridge:
         if admitted is not who and not who.is_encrypted:
             connection.abort()
             return
-        client = PipeEnd(received)
+        client = _Client(received, self._admission, who)
         connection.pause_reading()
         connection.set_protocol(client)
         client.connection_made(connection)

@@ -17,9 +17,10 @@ from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait
 from runtime.rpc.admission import Admission, caller_at
 from runtime.rpc.callers import Caller, set_caller
+from runtime.rpc.pending_connections import PENDING_BYTES_MAX, TOO_MUCH_DATA
 from runtime.rpc.relayed import relayed
 from runtime.rpc.socket_stream import SocketStream
-from runtime.rpc.stream_format import GRPC_CLIENT, PING, RELAY_METHOD, read_hello
+from runtime.rpc.stream_format import GRPC_CLIENT, HEAD, PING, RELAY_METHOD, read_hello
 from runtime.rpc.transport import StreamHandler
 from runtime.tls.layer import FIRST_BYTE, explain_tls_error
 from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, VolumeError
@@ -38,6 +39,8 @@ class _Accepted(SocketStream):
         self._server = server
         self._admission = server.admission
         self._greeted = False
+        self._pending_bytes: int | None = 0
+        """How much the client has sent, or None once it is authenticated."""
         self._is_foreign = False
         """True if the client has sent a different deployment ID, so none of its messages may reach the handler."""
         self._before_tls: Caller | None = None
@@ -84,10 +87,25 @@ class _Accepted(SocketStream):
         self._admission.admit(connection, who := caller_at(connection, token))
         if self._admission.policy.is_authenticated(who):
             self._server.add_authenticated(self)
+            self._pending_bytes = None
         self._write(PING, b"")
         self._server.begin(self, name, who)
 
+    def _begin_large(self, length: int, begin: memoryview) -> None:
+        if self._pending_bytes is not None:
+            raise self._too_much_data()
+        super()._begin_large(length, begin)
+
+    def _too_much_data(self) -> NotTrusted:
+        if self._socket is not None:
+            self._admission.policy.reject(caller_at(self._socket), TOO_MUCH_DATA)
+        return NotTrusted(f"stream from a client: {TOO_MUCH_DATA}")
+
     def _on_packet(self, kind: int, payload: bytes) -> None:
+        if self._pending_bytes is not None:
+            self._pending_bytes += HEAD.size + len(payload)
+            if self._pending_bytes > PENDING_BYTES_MAX:
+                raise self._too_much_data()
         own = self._admission.deployment
         if kind == PING and own and payload not in (b"", own.encode()) and self._socket is not None:
             self._is_foreign = True

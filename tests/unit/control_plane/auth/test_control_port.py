@@ -29,7 +29,7 @@ from runtime.tls.directory import Policy, ca_hash, new_context, write_policy
 from tests.harness.ports import free_ports
 from tests.harness.tls_peers import OURS, World
 from tests.unit.control_plane.auth.intercepted_port import Port
-from volume.errors import InvalidRequest, NotAllowed, NotTrusted
+from volume.errors import InvalidRequest, NotAllowed, NotTrusted, PeerUnavailable
 
 FAILOVER = CONTROL.method(pb.FailoverRequest)
 CALLS = "/sixfold.runtime.Streams/Calls"
@@ -181,3 +181,35 @@ async def test_a_grpc_client_is_an_unauthenticated_client_until_it_shows_a_token
     await asyncio.wait_for(unknown.wait_for_state_change(grpc.ChannelConnectivity.READY), 20)
     assert known.get_state() is grpc.ChannelConnectivity.READY
     assert [line.count for line in await leader.port.audit.lines() if line.what == "connect"] == [1]
+
+
+@pytest.mark.parametrize("sizes", [[100_000], 10 * [50_000]], ids=["one large", "many small"])
+async def test_only_an_authenticated_client_can_send_much_data(leader, sizes):
+    async def send(token):
+        leader.stack.push_async_callback((transport := SocketTransport(token=token)).close)
+        for size in sizes:
+            with suppress(NotAllowed):
+                await transport.call(leader.address, FAILOVER, _failover_of(size), timeout_s=20)
+
+    await send(leader.jane)
+    assert len(leader.port.reached) == len(sizes)
+    with pytest.raises(PeerUnavailable):
+        await send(f"wrong.{ca_hash(OURS.certificate)}")
+
+
+async def test_a_grpc_client_can_send_much_data_only_after_it_has_shown_a_token(leader):
+    files = grpc.ssl_channel_credentials(OURS.certificate.encode())
+    options = [("grpc.ssl_target_name_override", "sixfold"), ("grpc.enable_http_proxy", 0)]
+    options.append(("grpc.use_local_subchannel_pool", 1))
+    async with grpc.aio.secure_channel(leader.address, files, options) as channel:
+        for size in (256 * 1024, 2_000_000):
+            token = [("authorization", f"Bearer {leader.jane}")]
+            await channel.unary_unary(FAILOVER)(_failover_of(size), timeout=20, metadata=token)
+    async with grpc.aio.secure_channel(leader.address, files, options) as channel:
+        with pytest.raises(grpc.aio.AioRpcError) as closed:
+            await channel.unary_unary(FAILOVER)(_failover_of(2_000_000), timeout=20)
+    assert closed.value.code() is grpc.StatusCode.UNAVAILABLE
+
+
+def _failover_of(size):
+    return pb.FailoverRequest(to="x" * size).SerializeToString()
