@@ -52,6 +52,24 @@ Api = Annotated[
 ]
 
 
+def _parse_dns(text: str) -> str:
+    try:
+        return "" if text.strip().lower() == "off" else parse_api(text)
+    except typer.BadParameter:
+        raise typer.BadParameter(f"{text!r} is not a port, HOST:PORT such as 10.0.0.1:53, or off") from None
+
+
+Dns = Annotated[
+    str | None,
+    network_option(
+        parser=_parse_dns,
+        metavar="ADDRESS",
+        help="Serve DNS for cluster.sixfold, reader.sixfold and the instances on this UDP address: PORT or"
+        " HOST:PORT. It is saved until `off` removes it.",
+    ),
+]
+
+
 def engine_options(set: list[str] | None, postgres: str | None, mysql: str | None) -> Settings:
     """Parse the options that `up` shares with `restore` and `follow`."""
     for setting in set or []:

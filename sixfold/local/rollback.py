@@ -10,6 +10,7 @@ from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto.control_pb2 import RemoveInstanceRequest
 from sixfold.errors import CommandFailed
 from sixfold.local.api_files import changes_api_files, saved_api_files
+from sixfold.local.dns import dns_address, with_dns
 from sixfold.local.layout import moved, with_api
 from sixfold.local.settings import Settings, changes
 from sixfold.multi_writer import writers_of
@@ -96,7 +97,9 @@ class OptionRollback:
         """Delete a database that this command has created and that no client has used. The logs stay."""
         folder, spec = self._folder, self._folder.load()
         if self.has_started and not self._is_unused:
-            folder.change(lambda it: self._reverted(it, replace(spec, settings=(), local_cache_mib=None)))
+            folder.change(
+                lambda it: self._reverted(it, replace(with_dns(spec, ""), settings=(), local_cache_mib=None))
+            )
             return _ENGINE_SAVED
         for id in set(spec.ids) - self._entries:
             for entry in folder.data_dir(id).glob("*"):
@@ -116,6 +119,8 @@ class OptionRollback:
             spec = moved(spec, earlier.base_port)
         if given.api:
             spec = with_api(spec, with_api(earlier).process("api").address)
+        if given.dns is not None:
+            spec = with_dns(spec, dns_address(earlier))
         if given.engine_settings:
             # The newer MySQL may not know a setting that this command has removed or replaced.
             kept = (each for each in earlier.settings if each in spec.settings or not self._upgrades_mysql)

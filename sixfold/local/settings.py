@@ -20,6 +20,7 @@ from runtime.installation import module_name
 from sixfold.display.command_hints import command
 from sixfold.engines import CLIENTS, bindir_of, fetch
 from sixfold.errors import CommandFailed
+from sixfold.local.dns import with_dns
 from sixfold.local.layout import cluster_spec, listeners, moved, with_api, with_readers
 from sixfold.local.stop import running
 from sixfold.multi_writer import check_writers, writers_of
@@ -51,6 +52,8 @@ class Settings:
     writers: int | None = None
     api: str | None = None
     """The API server's address."""
+    dns: str | None = None
+    """The DNS server's address. An empty one removes the server."""
     aws_fallback: str | None = None
     """The URL to which the API server forwards other AWS services. An empty one removes it."""
     access_key: AccessKey | None = None
@@ -220,7 +223,7 @@ def _with_settings(before: DeploymentSpec, settings: Settings) -> DeploymentSpec
     if not before.machine:  # else the control plane places instances
         here = moved(before, settings.base_port or before.base_port)
         here = with_readers(here, max(settings.readers, writers - 1))
-    here = with_api(here, settings.api)
+    here = with_dns(with_api(here, settings.api), settings.dns)
     here = replace(
         here,
         is_group=writers > 1,

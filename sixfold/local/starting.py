@@ -16,6 +16,7 @@ from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local import machine_up
 from sixfold.local.api_files import ApiFiles, changes_api_files, check_access_key
+from sixfold.local.dns import check_dns, dns_address
 from sixfold.local.rollback import OptionRollback
 from sixfold.local.settings import (
     Settings,
@@ -111,6 +112,7 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
         return StartResult(False, wait(folder, None))
     check_engines(folder, settings)
     check_api(folder, settings)
+    check_dns(before, settings.dns)
     check_access_key(folder, before, settings)
     new_mysql = newer_mysql(folder, settings)
     if folder.exists() and not before.is_group and (settings.writers or 1) > 1:
@@ -147,6 +149,7 @@ def _needs_restart(folder: DataDirectory, before: DeploymentSpec, settings: Sett
     writers = settings.writers and writers_of(before)
     same = Settings(readers=settings.readers, engine=settings.engine, writers=writers)
     same = replace(same, engine_version=settings.engine_version, aurora_defaults=settings.aurora_defaults)
+    same = replace(same, dns=None if settings.dns is None else dns_address(before))
     return replace(settings, aws_fallback=None, access_key=None, allows_weak_key=False) != same
 
 

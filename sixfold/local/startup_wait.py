@@ -112,7 +112,8 @@ def _missing(folder: DataDirectory, status: pb.ClusterStatus | None, *, may_fail
     CLIENTS[spec.engine].preload()  # this slow import overlaps the start of the other processes
     if spec.machine:
         is_heard = any(each.name == spec.machine.name and each.state != "silent" for each in status.machines)
-        if spec.machine.stage is Stage.FOUNDING or not (is_heard and spec.of_role("endpoints")):
+        is_assigned = any(each.address for each in spec.of_role("endpoints"))
+        if spec.machine.stage is Stage.FOUNDING or not (is_heard and is_assigned):
             return {"control": "its first assignment"}
     elif spec.awaits_restore:
         _check_restored(folder, status)
