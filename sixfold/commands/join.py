@@ -24,7 +24,8 @@ from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
 from sixfold.local.machine_up import check_machine_ports
-from sixfold.local.options import Api, Detach, MySql, Postgres, engine_options
+from sixfold.local.options import Api, Detach, Dns, MySql, Postgres, engine_options
+from sixfold.local.replacement import NEEDS_ACCESS_TOKEN, remove_lost_machine
 from sixfold.master_key import MasterKeyCommand, check_outside, key_source, store_data_key, use_master_key
 from sixfold.options import DEFAULT_DIR, Control, Dir, connect, token_in_environment
 from sixfold.parsing.hosts import (
@@ -59,9 +60,23 @@ def join(
         ),
     ],
     az: Annotated[
+        str | None,
+        typer.Option(
+            "--az",
+            parser=parse_zone,
+            metavar="AZ",
+            help="This machine's zone: az1, az2 or az3. Required without --replace.",
+        ),
+    ] = None,
+    replaces: Annotated[
         str,
-        typer.Option("--az", parser=parse_zone, metavar="AZ", help="This machine's zone: az1, az2 or az3."),
-    ],
+        typer.Option(
+            "--replace",
+            metavar="MACHINE",
+            help="Remove this permanently lost machine, and join its zone. Needs an administrator's access"
+            " token instead of a join token.",
+        ),
+    ] = "",
     dir: Dir = DEFAULT_DIR,
     listen: Annotated[
         str | None,
@@ -81,6 +96,7 @@ def join(
     postgres: Postgres = None,
     mysql: MySql = None,
     api: Api = None,
+    dns: Dns = None,
     master_key_file: Annotated[
         Path | None, typer.Option(metavar="FILE", help="The master key, if the deployment is encrypted.")
     ] = None,
@@ -92,19 +108,27 @@ def join(
     --token-file or SIXFOLD_TOKEN provides one. If the data directory has
     already joined, it only starts the machine.
     """
+    if not (az or replaces):
+        raise typer.BadParameter("specify this machine's zone: az1, az2 or az3", param_hint="--az")
     folder, other = DataDirectory(dir), parse_address(address)
     host = listen and own_address(parse_address(listen).host)
     master = key_source(master_key_file, master_key_command)
     if not folder.exists():
         check_outside(folder, master)
-        _join(folder, other, MachineSpec(name, az, host or ""), _read_token(token_file), master)
+        token = _read_token(token_file, NEEDS_ACCESS_TOKEN if replaces else _MAKE_ONE)
+        _join(folder, other, MachineSpec(name, az or "", host or ""), token, master, replaces)
     elif _has_own_deployment(folder, other):
         raise CommandFailed(
             f"{folder.path} already contains a deployment: choose an empty directory with --dir"
         )
     else:
         use_master_key(folder, master)
-    run(dir, replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api), detach=detach)
+    os.environ.pop("SIXFOLD_TOKEN", None)  # the engines must not inherit it
+    run(
+        dir,
+        replace(engine_options(None, postgres, mysql), listen=host, az=az, api=api, dns=dns),
+        detach=detach,
+    )
 
 
 def _has_own_deployment(folder: DataDirectory, other: TypedAddress) -> bool:
@@ -130,7 +154,7 @@ def _first_line() -> str:
     return line.partition(b"\n")[0].decode(errors="replace")
 
 
-def _read_token(file: Path | None) -> str:
+def _read_token(file: Path | None, advice: str) -> str:
     if file is not None:
         try:
             with sys.stdin.buffer if str(file) == "-" else file.open("rb") as source:
@@ -140,21 +164,23 @@ def _read_token(file: Path | None) -> str:
     elif not (token := token_in_environment()):
         token = typer.prompt("Token", hide_input=True) if sys.stdin.isatty() else _first_line()
     if not token.strip():
-        raise CommandFailed(f"a join token is required, in SIXFOLD_TOKEN or --token-file: {_MAKE_ONE}")
+        raise CommandFailed(f"a join token is required, in SIXFOLD_TOKEN or --token-file: {advice}")
     if not (all(token.strip().partition(".")) and token.strip().isascii()):
-        raise CommandFailed(f"the join token is invalid or incomplete: {_MAKE_ONE}")
+        raise CommandFailed(f"the join token is invalid or incomplete: {advice}")
     return token.strip()
 
 
 def _join(
-    folder: DataDirectory, other: TypedAddress, spec: MachineSpec, token: str, master: KeySource | None
+    folder: DataDirectory,
+    other: TypedAddress,
+    spec: MachineSpec,
+    token: str,
+    master: KeySource | None,
+    replaces: str,
 ) -> None:
     """Join the deployment. cluster.json is written last, and until then the same join token can be used
     again.
     """
-    from runtime.tls.certificates import make_key, make_request  # slow to import
-    from runtime.tls.directory import write_identity
-
     control = _find_control(other, token)
     host, port = host_and_port(control.address)
     spec = replace(spec, host=spec.host or address_towards(host))
@@ -165,11 +191,27 @@ def _join(
         raise CommandFailed(
             f"{folder.path} contains files of an earlier deployment: choose an empty directory with --dir"
         )
+    key_ids = [each.id for each in master.candidates()] if master else [""]
+    if replaces:
+        az, token = remove_lost_machine(control, replaces, spec.az, has_master_key=master is not None)
+        spec, control = replace(spec, az=az), control._replace(token=token)
+    _register(folder, control, spec, master, key_ids)
+
+
+def _register(
+    folder: DataDirectory,
+    control: ControlTarget,
+    spec: MachineSpec,
+    master: KeySource | None,
+    key_ids: list[str],
+) -> None:
+    from runtime.tls.certificates import make_key, make_request  # slow to import
+    from runtime.tls.directory import write_identity
+
     folder.make()
     key = make_key()
-    key_ids = [each.id for each in master.candidates()] if master else [""]
     request = pb.JoinRequest(
-        secret=token.partition(".")[0],
+        secret=control.token.partition(".")[0],
         name=spec.name,
         az=spec.az,
         host=spec.host,

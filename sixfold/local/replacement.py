@@ -1,0 +1,44 @@
+"""`sixfold join --replace`: removes a lost machine, and obtains the join token for its replacement."""
+
+from typing import Final
+
+from proto.machines_pb2 import LeaveReply, LeaveRequest, MakeJoinTokenReply, MakeJoinTokenRequest
+from sixfold.control_client import SLOW_S_MAX, ControlClient, ControlTarget
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from volume.errors import NotAllowed
+
+NEEDS_ACCESS_TOKEN: Final = (
+    "--replace needs an administrator's access token instead of a join token: create one with `sixfold token make"
+    " NAME --right administer`"
+)
+
+
+def remove_lost_machine(
+    control: ControlTarget, name: str, az: str, *, has_master_key: bool
+) -> tuple[str, str]:
+    """Return the replacement's zone and join token. After an interruption, this can be repeated."""
+    with ControlClient(control) as client:
+        try:
+            # This comes first, so that nothing is removed for a caller that could not join.
+            token, status = client.ask(MakeJoinTokenRequest(), MakeJoinTokenReply).token, client.status()
+        except NotAllowed as error:
+            raise CommandFailed(f"{error}. {NEEDS_ACCESS_TOKEN}") from None
+        if status.encrypted != has_master_key:
+            advice = "is encrypted: specify its" if status.encrypted else "is not encrypted: omit the"
+            raise CommandFailed(f"the deployment {advice} master key")
+        zones = {each.name: each.az for each in status.machines}
+        if name not in zones and not az:
+            raise CommandFailed(
+                f"no machine is named {name!r}; choose one of {', '.join(zones)}. If it is already removed, add"
+                " its zone with --az"
+            )
+        if az and zones.get(name, az) != az:
+            raise CommandFailed(f"{name} is in {zones[name]}, and so must be its replacement: omit --az")
+        with console.status(f"checking whether {name} is reachable"):
+            client.ask(LeaveRequest(machine=name, stand_ins=True, lost=True), LeaveReply, SLOW_S_MAX)
+    console.out(
+        f"Removed {name} from the deployment. Its disk still has the SQL password and the API's access key: if you"
+        " do not trust it, rotate both (docs/operate/security.md)."
+    )
+    return az or zones[name], token
