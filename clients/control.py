@@ -66,6 +66,7 @@ async def endpoints_after(
 def _cluster_route_from(message: pb.ClusterRoute) -> ClusterRoute:
     fields = json_object(message)
     fields["quiet_clients"] = tuple(message.quiet_clients)
+    fields["allowed_networks"] = tuple(message.allowed_networks)
     return ClusterRoute(**fields)
 
 

@@ -99,3 +99,5 @@ class ClusterRoute:
     """True if no writer will start, so that no client should wait for one."""
     volume: int = 0
     """The id of the cluster's volume; 0 if it is not known. A backtrack, a failback and a new cluster of this name change it."""
+    allowed_networks: tuple[str, ...] = ()
+    """If not empty, the endpoints refuse clients from other networks (cluster/networks.py)."""

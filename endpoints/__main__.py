@@ -153,7 +153,10 @@ class Endpoints:
         else:
             kind = RegionRelay if endpoint.cluster.startswith(PRIMARY_REGION) else Relay
             relay = kind(
-                endpoint.address, partial(self._choose, endpoint), partial(self._resume_cluster, endpoint)
+                endpoint.address,
+                partial(self._choose, endpoint),
+                partial(self._resume_cluster, endpoint),
+                partial(self.gateways.client_filter.admits, endpoint.cluster),
             )
         try:
             await (_start_when_free(relay) if isinstance(relay, RegionRelay) else relay.start())
@@ -223,11 +226,14 @@ async def serve(
         except OSError as error:  # serving clients matters more than metrics
             log.error("metrics.not_open", address=metrics, reason=str(error))
     if names:
-        from endpoints.dns_server import NameServer  # a large import that only containers need
+        from endpoints.dns_server import NameServer  # a large import that few deployments need
 
-        await asyncio.get_running_loop().create_datagram_endpoint(
-            lambda: NameServer(endpoints.named), local_addr=host_and_port(names)
-        )
+        try:
+            await asyncio.get_running_loop().create_datagram_endpoint(
+                lambda: NameServer(endpoints.named), local_addr=host_and_port(names)
+            )
+        except OSError as error:  # clients that use addresses must still be served
+            log.error("dns.not_open", address=names, reason=str(error))
     following = asyncio.create_task(endpoints.run())
     await stopping.wait()
     await cancel_and_wait(following)

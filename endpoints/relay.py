@@ -139,11 +139,13 @@ class Relay:
         address: str,
         choose: Callable[[Counter[str]], list[Target]],
         resume_cluster: Callable[[str, Callable[[], Awaitable[object]]], Awaitable[None]] | None = None,
+        admits: Callable[[asyncio.BaseTransport], bool] = lambda _: True,
     ) -> None:
         """`resume_cluster` returns once the cluster is not paused. It takes the client's address and a function that
         waits for the client's first bytes.
         """
         self._resume_cluster = resume_cluster
+        self._admits = admits
         self.connections: Counter[str] = Counter()
         self._address = address
         self._choose = choose
@@ -172,7 +174,10 @@ class Relay:
 
     def on_client(self, client: _ClientConnection) -> None:
         self._clients.setdefault(client.host, set()).add(client)
-        self._start_for(client, self._connect(client))
+        if self._admits(client.transport):
+            self._start_for(client, self._connect(client))
+        else:
+            client.transport.abort()
 
     def on_cancel_request(self, client: _ClientConnection) -> None:
         self._start_for(client, self._broadcast_cancel(client))

@@ -1081,6 +1081,7 @@ class ClusterRoute(_message.Message):
     MAY_PAUSE_FIELD_NUMBER: _builtins.int
     STOPPED_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    ALLOWED_NETWORKS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     paused: _builtins.bool
     hold: _builtins.int
@@ -1090,6 +1091,8 @@ class ClusterRoute(_message.Message):
     volume: _builtins.int
     @_builtins.property
     def quiet_clients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def allowed_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -1101,10 +1104,11 @@ class ClusterRoute(_message.Message):
         may_pause: _builtins.bool = ...,
         stopped: _builtins.bool = ...,
         volume: _builtins.int = ...,
+        allowed_networks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "may_pause", b"may_pause", "name", b"name", "paused", b"paused", "pausing", b"pausing", "quiet_clients", b"quiet_clients", "stopped", b"stopped", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed_networks", b"allowed_networks", "hold", b"hold", "may_pause", b"may_pause", "name", b"name", "paused", b"paused", "pausing", b"pausing", "quiet_clients", b"quiet_clients", "stopped", b"stopped", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

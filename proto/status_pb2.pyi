@@ -54,6 +54,7 @@ class ClusterStatus(_message.Message):
     PAUSED_FIELD_NUMBER: _builtins.int
     CAPACITY_FIELD_NUMBER: _builtins.int
     GATEWAY_FIELD_NUMBER: _builtins.int
+    ALLOWED_NETWORKS_FIELD_NUMBER: _builtins.int
     CLOCK_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     DEPLOYMENT_FIELD_NUMBER: _builtins.int
@@ -134,6 +135,10 @@ class ClusterStatus(_message.Message):
         """only at the cluster endpoint, or if clients have used its own port"""
 
     @_builtins.property
+    def allowed_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of clients at the endpoints; empty if all are admitted"""
+
+    @_builtins.property
     def clock(self) -> Global___ClockStatus: ...
     @_builtins.property
     def upgrade(self) -> _upgrades_pb2.Upgrade:
@@ -178,6 +183,7 @@ class ClusterStatus(_message.Message):
         paused: _builtins.bool = ...,
         capacity: Global___CapacityStatus | None = ...,
         gateway: Global___GatewayStatus | None = ...,
+        allowed_networks: _abc.Iterable[_builtins.str] | None = ...,
         clock: Global___ClockStatus | None = ...,
         upgrade: _upgrades_pb2.Upgrade | None = ...,
         deployment: _builtins.str = ...,
@@ -187,7 +193,7 @@ class ClusterStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "backup", b"backup", "capacity", b"capacity", "clock", b"clock", "epoch", b"epoch", "gateway", b"gateway", "metadata", b"metadata", "regions", b"regions", "restore", b"restore", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "api_engine_version", b"api_engine_version", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "_vdl", b"_vdl", "_writer", b"_writer", "accepts_plain", b"accepts_plain", "allowed_networks", b"allowed_networks", "api_engine_version", b"api_engine_version", "backup", b"backup", "capacity", b"capacity", "changes", b"changes", "claimed_by", b"claimed_by", "clock", b"clock", "cluster", b"cluster", "control_plane", b"control_plane", "deployment", b"deployment", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "epoch", b"epoch", "foreign_hosts", b"foreign_hosts", "gateway", b"gateway", "idle", b"idle", "instances", b"instances", "machines", b"machines", "master_key", b"master_key", "metadata", b"metadata", "nodes", b"nodes", "paused", b"paused", "processes", b"processes", "regions", b"regions", "restore", b"restore", "segments", b"segments", "trouble", b"trouble", "upgrade", b"upgrade", "vdl", b"vdl", "volume", b"volume", "without_read_quorum", b"without_read_quorum", "writer", b"writer", "writer_group", b"writer_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
     _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015

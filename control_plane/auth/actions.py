@@ -10,16 +10,20 @@ from google.protobuf.message_factory import GetMessageClass
 from cluster.clone_records import SCRIPT_PREFIX
 from cluster.imports import RECORD_PREFIX
 from cluster.roles import METHODS, TOKEN, Action
-from cluster.schedules import BACKUP_JOBS, backup_schedule_prefix
+from control_plane.state.api_records import OF_ADMINISTRATORS
 from control_plane.state.aurora import DEFAULTS_PREFIX
-from proto.clusters_pb2 import GetRecordsRequest, PutRecordsRequest
+from proto.clusters_pb2 import DESCRIPTOR, GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
 
 _SECRETS: Final = ("arn:aws:secretsmanager:", SCRIPT_PREFIX, DEFAULTS_PREFIX)
 """The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
 
-_BACKUP_SCHEDULES: Final = tuple(map(backup_schedule_prefix, BACKUP_JOBS))
-"""The key prefixes of the API records that decide which snapshots a backup keeps, and whether it is verified."""
+_WITH_RECORDS: Final[dict[str, Any]] = {
+    f"Clusters/{each.name}": GetMessageClass(each.input_type)
+    for each in DESCRIPTOR.services_by_name["Clusters"].methods
+    if "record" in each.input_type.fields_by_name
+}
+"""The requests that can write API records, by method."""
 
 _SHOWN: Final = {
     *(
@@ -55,10 +59,10 @@ def action_of(method: str, request: bytes) -> Action:
     name = short_name(method)
     if name == "Clusters/GetRecords":
         return _action_to_read(GetRecordsRequest.FromString(request).prefix)
-    if name == "Clusters/PutRecords":
-        keys = [each.key for each in PutRecordsRequest.FromString(request).record]
-        if any(key.startswith(_BACKUP_SCHEDULES) for key in keys):
-            return METHODS["Backup/SetBackup"]
+    if name in _WITH_RECORDS:
+        keys = [each.key for each in _WITH_RECORDS[name].FromString(request).record]
+        if any(key.startswith(OF_ADMINISTRATORS) for key in keys):
+            return Action.ADMINISTER
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
         return Action.LOOK
     return METHODS.get(name, Action.ADMINISTER)

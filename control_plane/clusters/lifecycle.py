@@ -29,6 +29,7 @@ from control_plane.state import rules
 from control_plane.state.backups import needed_by_backups
 from control_plane.state.fork_points import ANY_LSN, Bound, RestorePoint
 from control_plane.state.model import WriterTerm
+from control_plane.state.networks import inherit_networks
 from control_plane.state.retention import is_pending
 from control_plane.state.rules import check_name_unused, rename
 from control_plane.state.state import Rule, State, unchanged
@@ -190,7 +191,9 @@ class Clusters:
         """Create a snapshot. `finish` is applied in the transaction in which the snapshot gets its name."""
         async with self._creating(name, f"cannot copy {source}") as fork:
             restore_point = await self.forks.fork(source, fork, bound)
-            await self._metadata.change(lambda state: finish(rename(state, fork, name)))
+            await self._metadata.change(
+                lambda state: finish(inherit_networks(rename(state, fork, name), name))
+            )
             return restore_point
 
     @asynccontextmanager

@@ -10,6 +10,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.state.cluster_specs import check_instance_name, check_not_stopped, check_tier
 from control_plane.state.model import Instance, Node
+from control_plane.state.networks import inherit_networks
 from control_plane.state.rules import begin_cluster, put_nodes
 from control_plane.state.state import Rule, State, unchanged
 from launcher.data_directory import DataDirectoryError
@@ -78,7 +79,11 @@ async def start_cluster(
             if start.with_writer:
                 spec = Instance("", "", "", cluster=name, engine=state.engine_of(fork))
                 placed = replace(machines.place(spec, [*state.endpoints, *endpoints]), is_new=True)
-        await metadata.change(lambda now: start.finish(begin_cluster(now, fork, name, placed, endpoints)))
+        await metadata.change(
+            lambda now: start.finish(
+                inherit_networks(begin_cluster(now, fork, name, placed, endpoints), name)
+            )
+        )
         if placed is None:
             return ""
         machines.start([placed.id])

@@ -19,6 +19,7 @@ from cluster.regions import GlobalTopology
 from control_plane.metadata.metadata import Metadata
 from control_plane.routing.gateway_registry import GatewayRegistry
 from control_plane.state.cluster_specs import idle_reason
+from control_plane.state.networks import admitted_networks
 from control_plane.state.proxies import proxy_endpoints
 from control_plane.state.state import State
 from control_plane.state.upgrades import lineage_of
@@ -108,6 +109,7 @@ class RoutingTable:
                 may_pause=record.profile.capacity.pauses,
                 stopped=bool(idle_reason(state, name)),
                 volume=lineage_of(state, name),
+                allowed_networks=admitted_networks(state, name),
             )
             for name, record in state.named().items()
             if state.is_cluster(name)

@@ -6,6 +6,8 @@ from typing import Final
 
 from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
 from cluster.imports import RECORD_PREFIX
+from cluster.networks import NETWORKS_PREFIX
+from cluster.schedules import BACKUP_JOBS, backup_schedule_prefix
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, RecordChanged
@@ -17,7 +19,9 @@ TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
 
 _OWN_PREFIX: Final = "sixfold:"
-_OF_COMMANDS: Final = (RECORD_PREFIX, SCRIPT_PREFIX, STAGING_PREFIX)
+OF_ADMINISTRATORS: Final = (*map(backup_schedule_prefix, BACKUP_JOBS), NETWORKS_PREFIX)
+"""The records that only an administrator's commands may write: a backup's schedules, and allowed networks."""
+_OF_COMMANDS: Final = (RECORD_PREFIX, SCRIPT_PREFIX, STAGING_PREFIX, *OF_ADMINISTRATORS)
 """Sixfold's own records that commands write. The control plane writes all others, and trusts their content."""
 
 

@@ -10,6 +10,7 @@ from control_plane.probes.health import answers
 from control_plane.probes.reports import AgedReport
 from control_plane.state.machine_model import Machine
 from control_plane.state.model import NodeId, NodeReport, segments_by_node
+from control_plane.state.networks import allowed_networks
 from control_plane.state.state import State
 from proto import status_pb2 as pb
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
@@ -21,7 +22,8 @@ def add_machines(
     reporting: Collection[str],
     reports: Mapping[NodeId, AgedReport[NodeReport]],
 ) -> None:
-    """Add the machines to the status. `reporting` names those that are reporting."""
+    """Add the machines and the allowed networks. `reporting` names the machines that are reporting."""
+    status.allowed_networks.extend(allowed_networks(state, status.volume.name))
     held, to_move = segments_by_node(state.volumes()), _segments_to_move(state)
     copies = _copies_without(state, reports)
     instances = Counter(each.machine for each in instances_to_move(state))

@@ -10,6 +10,7 @@ from clients.control import Routes
 from cluster.capacity import GatewayCounts
 from cluster.endpoint import ClusterRoute, Endpoint
 from cluster.engine import EngineName
+from endpoints.client_filter import ClientFilter
 from endpoints.gateway.cluster_proxy import ClusterProxy, PinState, StartupHandler
 from endpoints.gateway.listener import GatewayListener
 from endpoints.gateway.mysql.startup import MysqlStartupHandler
@@ -37,6 +38,8 @@ class Gateway:
     def __init__(self, transport: Transport, control: str, name: str, tls: Tls | None) -> None:
         self.name: Final = name
         self.proxies: Final[dict[str, ClusterProxy]] = {}
+        self.client_filter: Final = ClientFilter()
+        """The relays use it too."""
         self._transport = transport
         self._control = control
         self._tls = GatewayTls(tls)
@@ -48,9 +51,11 @@ class Gateway:
         proxy, key = self.proxies[endpoint.cluster], (endpoint.cluster, endpoint.engine)
         if key not in self._startup_handlers:
             self._startup_handlers[key] = STARTUP_HANDLERS[endpoint.engine](proxy, self._tls, self._transport)
-        return GatewayListener(endpoint.address, proxy, self._startup_handlers[key])
+        admits = partial(self.client_filter.admits, endpoint.cluster)
+        return GatewayListener(endpoint.address, proxy, self._startup_handlers[key], admits)
 
     def take(self, routes: Routes) -> None:
+        self.client_filter.update(routes.clusters)
         names = {each.cluster for each in routes.endpoints if each.gateway}
         for gone in self.proxies.keys() - names:
             self.proxies.pop(gone).take(ClusterRoute(gone, stopped=True), None)

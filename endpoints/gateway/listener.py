@@ -1,6 +1,7 @@
 """Accepts connections at a gateway endpoint, and passes each to the engine's startup handler."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 from endpoints.gateway.cluster_proxy import ClusterProxy, StartupHandler
@@ -14,7 +15,14 @@ _BACKLOG: Final = 4096
 class GatewayListener:
     """The listening socket of one gateway endpoint."""
 
-    def __init__(self, address: str, proxy: ClusterProxy, startup_handler: StartupHandler) -> None:
+    def __init__(
+        self,
+        address: str,
+        proxy: ClusterProxy,
+        startup_handler: StartupHandler,
+        admits: Callable[[asyncio.BaseTransport], bool],
+    ) -> None:
+        self._admits = admits
         self._address = address
         self._proxy = proxy
         self._startup_handler = startup_handler
@@ -33,7 +41,10 @@ class GatewayListener:
             self._server.close()
 
     def _on_client(self, client: Connection) -> None:
-        self._proxy.start(self._serve(client))
+        if self._admits(client.transport):
+            self._proxy.start(self._serve(client))
+        else:
+            client.transport.abort()
 
     async def _serve(self, client: Connection) -> None:
         try:

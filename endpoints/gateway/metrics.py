@@ -31,7 +31,14 @@ class _GatewayCollector(Collector):
             holds.add_metric([name], proxy.holds)
             moved.add_metric([name], proxy.counts["moved"])
             ended.add_metric([name], proxy.counts["ended"])
-        yield from (sessions, holds, moved, ended, *memory_metrics())
+        refused = CounterMetricFamily(
+            "sixfold_endpoint_refused",
+            "Connections from outside the allowed networks, also at relays",
+            labels=by,
+        )
+        for name, count in self._gateways.client_filter.refused.items():
+            refused.add_metric([name], count)
+        yield from (sessions, holds, moved, ended, refused, *memory_metrics())
 
 
 def registry_of(gateways: Gateway) -> CollectorRegistry:

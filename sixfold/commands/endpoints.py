@@ -15,11 +15,13 @@ from cluster.endpoint import (
     BalancingPolicy,
     Endpoint,
 )
+from cluster.networks import NETWORKS_PREFIX, parse_networks, record_text
 from cluster.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
 from proto import control_pb2 as pb
-from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest
+from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest, PutRecordsRequest
 from runtime.addresses import host_and_port
+from sixfold.api_records import record_of
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, new_table
 from sixfold.display.region_status import is_secondary
@@ -43,6 +45,13 @@ def endpoints(
         list[str] | None,
         typer.Option("--except", metavar="ID", help="With --add: never route to this instance. Repeatable."),
     ] = None,
+    allow: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NETWORK|all",
+            help="Admit only clients from this network, such as 10.1.0.0/16. Repeatable; replaces the list.",
+        ),
+    ] = None,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
 ) -> None:
@@ -51,12 +60,19 @@ def endpoints(
     The cluster endpoint routes to the writer, or to all writers of a
     multi-writer cluster. The reader endpoint balances connections across the
     readers, if there are any. --add creates a custom endpoint for the instances
-    in --only, or for all except those in --except.
+    in --only, or for all except those in --except. --allow applies to all
+    endpoints of the cluster.
     """
     if remove == READER_ENDPOINT:
         raise CommandFailed("the reader endpoint cannot be removed")
+    if allow and (add, remove) != (None, None):
+        raise CommandFailed(
+            "--allow applies to all endpoints of the cluster: use it without --add or --remove"
+        )
     with connect(dir, control) as client:
-        if add is not None:
+        if allow:
+            _allow(client, cluster, [each for text in allow for each in text.split(",")])
+        elif add is not None:
             spec = Endpoint(add, "", tuple(only or []), tuple(besides or []), cluster)
             console.out(f"Endpoint {add} is listening on {_put(client, spec)}.")
         elif remove is not None:
@@ -64,6 +80,32 @@ def endpoints(
             console.out(f"Removed endpoint {remove}. Its existing connections stay open.")
         else:
             console.print(_table(cluster, client))
+
+
+def _allow(client: ControlClient, cluster: str, texts: list[str]) -> None:
+    networks = () if texts == ["all"] else parse_networks(texts)
+    if not (status := client.status(cluster)).HasField("volume"):
+        raise CommandFailed(no_such_cluster(cluster))
+    if networks and not status.machines:
+        raise CommandFailed(
+            "allowed networks need a deployment that was started with `up --listen`: in this one, clients reach"
+            " the writer without passing an endpoint that knows their address"
+        )
+    record = record_of(client, NETWORKS_PREFIX, cluster)
+    record.json = record_text(networks) if networks else ""
+    client.change(PutRecordsRequest(record=[record]))
+    if not networks:
+        console.out(f"The endpoints of {cluster} admit clients from all networks.")
+    elif tuple(client.status(cluster).allowed_networks) != networks:
+        raise CommandFailed(
+            "the list is saved, but not enforced until all machines run this release of Sixfold"
+        )
+    else:
+        console.out(
+            f"The endpoints of {cluster} admit new connections only from {', '.join(networks)} and the"
+            " deployment's machines.\nThe instances' own SQL ports are not filtered: close them to clients"
+            " with a firewall."
+        )
 
 
 def _put(client: ControlClient, spec: Endpoint) -> str:

@@ -34,6 +34,7 @@ _NOT_RESTORED: Final = (
     "readers",
     "auto-pause",
     "autoscaling",
+    "allowed networks",
     "deletion protection",
     "password rotation",
     "Data API",

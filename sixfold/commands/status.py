@@ -40,7 +40,7 @@ def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
     """What `--json` prints. Fields that only the control plane knows are left out while it is down."""
     shown = json_object(status)
     if status.control_plane == "down":
-        del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"]
+        del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"], shown["allowed_networks"]
         for process in shown["processes"]:
             del process["crashes"], process["last_exit"]
     return shown
@@ -62,6 +62,8 @@ def print_status(status: pb.ClusterStatus) -> None:
     if status.HasField("volume"):
         console.out(volume_size_line(status.volume))
         console.print(backup_line(status.backup), soft_wrap=True)
+    if status.allowed_networks:
+        console.out(f"The endpoints admit clients from {', '.join(status.allowed_networks)}.")
     print_lines(pause_lines(status))
     for warning in warnings(status):
         console.print(warning, soft_wrap=True)

@@ -13,7 +13,7 @@ from control_plane.auth.actions import action_of
 from control_plane.schedules.jobs import backup_jobs
 from control_plane.schedules.rules import schedules_in
 from control_plane.schedules.scheduler import Scheduler
-from control_plane.state.api_records import put_api_records
+from control_plane.state.api_records import check_client_may_write, put_api_records
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State
 from proto.clusters_pb2 import PutRecordsRequest, Record
@@ -64,6 +64,7 @@ def test_only_an_administrator_can_schedule_the_jobs_of_a_backup():
         return action_of("/sixfold.clusters.Clusters/PutRecords", request.SerializeToString())
 
     own, foreign = backup_schedule_key("main", Job.BACKUP_SNAPSHOT), schedule_key("main", "mine")
+    check_client_may_write(own)
     assert (action(own), action(foreign)) == (Action.ADMINISTER, Action.OPERATE)
     text = Schedule("mine", Job.BACKUP_SNAPSHOT, "rate(1 day)", 0, daily=1).to_json()
     state = State(memos={key: ApiRecord(key, text, 1, "main") for key in (own, foreign)})
