@@ -25,7 +25,7 @@ def test_the_new_version_and_its_extensions_reach_every_machine(tmp_path):
         with connect([a, b, c], password) as session:
             session.execute("CREATE TABLE places AS SELECT %s::text AS name, ST_Point(3, 4) AS at", [MARK])
         assert json.loads(b.must("upgrade", "18", "--json"))["step"] == "done"
-        wait_until(lambda: _series(c) == ["18", "18"], "two instances of 18", 120, interval_s=1.0)
+        wait_until(lambda: _series(c) == ["18"] * 3, "an instance of 18 on each machine", 120, interval_s=1.0)
         wait_until(lambda: c.run("failover").returncode == 0, "a failover", 120)
         with connect([a, b, c], password) as session:
             found = session.execute("SELECT name, ST_Distance(at, ST_Point(0, 0)) FROM places").fetchall()
