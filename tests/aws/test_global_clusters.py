@@ -68,6 +68,8 @@ def test_a_cluster_of_the_api_gets_a_secondary_region_and_switches_over(cluster,
             assert members(answer) == {own: False, other: True}
             west.until(lambda: read_in_west() == (1, False))
             assert not cluster.status()["regions"], "main has nothing to do with it"
+            with refused("InvalidDBClusterStateFault", "switch over first"):
+                rds.modify_db_cluster(DBClusterIdentifier="store", RotateMasterUserPassword=True)
 
             rds.remove_from_global_cluster(**named, DbClusterIdentifier=own)
             store.until_available()

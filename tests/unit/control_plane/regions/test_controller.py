@@ -1,12 +1,15 @@
 """Two regions of a global database, each with a real control plane, in virtual time."""
 
 import asyncio
+import json
 from itertools import count
 
 import pytest
 
 from clients.regions import FIRST_REGION_STATE
-from proto.clusters_pb2 import ChangeClusterRequest, ResetClusterRequest
+from cluster.schedules import Job, Schedule, schedule_key
+from cluster.secret_versions import with_password
+from proto.clusters_pb2 import ChangeClusterRequest, GetRecordsRequest, Record, ResetClusterRequest
 from proto.control_pb2 import DeleteClusterRequest
 from proto.regions_pb2 import (
     CatchUpRequest,
@@ -217,3 +220,21 @@ async def test_a_cluster_keeps_its_name_address_and_data_while_it_has_regions(wo
     await east.clone("shop")
     with pytest.raises(InvalidRequest, match="no other regions"):
         await east.ask(SwitchoverRequest(cluster="shop"))
+
+
+@simulated
+async def test_a_password_is_not_rotated_until_its_cluster_is_the_primary(world):
+    _, west = await global_database(world)
+    secret = json.dumps(with_password({"CreatedDate": 0}, "one", "keeper", "the first", 0))
+    due = Schedule("rotation", Job.ROTATE_PASSWORD, "rate(7 days)", 0, secret="secret").to_json()
+    texts = {"secret": secret, schedule_key("main", "rotation"): due}
+    records = [Record(key=key, json=text, cluster="main") for key, text in texts.items()]
+    await west.ask(ChangeClusterRequest(name="main", user="keeper", password="the first", record=records))
+
+    async def has_rotated() -> bool:
+        return (await west.ask(GetRecordsRequest(prefix="secret"))).record[0].json != secret
+
+    await asyncio.sleep(6)
+    assert not await has_rotated()
+    await west.ask(SwitchoverRequest())
+    await eventually(has_rotated, timeout_s=30)
