@@ -2,14 +2,16 @@
 
 import asyncio
 from contextlib import closing, suppress
+from functools import partial
+from ssl import SSLContext
 from typing import Any, Final
 
 import aiomysql
 
 from api.console.sql_output import ROLLED_BACK, SqlOutput
+from api.mysql_tls import with_tls_if_required
 from cluster.engine import Login
 from runtime.addresses import host_and_port
-from runtime.tls.unverified import unverified_tls
 
 _CANCEL_S_MAX: Final = 2.0
 _ROWS_PER_TURN: Final = 200
@@ -30,13 +32,17 @@ async def run_on_mysql(address: str, login: Login, password: str, script: str, o
 
 
 async def _connect(address: str, login: Login, password: str) -> Any:
+    return await with_tls_if_required(partial(_connect_with, address, login, password), always=bool(password))
+
+
+async def _connect_with(address: str, login: Login, password: str, tls: SSLContext | None) -> Any:
     """Connect without type conversions, so that every value arrives as bytes."""
     host, port = host_and_port(address)
     return await aiomysql.connect(
         host,
         login.user,
         password.encode().decode("latin1"),  # the driver encodes it as Latin-1
-        ssl=unverified_tls() if password else None,
+        ssl=tls,
         port=port,
         db=login.database or None,
         charset="utf8mb4",

@@ -8,6 +8,8 @@ so this module reads its result objects directly.
 import asyncio
 import uuid
 from contextlib import suppress
+from functools import partial
+from ssl import SSLContext
 from typing import Any, Final
 
 import aiomysql
@@ -19,7 +21,7 @@ from api.data.placeholders import for_mysql
 from api.data.results import MAX_MESSAGE_BYTES, Result, Rows, row_too_large
 from api.data.session import Account, connection_lost, unavailable, without_password
 from api.errors import database_error
-from runtime.tls.unverified import unverified_tls
+from api.mysql_tls import with_tls_if_required
 
 _CANCEL_S: Final = 2
 _ROWS_AT_ONCE: Final = 200
@@ -57,6 +59,11 @@ async def connect(account: Account) -> "MysqlSession":
 
 
 async def _log_in(account: Account, first_statement: str | None = None) -> _Connection:
+    log_in = partial(_log_in_with, account, first_statement)
+    return await with_tls_if_required(log_in, always=not account.host.startswith("127."))
+
+
+async def _log_in_with(account: Account, first_statement: str | None, tls: SSLContext | None) -> _Connection:
     connection = _Connection(
         host=account.host,
         port=account.port,
@@ -69,7 +76,7 @@ async def _log_in(account: Account, first_statement: str | None = None) -> _Conn
         autocommit=True,
         init_command=first_statement,
         client_flag=CLIENT.FOUND_ROWS,
-        ssl=None if account.host.startswith("127.") else unverified_tls(),
+        ssl=tls,
         program_name="RDS Data API",
     )
     connection.client_flag &= ~CLIENT.MULTI_STATEMENTS

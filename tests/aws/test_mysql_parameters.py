@@ -1,5 +1,6 @@
 """Parameters, the master user and reboots reach MySQL on every instance."""
 
+import json
 from functools import partial
 
 import mysql.connector
@@ -8,6 +9,7 @@ import pytest
 from aws_advanced_python_wrapper import AwsWrapperConnection
 from aws_advanced_python_wrapper.errors import FailoverSuccessError
 
+from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
 
 
@@ -68,6 +70,20 @@ def test_a_production_group_is_accepted(own, rds):
     ]
     idle = [each["ParameterName"] for each in listed if "no effect" in each.get("Description", "")]
     assert idle == ["aurora_parallel_query", "character_set_client"]
+
+
+def test_the_data_api_and_the_console_use_tls_when_it_is_required(own, aws, cluster):
+    own.choose(require_secure_transport="ON")
+    own.modify(EnableHttpEndpoint=True)
+    login = json.dumps({"username": ADMIN, "password": PASSWORD})
+    secret = aws("secretsmanager").create_secret(Name="my-tls", SecretString=login)["ARN"]
+    target = {"resourceArn": own.described()["DBClusterArn"], "secretArn": secret}
+    cipher = "SHOW STATUS LIKE 'Ssl_version'"
+    assert "TLSv1" in str(aws("rds-data").execute_statement(**target, sql=cipher)["records"])
+    session = sign_in(cluster, link_of(cluster))
+    assert "TLSv1" in str(send(cluster, "/console/do/sql", {"cluster": own.name, "sql": cipher}, session)[1])
+    aws("secretsmanager").delete_secret(SecretId=secret, ForceDeleteWithoutRecovery=True)
+    own.choose()
 
 
 def test_the_admin_has_the_defaults_and_procedures_of_aurora(own):
