@@ -7,6 +7,7 @@ Every step may be interrupted. Marker files on the volume say what remains to be
 done.
 """
 
+import asyncio
 import json
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -39,6 +40,9 @@ _FOLLOWED: Final = "followed "
 _RECORD: Final = "disabled"
 """A marker file in JSON that lists what was disabled, and for which owner and history."""
 _REPORTED_MAX: Final = 50
+
+_SESSIONS_MAX: Final = 3
+"""How many databases are checked at the same time. The first session in each reads its catalog from storage."""
 
 
 class Takeover:
@@ -114,9 +118,12 @@ class Takeover:
             await session.execute(copies.RAW_SESSION)
             links = copies.SUBSCRIPTIONS_OF_COPY if self.new_owner else copies.SUBSCRIPTIONS_WITH_GAP
             await self._disable(session, links)
-            databases = await _rows(session, copies.DATABASES) if self.new_owner else []
-        for (database,) in databases:
-            await self._disable_in(database)
+            databases = [name for (name,) in await _rows(session, copies.DATABASES)] if self.new_owner else []
+        sessions = asyncio.Semaphore(_SESSIONS_MAX)
+        are_plain = await asyncio.gather(*(self._has_no_links(each, sessions) for each in databases))
+        for database, is_plain in zip(databases, are_plain, strict=True):
+            if not is_plain or self._has_import(database):
+                await self._disable_in(database)
 
     async def complete(self) -> None:
         """Record that the takeover is complete. Call this after `disable_links`, once no subscription has a worker."""
@@ -125,6 +132,20 @@ class Takeover:
         if self._pending:
             await self._data.write_marker(_PENDING, "")
             self._pending = ""
+
+    async def _has_no_links(self, database: str, sessions: asyncio.Semaphore) -> bool:
+        """Return True if the database has neither a foreign server nor pg_cron; False also after any error."""
+        try:
+            async with sessions, await self._sessions.connect_to(database) as session:
+                await session.execute(copies.RAW_SESSION)
+                return not (
+                    await _rows(session, copies.HAS_FOREIGN_SERVERS) or await _rows(session, copies.HAS_CRON)
+                )
+        except psycopg.Error:
+            return False
+
+    def _has_import(self, database: str) -> bool:
+        return any(each.database == database and each.name.startswith(ID_PREFIX) for each in self._disabled)
 
     async def _disable_in(self, database: str) -> None:
         try:
@@ -137,7 +158,7 @@ class Takeover:
             await session.execute(copies.RAW_SESSION)
             if await _rows(session, copies.HAS_FOREIGN_SERVERS):
                 await self._disable(session, copies.FOREIGN_SERVERS)
-            if any(each.database == database and each.name.startswith(ID_PREFIX) for each in self._disabled):
+            if self._has_import(database):
                 await session.execute(END_IN_COPY)
             if await _rows(session, copies.HAS_CRON):
                 await self._disable(session, copies.CRON_JOBS)
