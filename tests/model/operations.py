@@ -4,6 +4,7 @@ To add an operation, write a function with `@operation`. It draws its choices fr
 needs, and runs its main command with `world.command`, which injects the step's interrupt.
 """
 
+import json
 import re
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
@@ -253,6 +254,34 @@ def restore(world: World) -> None:
 def verify(world: World) -> None:
     region, chosen, _ = _any_backup(world)
     world.command(region, "backup", "verify", str(chosen.location), *key_option(chosen))
+
+
+@operation(1, LONG_WEIGHTS)
+def schedule_backup(world: World) -> None:
+    """The first scheduled snapshot has the cluster's rows, and the first verification finds no problem."""
+    region, name, cluster = _any_cluster(world)
+    chosen = back_up(world, region, name)
+
+    def status() -> dict:
+        return json.loads(region.succeed("backup", "--json", "--cluster", name))
+
+    def has_run() -> dict:
+        found = status()
+        if not all((found[each] or {}).get("last_s") for each in ("snapshot_schedule", "verify_schedule")):
+            raise NotYet(str(found))
+        return found
+
+    if status()["snapshot_schedule"]:
+        return
+    world.command(region, "backup", "--keep-daily", "2", "--verify-every", "1 day", "--cluster", name)
+    if problem := eventually("the schedules do not run", has_run)["verify_schedule"]["first_problem"]:
+        raise Violation("a verification fails", problem)
+    listed = json.loads(region.succeed("backup", "snapshots", "--json", "--cluster", name))["snapshots"]
+    snapshot = next(each["name"] for each in listed if each["name"].startswith("scheduled:"))
+    world.check_region(region)
+    region.succeed("restore", "--from", str(chosen.location), *key_option(chosen), snapshot, "scheduled")
+    compare(f"the snapshot {snapshot}", cluster.rows, region.rows("scheduled"))
+    region.succeed("delete", "scheduled")
 
 
 @operation(1.5)
