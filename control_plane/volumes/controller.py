@@ -25,7 +25,7 @@ from control_plane.volumes.segment_rules import CreateSegment, plan_segments
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait
-from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeError
+from volume.errors import InvalidRequest, QuorumLost, SegmentFailed, StaleEpoch, VolumeBusy, VolumeError
 from volume.ids import MAIN_VOLUME, Epoch, GroupId, VolumeId
 from volume.quorum import COPIES, WRITE_QUORUM
 
@@ -82,7 +82,7 @@ class Volumes:
         if not volume.groups:
             raise QuorumLost(f"open volume {name}: its first group has not been placed yet")
         for group in volume.groups:
-            await self.ensure_created(name, group.id)
+            await self.ensure_created(volume, group.id)
         # This is checked last: creating segments can take seconds, and another writer may be promoted in the
         # meantime.
         promoted = (await self._metadata.state()).writer_terms(name)
@@ -114,7 +114,7 @@ class Volumes:
             raise InvalidRequest(f"add group {group} to {name} in epoch {epoch}: only {volume.epoch} granted")
         if group >= len(volume.groups):
             await self._place(volume, group)
-        return await self.ensure_created(name, group)
+        return await self.ensure_created(volume, group)
 
     async def create_main(self, segment_size: int) -> None:
         """Create the volume of `main` once there are enough nodes for its first group."""
@@ -169,17 +169,19 @@ class Volumes:
         state = await self._metadata.state()
         load = segments_by_node(state.volumes())
         members = place(state.nodes, load, self._node_poller.fit() - self._node_poller.refusing())
-        await self._metadata.change(rules.add_group, volume.name, group, members)
+        await self._metadata.change(
+            lambda state: rules.add_group(state, _current(state, volume).name, group, members)
+        )
         events.info(
             "group.placed", volume=volume.name, group=group, nodes=" ".join(member.node for member in members)
         )
 
-    async def ensure_created(self, name: str, group: GroupId) -> PlacedVolume:
+    async def ensure_created(self, volume: PlacedVolume, group: GroupId) -> PlacedVolume:
         """Create the group's missing segments if it has no write quorum.
 
         Raises QuorumLost if too few exist then.
         """
-        volume = (await self._metadata.state()).volume(name)
+        volume, name = _current(await self._metadata.state(), volume), volume.name
         if volume.is_restoring:
             raise InvalidRequest(f"open volume {name}: it is not restored yet")
         found = volume.groups[group]
@@ -190,7 +192,7 @@ class Volumes:
                 if found.may_be_created(member)
             ]
             await self._create(missing, enough=WRITE_QUORUM - found.created_count)
-            volume = (await self._metadata.state()).volume(name)
+            volume = _current(await self._metadata.state(), volume)
         count = volume.groups[group].created_count
         if count < WRITE_QUORUM:
             raise QuorumLost(
@@ -254,3 +256,10 @@ class Volumes:
         self._node_poller.forget_refusal(member.node)
         events.info("segment.created", node=member.node, group=group.id, slot=member.slot)
         return True
+
+
+def _current(state: State, volume: PlacedVolume) -> PlacedVolume:
+    """Return the volume as it is now. Raises VolumeBusy if a backtrack has given its name to another volume."""
+    if (found := state.volume(volume.name)).id != volume.id:
+        raise VolumeBusy(f"{volume.name} has moved to another volume: try again")
+    return found

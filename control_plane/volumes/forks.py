@@ -168,7 +168,7 @@ class Forks:
                 while True:
                     try:
                         await asyncio.gather(
-                            *(self._volumes.ensure_created(forked.name, group.id) for group in forked.groups)
+                            *(self._volumes.ensure_created(forked, group.id) for group in forked.groups)
                         )
                         return
                     except QuorumLost as error:
