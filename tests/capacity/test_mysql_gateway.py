@@ -16,9 +16,11 @@ import pymysql
 import pytest
 from pymysql.constants import CLIENT
 
+from cluster.engine import EngineName
 from db_instance.engines.programs import MYSQL
 from endpoints.gateway.mysql.packets import Command, packet
 from runtime.aws_signature import REGION, read_access_key
+from tests.harness.dialects import version_under_test
 from tests.harness.real_cluster import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
@@ -128,6 +130,7 @@ class Statement:
         return [self._session._read_packet().get_all_data() for _ in range(packets)]
 
 
+@pytest.mark.skipif(version_under_test(EngineName.MYSQL) == "8.0", reason="FLUSH PRIVILEGES needs RELOAD")
 def test_the_writer_decides_each_login(cluster):
     for tls in ({"ssl_disabled": True}, {"ssl": {"check_hostname": False}}):
         cluster.admin("FLUSH PRIVILEGES")  # the server forgets the passwords that it has seen

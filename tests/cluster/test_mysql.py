@@ -12,6 +12,7 @@ import pytest
 
 from cluster.engine import EngineName
 from db_instance.engines.mysql.binaries import find_binaries
+from tests.harness.dialects import version_under_test
 from tests.harness.real_cluster import Cluster
 
 pytestmark = pytest.mark.timeout(300)
@@ -78,7 +79,7 @@ def _as_root(cluster, instance, *statements):
         "SET GLOBAL sync_binlog = 0",
         "SET PERSIST_ONLY sync_binlog = 0",
         "SET sql_log_bin = 0",
-        "RESET BINARY LOGS AND GTIDS",
+        "RESET MASTER" if version_under_test(EngineName.MYSQL) == "8.0" else "RESET BINARY LOGS AND GTIDS",
         "STOP REPLICA",
         "GRANT SUPER ON *.* TO CURRENT_USER",
         "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO CURRENT_USER",
