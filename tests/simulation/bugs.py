@@ -264,17 +264,6 @@ def index_points_at_one_of_several_records() -> None:
     bulk_file.index_frames = only_the_first
 
 
-def reads_of_segments_that_are_behind() -> None:
-    from storage_node import segment_reads
-
-    read = segment_reads.read_pages
-
-    def careless(segment: Any, pages: Any, lsn: Any, required: Any, **how: Any) -> Any:
-        return read(segment, pages, lsn, 0, **how)  # type: ignore[arg-type]
-
-    segment_reads.read_pages = careless  # type: ignore[assignment]
-
-
 def stale_membership_accepted() -> None:
     from storage_node.connected_writer import ConnectedWriter
     from storage_node.segment.group_slot import GroupMembership
@@ -629,7 +618,6 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     bulk_file_not_synced,
     bulk_file_not_read_back,
     index_points_at_one_of_several_records,
-    reads_of_segments_that_are_behind,
     stale_membership_accepted,
     replacement_votes_at_once,
     any_member_of_a_slot_suffices,

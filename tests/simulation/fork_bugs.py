@@ -53,6 +53,18 @@ def fork_of_log_that_is_not_durable() -> None:
     forks.complete = lambda answers, end, epoch: [*answers] * 4
 
 
+def reads_of_segments_that_are_behind() -> None:
+    """A read snapshot relies on the segment's refusal. A writer knows the SCLs, and rarely needs it."""
+    from storage_node import segment_reads
+
+    read = segment_reads.read_pages
+
+    def careless(segment: Any, pages: Any, lsn: Any, required: Any, **how: Any) -> Any:
+        return read(segment, pages, lsn, 0, **how)  # type: ignore[arg-type]
+
+    segment_reads.read_pages = careless  # type: ignore[assignment]
+
+
 def fork_without_the_last_commits() -> None:
     """The fork starts at the VDL that segments know, and so misses some acknowledged commits."""
     import control_plane.volumes.restore_points as points
@@ -153,6 +165,7 @@ FORK_BUGS: Final[tuple[Callable[[], None], ...]] = (
     the_sources_later_records_count_in_the_fork,
     fork_without_unflushed_log,
     fork_of_log_that_is_not_durable,
+    reads_of_segments_that_are_behind,
     fork_without_the_last_commits,
     pins_ignored_by_collection,
     a_new_writer_drops_the_pins,

@@ -18,6 +18,7 @@ from typing import Final
 
 from control_plane.state.model import PlacedVolume as VolumeModel
 from proto import control_pb2
+from storage_node import segment_reads
 from storage_node.segment_store import SegmentStore
 from tests.harness.direct_reads import DirectReads
 from tests.simulation import control, faults
@@ -31,7 +32,7 @@ from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
 from tests.simulation.world import World
 from volume.errors import InvalidRequest, LsnCollected, VolumeError
-from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId
+from volume.ids import Epoch, GroupId, Lsn, PageNumber, VolumeId, group_of
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE
 from volume.quorum import COPIES
@@ -419,6 +420,7 @@ class ForkWorld(UncheckedWorld):
         moment = PinnedState(
             f"lsn {point.lsn}, pinned by {name}", point, self.pasts["main"].at(point.lsn, timeline)
         )
+        self._check_lagging_segments(moment)
         process = Process(name)
         client = VolumeControl(self.network.host(name, process), control.ADDRESS, name)
         try:
@@ -428,6 +430,20 @@ class ForkWorld(UncheckedWorld):
         self.pinned += 1
         self.moments.append(moment)
         return HeldPin(moment, process, pin)
+
+    def _check_lagging_segments(self, moment: PinnedState) -> None:
+        """A read snapshot may ask any segment. One that is behind must refuse, or return the right pages."""
+        for group, end in moment.point.group_ends.items():
+            pages = [page for page in _PAGES if group_of(page, _PAGES_PER_GROUP) == group]
+            for segment in self._segments(VolumeId(1), group):
+                if segment.chain.durable_scl >= end:
+                    continue
+                with suppress(VolumeError):
+                    segment.check_timeline(moment.point.timeline_epoch)
+                    versions = segment_reads.read_pages(segment, pages, moment.point.lsn, end).unpack(pages)
+                    found = {page: content for page, (_, content) in zip(pages, versions, strict=True)}
+                    wanted = {page: moment.pages[page] for page in pages}
+                    _compare(f"{moment.name}, on {segment.id}", moment.point.lsn, found, wanted)
 
     async def check_an_earlier_state(self) -> None:
         """Read at a point that may no longer be pinned.
