@@ -19,6 +19,43 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class GetOlderMachinesRequest(_message.Message):
+    """A client asks this before it uses a feature that older releases would ignore (clients/versions.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetOlderMachinesRequest: _TypeAlias = GetOlderMachinesRequest  # noqa: Y015
+
+@_typing.final
+class GetOlderMachinesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MACHINE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        machine: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetOlderMachinesReply: _TypeAlias = GetOlderMachinesReply  # noqa: Y015
+
+@_typing.final
 class ClaimAddressRequest(_message.Message):
     """From a member of another deployment: the address that it calls belongs to one of its own machines.
     Only a provisional deployment stops for that (control_plane/machines/address_conflicts.py).
@@ -104,6 +141,7 @@ class JoinRequest(_message.Message):
     CERTIFICATE_REQUEST_FIELD_NUMBER: _builtins.int
     MASTER_KEY_FIELD_NUMBER: _builtins.int
     OTHER_MASTER_KEYS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     secret: _builtins.str
     """the token's first part"""
     name: _builtins.str
@@ -115,6 +153,8 @@ class JoinRequest(_message.Message):
     """PEM"""
     master_key: _builtins.str
     """the id of the machine's master key, if it has one"""
+    version: _builtins.str
+    """of Sixfold; older releases send none"""
     @_builtins.property
     def other_master_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the ids that its text has in other encodings"""
@@ -129,10 +169,11 @@ class JoinRequest(_message.Message):
         certificate_request: _builtins.bytes = ...,
         master_key: _builtins.str = ...,
         other_master_keys: _abc.Iterable[_builtins.str] | None = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "certificate_request", b"certificate_request", "host", b"host", "master_key", b"master_key", "name", b"name", "other_master_keys", b"other_master_keys", "secret", b"secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "certificate_request", b"certificate_request", "host", b"host", "master_key", b"master_key", "name", b"name", "other_master_keys", b"other_master_keys", "secret", b"secret", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -278,6 +319,7 @@ class ReportRequest(_message.Message):
     PROCESS_FIELD_NUMBER: _builtins.int
     FRESH_FIELD_NUMBER: _builtins.int
     MASTER_KEY_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     machine: _builtins.str
     known_version: _builtins.int
     """of the last reply that the machine has begun to apply; 0: none"""
@@ -285,6 +327,8 @@ class ReportRequest(_message.Message):
     """the first report after `sixfold up`: what was killed or frozen here runs again"""
     master_key: _builtins.str
     """the id of the master key that the machine's data directory needs"""
+    version: _builtins.str
+    """of Sixfold; older releases send none"""
     @_builtins.property
     def process(self) -> _containers.RepeatedCompositeFieldContainer[Global___Running]: ...
     def __init__(
@@ -295,10 +339,11 @@ class ReportRequest(_message.Message):
         process: _abc.Iterable[Global___Running] | None = ...,
         fresh: _builtins.bool = ...,
         master_key: _builtins.str = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh", "known_version", b"known_version", "machine", b"machine", "master_key", b"master_key", "process", b"process"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh", "known_version", b"known_version", "machine", b"machine", "master_key", b"master_key", "process", b"process", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -432,6 +432,8 @@ class Machine(_message.Message):
     COPIES_WITHOUT_FIELD_NUMBER: _builtins.int
     LOSS_COSTS_FIELD_NUMBER: _builtins.int
     MASTER_KEY_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    SAFE_TO_STOP_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     az: _builtins.str
     host: _builtins.str
@@ -451,6 +453,10 @@ class Machine(_message.Message):
     """
     master_key: _builtins.str
     """in an encrypted deployment: the id of the master key that its data directory needs"""
+    version: _builtins.str
+    """of Sixfold, or "older" for a release that reports none; absent if unknown"""
+    safe_to_stop: _builtins.bool
+    """the command line sets it (sixfold/rolling_upgrade.py)"""
     @_builtins.property
     def stands_in_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """other zones for which temporary storage nodes run here"""
@@ -470,12 +476,21 @@ class Machine(_message.Message):
         copies_without: _builtins.int = ...,
         loss_costs: _builtins.str = ...,
         master_key: _builtins.str = ...,
+        version: _builtins.str | None = ...,
+        safe_to_stop: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_safe_to_stop", b"_safe_to_stop", "_version", b"_version", "safe_to_stop", b"safe_to_stop", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "copies_without", b"copies_without", "host", b"host", "instances_to_move", b"instances_to_move", "loss_costs", b"loss_costs", "master_key", b"master_key", "name", b"name", "runs_control", b"runs_control", "segments", b"segments", "segments_to_move", b"segments_to_move", "stands_in_for", b"stands_in_for", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_safe_to_stop", b"_safe_to_stop", "_version", b"_version", "az", b"az", "copies_without", b"copies_without", "host", b"host", "instances_to_move", b"instances_to_move", "loss_costs", b"loss_costs", "master_key", b"master_key", "name", b"name", "runs_control", b"runs_control", "safe_to_stop", b"safe_to_stop", "segments", b"segments", "segments_to_move", b"segments_to_move", "stands_in_for", b"stands_in_for", "state", b"state", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__safe_to_stop: _TypeAlias = _typing.Literal["safe_to_stop"]  # noqa: Y015
+    _WhichOneofArgType__safe_to_stop: _TypeAlias = _typing.Literal["_safe_to_stop", b"_safe_to_stop"]  # noqa: Y015
+    _WhichOneofReturnType__version: _TypeAlias = _typing.Literal["version"]  # noqa: Y015
+    _WhichOneofArgType__version: _TypeAlias = _typing.Literal["_version", b"_version"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__safe_to_stop) -> _WhichOneofReturnType__safe_to_stop | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__version) -> _WhichOneofReturnType__version | None: ...
 
 Global___Machine: _TypeAlias = Machine  # noqa: Y015
 

@@ -1636,6 +1636,7 @@ class NodeStatusReply(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     CLOCK_S_FIELD_NUMBER: _builtins.int
     LACKS_FAST_PATH_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     az: _builtins.str
     free_bytes: _builtins.int
@@ -1647,6 +1648,8 @@ class NodeStatusReply(_message.Message):
     """its machine's wall clock, in seconds since 1970"""
     lacks_fast_path: _builtins.bool
     """its installation has no C extensions"""
+    version: _builtins.str
+    """of Sixfold; older releases send none"""
     @_builtins.property
     def segment(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentStatus]: ...
     def __init__(
@@ -1660,10 +1663,11 @@ class NodeStatusReply(_message.Message):
         failed: _builtins.str = ...,
         clock_s: _builtins.float = ...,
         lacks_fast_path: _builtins.bool = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "failed", b"failed", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "segment", b"segment", "sync_us", b"sync_us"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["az", b"az", "clock_s", b"clock_s", "failed", b"failed", "free_bytes", b"free_bytes", "lacks_fast_path", b"lacks_fast_path", "node", b"node", "segment", b"segment", "sync_us", b"sync_us", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
