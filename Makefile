@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes manifest test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes manifest test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines soak rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -168,6 +168,9 @@ chaos: $(VENV)/plot-ready ## inject faults of all kinds in network namespaces, a
 
 chaos-machines: $(VENV)/plot-ready ## lose whole machines of three, with TLS and etcd, as root: make chaos-machines ARGS="--minutes 5 --encrypted"
 	@$(BIN)/python -m tests.machines.chaos $(ARGS)
+
+soak: $(VENV)/plot-ready ## run three machines for two hours under load, faults and clones, as root: make soak ARGS="--minutes 30"
+	@$(BIN)/python -m tests.machines.soak $(ARGS)
 
 rolling-upgrade: $(VENV)/dev-ready ## upgrade a deployment of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"
 	@$(BIN)/python -m tests.machines.upgrade $(ARGS)

@@ -71,12 +71,16 @@ class FaultInjector:
         alone: Collection[Fault],
         seconds: float,
         report: Callable[[FaultRecord], None],
+        interval_s: float = 0.0,
     ) -> None:
-        """Inject faults by their weight for `seconds`, some of them concurrently. No fault overlaps those in `alone`."""
+        """Inject faults by their weight for `seconds`, some of them concurrently.
+
+        No fault overlaps those in `alone`. At least `interval_s` passes before each one.
+        """
         end = time.monotonic() + seconds
         kinds, weights = zip(*faults, strict=True)
         while time.monotonic() < end:
-            time.sleep(self._rng.expovariate(1 / _PAUSE_S))
+            time.sleep(interval_s + self._rng.expovariate(1 / _PAUSE_S))
             fault = self._rng.choices(kinds, weights)[0]
             rng, timeout_s = random.Random(self._rng.random()), self._rng.uniform(*_NEXT_S)
             record = FaultRecord(fault.__name__, time.monotonic())

@@ -24,9 +24,9 @@ _AFTERWARDS_S: Final = 3.0
 """The load runs this long on the repaired cluster, so that the checkers also see commits after the last fault."""
 
 
-def read_options(parser: argparse.ArgumentParser, faults: Faults) -> argparse.Namespace:
+def read_options(parser: argparse.ArgumentParser, faults: Faults, minutes: float = 2.0) -> argparse.Namespace:
     add_engine_option(parser)
-    parser.add_argument("--minutes", type=float, default=2.0, help="of faults (default %(default)s)")
+    parser.add_argument("--minutes", type=float, default=minutes, help="of faults (default %(default)s)")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     parser.add_argument("--fault", choices=[fault.__name__ for fault, _ in faults], help="always this one")
     parser.add_argument("--output", type=Path, help="folder of the report (default: by engine, in build/)")
@@ -56,7 +56,7 @@ def run_chaos(
         run = _run_faults(cluster, chosen, alone, options.minutes, options.seed)
         if not run.passed:
             cluster.keep_logs(output / "logs")
-        return _report(run, output)
+        return report_run(run, output)
 
     return run_with_cluster(make, perform, options.keep_logs, options.engine)
 
@@ -69,7 +69,7 @@ def _run_faults(
     load = Load(cluster, history, gate, ledger, rng)
     begin = time.monotonic()
     injector = FaultInjector(cluster, gate, ledger, rng)
-    injector.run(faults, alone, 60 * minutes, lambda record: _print_fault(record, begin))
+    injector.run(faults, alone, 60 * minutes, lambda record: print_fault(record, begin))
     faults_end = time.monotonic()
     injector.repair_all()
     print(f"{time.monotonic() - begin:6.1f}  all faults are undone", flush=True)
@@ -97,14 +97,14 @@ def _run_faults(
     )
 
 
-def _print_fault(record: FaultRecord, begin: float) -> None:
+def print_fault(record: FaultRecord, begin: float) -> None:
     times = f"{record.begin - begin:6.1f} {record.end - begin:6.1f}"
     print(
         f"{times}  {record.kind} {'' if record.happened else 'was not possible: '}{record.about}", flush=True
     )
 
 
-def _report(run: Run, output: Path) -> int:
+def report_run(run: Run, output: Path) -> int:
     output.mkdir(parents=True, exist_ok=True)
     picture = "chaos.png" if plot(run, output / "chaos.png") else None
     (output / "chaos.md").write_text(markdown(run, picture))

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
@@ -17,7 +17,7 @@ from cluster.engine import EngineName
 from cluster.software import parse_version
 from db_instance.engines import programs
 from tests.harness.chaos.base_cluster import BaseCluster
-from tests.harness.chaos.clients import Gate, Watchdog
+from tests.harness.chaos.clients import Client, Gate, Watchdog
 from tests.harness.chaos.history import History
 from tests.harness.chaos.network import CommandFailed
 from tests.harness.chaos.workloads import (
@@ -38,6 +38,8 @@ C = TypeVar("C", bound=BaseCluster)
 _UP_S_MAX: Final = 180.0
 _CLIENT_END_S_MAX: Final = 30.0
 _TOOLS: Final = ("ip", "tc", "mount", "umount")
+_KINDS: Final = (BankClient, ListClient, RegisterClient, RegisterReader, LedgerReader)
+_ALL_CLIENTS: Final = (*(kind for kind in _KINDS for _ in range(CLIENTS_EACH)), ChurnClient, SchemaClient)
 
 
 def run_with_cluster(
@@ -132,17 +134,21 @@ def is_complete(cluster: BaseCluster) -> bool:
 
 
 class Load:
-    """Clients of all workloads, which run until `end`."""
+    """One client for each entry of `kinds`. They run until `end`."""
 
     def __init__(
-        self, cluster: BaseCluster, history: History, gate: Gate, ledger: Ledger, rng: random.Random
+        self,
+        cluster: BaseCluster,
+        history: History,
+        gate: Gate,
+        ledger: Ledger,
+        rng: random.Random,
+        kinds: Sequence[type[Client]] = _ALL_CLIENTS,
     ) -> None:
         BankClient.ledger = ledger
         self._watchdog = Watchdog()
-        kinds = (BankClient, ListClient, RegisterClient, RegisterReader, LedgerReader)
         self.clients: Final = [
-            kind(cluster, history, gate, self._watchdog, random.Random(rng.random()))
-            for kind in (*(kind for kind in kinds for _ in range(CLIENTS_EACH)), ChurnClient, SchemaClient)
+            kind(cluster, history, gate, self._watchdog, random.Random(rng.random())) for kind in kinds
         ]
         for client in self.clients:
             client.start()

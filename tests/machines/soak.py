@@ -1,0 +1,204 @@
+"""`python -m tests.machines.soak`: two hours on three machines with TLS, encryption, a backup and the gateway.
+
+Clients write through the gateways, a fault comes every few minutes, and clones are created and deleted throughout.
+No acknowledged row may be lost, resource use must level off, and a restore of the backup must equal the ledger.
+"""
+
+import argparse
+import json
+import random
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial, wraps
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from cluster.ports import GATEWAY_PORT
+from runtime.addresses import host_and_port
+from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged, wait_until_served
+from tests.harness.chaos.clients import Gate
+from tests.harness.chaos.history import History
+from tests.harness.chaos.injector import Fault, FaultInjector
+from tests.harness.chaos.report import Run
+from tests.harness.chaos.runner import print_fault, read_options, report_run
+from tests.harness.chaos.setup import Load, run_with_cluster, start
+from tests.harness.chaos.workloads import BankClient, ChurnClient, LedgerReader
+from tests.harness.dialects import ERRORS, damage
+from tests.harness.ledger import ACCOUNTS, BALANCE, Ledger
+from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import becomes_true
+from tests.machines import usage
+from tests.machines.chaos import FAULTS
+from tests.machines.hosts import Host
+from tests.machines.three_machines import ThreeMachines
+
+_CLIENTS: Final = (BankClient, BankClient, LedgerReader, ChurnClient)
+_WINDOW: Final = "10 minutes"
+"""The retention window, and the backup's retention period. Disk use can level off only after it."""
+_CLONE_INTERVAL_S: Final = 45.0
+_DELETED_S_MAX: Final = 300.0
+_NEWEST_ROWS: Final = 1_000
+
+
+class SoakCluster(ThreeMachines):
+    """Three machines behind their gateways. The first is never killed, because a restart would hide a leak."""
+
+    SETTING = "Three machines with TLS, encryption, a backup and the gateway"
+    TARGET = "soak"
+
+    def start(self) -> None:
+        super().start()
+        self.backup = str(self._path / "backup")
+        self.hosts[0].must("window", _WINDOW)
+        self.hosts[0].must("backup", self.backup, "--keep", _WINDOW)
+
+    def sql_address(self, instance: str) -> tuple[str, int]:
+        host, port = super().sql_address(instance)
+        return host, port if instance in self.instances else port + GATEWAY_PORT
+
+    @contextmanager
+    def down(self, victims: Sequence[Host]) -> Iterator[None]:
+        first = self.hosts[0]
+        with ExitStack() as undoing:
+            if first in victims:
+                first.pause()
+                undoing.callback(first.resume)
+            undoing.enter_context(super().down([host for host in victims if host is not first]))
+            yield
+
+    def check_restore(self, ledger: Ledger) -> Finding:
+        """Kill all machines, restore the backup into a new deployment, and compare that with the ledger."""
+        self.hosts[0].must("backup", "--wait")
+        self._stop()
+        (folder := self._path / "restored").mkdir()
+        restored = Cluster(folder, engine=self.engine)
+        try:
+            restored.must(
+                "restore", "--from", self.backup, "main", f"--base-port={restored.port}", *self._key
+            )
+            ledger.connect = partial(self.dialect.connect, "127.0.0.1", restored.port, 30)
+            verdict = ledger.verify()
+            problems = ([] if verdict else [str(verdict)[:500]]) + damage(ledger.connect)
+        except (AssertionError, subprocess.TimeoutExpired, *ERRORS) as error:
+            return Finding("restore", [str(error)])
+        finally:
+            restored.down()
+        return Finding("restore", problems, f"{verdict.rows} rows")
+
+
+class Cloner(threading.Thread):
+    """A thread that creates a clone, checks it, writes to it and deletes it, again and again."""
+
+    def __init__(self, cluster: SoakCluster, ledger: Ledger) -> None:
+        super().__init__(daemon=True)
+        self._cluster = cluster
+        self._ledger = ledger
+        self._checked = self._interrupted = 0
+        self._violations: list[str] = []
+        self._stopping = threading.Event()
+        self.start()
+
+    def end(self) -> Finding:
+        if not self.is_alive() or not self._checked:
+            self._violations.append("clones were not checked throughout")
+        self._stopping.set()
+        self.join()
+        note = f"{self._checked} checked, {self._interrupted} interrupted"
+        return Finding("clones", self._violations, note)
+
+    def run(self) -> None:
+        for number in count(1):
+            if self._stopping.wait(_CLONE_INTERVAL_S):
+                return
+            name = f"clone{number}"
+            try:
+                self._check(name)
+                self._checked += 1
+            except (AssertionError, subprocess.TimeoutExpired, *ERRORS) as error:
+                self._interrupted += 1
+                print(f"{name} was interrupted: {' '.join(str(error).split())[-300:]}", flush=True)
+            if not becomes_true(partial(self._is_deleted, name), _DELETED_S_MAX, 2.0):
+                self._violations.append(f"{name} cannot be deleted")
+
+    def _check(self, name: str) -> None:
+        cluster, newest = self._cluster, sorted(self._ledger.known())[-_NEWEST_ROWS:]
+        endpoint = json.loads(cluster.hosts[0].must("clone", name, "--json"))["endpoint"]
+        with cluster.dialect.connect(*host_and_port(endpoint), 30, cluster.password) as clone:
+            cluster.dialect.limit_statements(clone, 60)
+            rows = clone.execute("SELECT id FROM ledger WHERE id >= %s", (newest[0],)).fetchall()
+            total = clone.execute("SELECT sum(balance) FROM account").fetchone()[0]
+            if (missing := set(newest) - {row[0] for row in rows}) or total != ACCOUNTS * BALANCE:
+                self._violations.append(f"{name} lacks {len(missing)} rows; its balances sum to {total}")
+            clone.execute("UPDATE account SET balance = 0")  # the final check shows if this reaches `main`
+
+    def _is_deleted(self, name: str) -> bool:
+        """Try once to delete the clone."""
+        try:
+            self._cluster.hosts[0].run("delete", name)
+            listed = self._cluster.hosts[0].run("clusters", "--json")
+        except subprocess.TimeoutExpired:
+            return False
+        return listed.returncode == 0 and f'"{name}"' not in listed.stdout
+
+
+def _reporting(fault: Fault) -> Fault:
+    """An exception in the fault becomes a violation, so that the run continues."""
+
+    @wraps(fault)
+    def inject(injector: FaultInjector) -> bool:
+        try:
+            return fault(injector)
+        except Exception as error:
+            injector.violations.append(f"{fault.__name__}: {error!r}")
+            return False
+
+    return inject
+
+
+def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Run:
+    history, gate, rng = History(), Gate(), random.Random(options.seed)
+    ledger = start(cluster)
+    load, cloner = Load(cluster, history, gate, ledger, rng, _CLIENTS), Cloner(cluster, ledger)
+    sampler, begin = usage.Sampler(cluster.hosts, output / "usage.csv"), time.monotonic()
+    injector = FaultInjector(cluster, gate, ledger, rng)
+    faults = [(_reporting(each), weight) for each, weight in FAULTS if options.fault in (None, each.__name__)]
+    alone = [fault for fault, _ in faults]
+    injector.run(faults, alone, 60 * options.minutes, partial(print_fault, begin=begin), options.interval)
+    faults_end = time.monotonic()
+    findings = [serves := wait_until_served(cluster), cloner.end(), Finding("faults", injector.violations)]
+    sampler.end()
+    load.end()
+    end, series = time.monotonic(), usage.read_series(output / "usage.csv")
+    usage.plot(series, output / "usage.png")
+    findings += [Finding("usage levels off", usage.growing(series)), Finding("logs", cluster.bugs())]
+    if not serves.violations:
+        findings += [wait_until_converged(cluster), scrub_all(cluster)]
+        findings += [*check_all(cluster, ledger, history, load.clients), cluster.check_restore(ledger)]
+    results = (history.samples, injector.records, findings, cluster.exits(), gate.rests)
+    return Run(
+        options.seed, begin, faults_end, end, *results, cluster.engine, cluster.SETTING, cluster.TARGET
+    )
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.machines.soak", description=__doc__)
+    parser.add_argument("--interval", type=float, default=150.0, help="seconds between faults (default 150)")
+    options = read_options(parser, FAULTS, minutes=120.0)
+    output = options.output or Path("build/soak")
+    output.mkdir(parents=True, exist_ok=True)
+    print(f"seed {options.seed}", flush=True)
+    return run_with_cluster(
+        lambda _prefix, undoing: SoakCluster(undoing, options.engine, ("--segment-size", "128MiB"), True),
+        lambda cluster: report_run(_soak(cluster, options, output), output),
+        options.keep_logs or output / "logs",
+        options.engine,
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

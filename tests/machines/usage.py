@@ -1,0 +1,142 @@
+"""Samples the memory, file descriptors and disk use of hosts, plots them, and checks that they level off."""
+
+import csv
+import os
+import statistics
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final
+
+from tests.machines.hosts import Host
+
+MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadata, MB", "disk, MB"
+Series = dict[tuple[str, str, str], list[tuple[float, float]]]
+"""Minutes and values, by measure, host and part."""
+
+_INTERVAL_S: Final = 15.0
+_GROWTH_MAX: Final = 1.25
+_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 1, DISK: 100}
+_ENGINES: Final = ("postgres", "mysqld")
+
+
+class Sampler(threading.Thread):
+    """A thread that appends the hosts' resource use to a CSV file until `end`."""
+
+    def __init__(self, hosts: Sequence[Host], path: Path) -> None:
+        super().__init__(daemon=True)
+        self._hosts = hosts
+        self._path = path
+        self._stopping = threading.Event()
+        self.start()
+
+    def end(self) -> None:
+        self._stopping.set()
+        self.join()
+
+    def run(self) -> None:
+        begin = time.monotonic()
+        with self._path.open("w", buffering=1) as file:
+            while not self._stopping.wait(_INTERVAL_S):
+                minutes = round((time.monotonic() - begin) / 60, 2)
+                csv.writer(file).writerows(
+                    (minutes, measure, host.name, part, round(value, 2))
+                    for host in self._hosts
+                    for (measure, part), value in (_processes(host) + _files(host)).items()
+                )
+
+
+def _processes(host: Host) -> Counter:
+    found = Counter()
+    for pid in host.pids():
+        with suppress(OSError, IndexError):  # the process has ended
+            process = Path(f"/proc/{pid}")
+            kilobytes = int((process / "smaps_rollup").read_text().split("Pss:")[1].split()[0])
+            part = _program(process)
+            found[MEMORY, part] += kilobytes / 1000
+            found[DESCRIPTORS, part] += len(os.listdir(process / "fd"))
+    return found
+
+
+def _program(process: Path) -> str:
+    name = (process / "comm").read_text().strip()
+    if name in _ENGINES or name == "etcd":
+        return name
+    words = (process / "cmdline").read_text().replace("\0", " ").split()
+    return words[words.index("-m") + 1] if "-m" in words else name
+
+
+def _files(host: Host) -> Counter:
+    found = Counter()
+    for folder, subfolders, names in os.walk(host.folder):
+        parts = Path(folder).relative_to(host.folder).parts
+        if os.path.ismount(folder):
+            subfolders.clear()
+            continue
+        for name in names:
+            with suppress(OSError):  # the file was removed
+                found[_kind_of(parts, name)] += os.lstat(f"{folder}/{name}").st_blocks * 512 / 1e6
+    return found
+
+
+def _kind_of(folders: tuple[str, ...], name: str) -> tuple[str, str]:
+    if "log" in folders:
+        return DISK, "logs"
+    if folders[:1] == ("etcd",):
+        return (METADATA, "etcd's database") if name == "db" else (DISK, "etcd's log")
+    if "segments" in folders or "hot" in folders:
+        return DISK, "storage nodes"
+    return DISK, "instances"
+
+
+def read_series(path: Path) -> Series:
+    series: Series = defaultdict(list)
+    with path.open() as file:
+        for minutes, measure, host, part, value in csv.reader(file):
+            series[measure, host, part].append((float(minutes), float(value)))
+    return series
+
+
+def growing(series: Series) -> list[str]:
+    """Describe each series whose median in the last quarter of the run is well above that in the second."""
+    end = max(points[-1][0] for points in series.values())
+    found = []
+    for (measure, host, part), points in sorted(series.items()):
+        early = [value for minutes, value in points if end / 4 <= minutes < end / 2]
+        late = [value for minutes, value in points if minutes >= end * 3 / 4]
+        if early and late:
+            before, after = statistics.median(early), statistics.median(late)
+            if after > before * _GROWTH_MAX + _NOISE[measure]:
+                found.append(f"{host}, {part}: {measure} from {before:.0f} to {after:.0f}")
+    return found
+
+
+def plot(series: Series, path: Path) -> None:
+    """Draw a row for each measure and a column for each host. Does nothing without matplotlib."""
+    if find_spec("matplotlib") is None:
+        return
+    import_module("matplotlib").use("Agg")
+    pyplot: Any = import_module("matplotlib.pyplot")
+    hosts = sorted({host for _, host, _ in series})
+    figure, rows = pyplot.subplots(
+        len(_NOISE), len(hosts), sharex=True, sharey="row", figsize=(14, 10), layout="constrained"
+    )
+    for measure, row in zip(_NOISE, rows, strict=True):
+        parts = sorted({part for each, _, part in series if each == measure})
+        for host, axes in zip(hosts, row, strict=True):
+            for part in parts:
+                points = series.get((measure, host, part), [])
+                axes.plot([each[0] for each in points], [each[1] for each in points], label=part, lw=1)
+        row[0].set_ylabel(measure)
+        row[0].set_ylim(bottom=0)
+        row[-1].legend(loc="upper left", bbox_to_anchor=(1, 1))
+    for host, top, bottom in zip(hosts, rows[0], rows[-1], strict=True):
+        top.set_title(host)
+        bottom.set_xlabel("minutes")
+    figure.savefig(path, dpi=90)
+    pyplot.close(figure)
