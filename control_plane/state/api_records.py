@@ -19,9 +19,9 @@ TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
 
 _OWN_PREFIX: Final = "sixfold:"
-OF_ADMINISTRATORS: Final = (*map(backup_schedule_prefix, BACKUP_JOBS), NETWORKS_PREFIX)
-"""The records that only an administrator's commands may write: a backup's schedules, and allowed networks."""
-_OF_COMMANDS: Final = (RECORD_PREFIX, SCRIPT_PREFIX, STAGING_PREFIX, *OF_ADMINISTRATORS)
+OF_ADMINISTRATORS: Final = (*map(backup_schedule_prefix, BACKUP_JOBS), NETWORKS_PREFIX, RECORD_PREFIX)
+"""The records that only an administrator's commands may write: a backup's schedules, allowed networks, imports."""
+_OF_COMMANDS: Final = (SCRIPT_PREFIX, STAGING_PREFIX, *OF_ADMINISTRATORS)
 """Sixfold's own records that commands write. The control plane writes all others, and trusts their content."""
 
 

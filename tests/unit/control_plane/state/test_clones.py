@@ -15,7 +15,7 @@ from control_plane.state.cluster_specs import assignment_of
 from control_plane.state.history_starts import check_readable, inherit_history_start
 from control_plane.state.model import ApiRecord, Instance, Origin, WriterTerm
 from control_plane.state.state import State
-from proto.clusters_pb2 import GetRecordsRequest
+from proto.clusters_pb2 import GetRecordsRequest, PutRecordsRequest, Record
 from volume.errors import ImportRuns, InvalidRequest, LsnCollected
 from volume.timeline import EMPTY_TIMELINE
 from volume.typed_json import as_json
@@ -91,3 +91,8 @@ def test_an_import_reaches_only_its_own_cluster_and_prevents_its_deletion():
 def test_only_administrators_read_an_import_and_only_operators_a_script(prefix, action):
     request = GetRecordsRequest(prefix=prefix).SerializeToString()
     assert action_of("/sixfold.clusters.Clusters/GetRecords", request) is action
+
+
+def test_only_administrators_change_an_import():
+    request = PutRecordsRequest(record=[Record(key=RECORD_PREFIX + "shop")]).SerializeToString()
+    assert action_of("/sixfold.clusters.Clusters/PutRecords", request) is Action.ADMINISTER
