@@ -40,7 +40,7 @@ def status_of(
     status.foreign_hosts.extend(foreign_hosts)
     status.engine, status.encrypted = spec.engine_of(cluster), data_dir.is_encrypted
     writers = [each for each in ask_instances(data_dir, cluster) if each.report.role == "writer"]
-    if spec.is_group and cluster == MAIN_VOLUME:
+    if spec.group_addresses and cluster == MAIN_VOLUME:
         status.writer_group.members.extend(spec.group_addresses)
         status.writer_group.writing.extend(each.id for each in writers if each.report.serves)
     elif writer := next(iter(writers), None):

@@ -127,7 +127,7 @@ def listeners(spec: DeploymentSpec) -> list[tuple[str, str, str]]:
     found = [(spec.endpoint_of(cluster), id, "cluster endpoint") for cluster, id in first.items()]
     if spec.machine:
         found = [(spec.endpoint, "endpoints", "cluster endpoint")]
-    if spec.is_group:
+    if spec.group_addresses:
         found[list(first).index(MAIN_VOLUME)] = (spec.endpoint, "endpoints", "endpoint of all writers")
         found += [(address, id, "writer group") for id, address in spec.group_addresses.items()]
     for process in spec.processes:
