@@ -8,7 +8,6 @@ from typing import Any
 
 from clients.pki import with_tls_renewal
 from control_plane.auth.audit import AuditLog
-from control_plane.auth.authentication import local_owners
 from control_plane.auth.interceptor import AuthInterceptor
 from control_plane.bootstrap import record_processes
 from control_plane.config import Config
@@ -31,6 +30,7 @@ from runtime.clock import Clock, RealClock
 from runtime.encryption.master_key import load_data_key
 from runtime.loops import cancel_and_wait
 from runtime.metrics import serve_metrics
+from runtime.rpc.local_users import local_owners
 from volume.errors import VolumeError
 
 log = logs.get_logger("control")

@@ -21,7 +21,9 @@ from runtime.encryption.master_key import load_data_key
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
 from runtime.processor_time import process_tree_cpu_s
+from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
+from runtime.socket_owner import keep_user_namespace
 from volume.errors import VolumeError
 from volume_client.local.encrypted_files import EncryptedCacheFiles
 from volume_client.local.files import CacheDirectory, CacheFiles
@@ -32,7 +34,7 @@ _UNUSED_S: Final = 32.0
 """A connection without calls for this long is closed, because its pings would wake both processes."""
 
 
-async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
+async def serve(config: InstanceConfig, policy: OwnersOnly, stopping: asyncio.Event) -> int:
     log = logs.get_logger("db_instance")
     transport = SocketTransport(config.tls, unused_s=_UNUSED_S, deployment=config.deployment)
     status = 0
@@ -57,7 +59,7 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
             process_tree_cpu_s,
             key,
         )
-        server = await transport.serve(config.listen, InstanceService(instance).handlers())
+        server = await transport.serve(config.listen, InstanceService(instance).handlers(), policy)
         metrics = await serve_metrics(*host_and_port(config.metrics), registry_of(instance))
         try:
             await instance.run(stopping)
@@ -75,9 +77,13 @@ async def serve(config: InstanceConfig, stopping: asyncio.Event) -> int:
 
 def main() -> int:
     config = parse_arguments()
-    enter_own_namespace()
     logs.configure(config.dir / "log" / f"{config.id}.log")
-    return run(with_tls_renewal(lambda stopping: serve(config, stopping), config.tls))
+    policy = OwnersOnly(
+        config.listen, config.dir
+    )  # first, because a user namespace hides the IDs of other users
+    keep_user_namespace()
+    enter_own_namespace()
+    return run(with_tls_renewal(lambda stopping: serve(config, policy, stopping), config.tls))
 
 
 if __name__ == "__main__":

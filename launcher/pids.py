@@ -176,7 +176,8 @@ def start(folder: DataDirectory, id: str, words: list[str], run: Run = run) -> C
         raise FileNotFoundError(f"{folder.path} was moved or deleted")
     folder.make()
     path = folder.stderr_file(id)
-    path.parent.mkdir(parents=True, exist_ok=True)
+    folder.data_dir(id).mkdir(mode=0o700, exist_ok=True)  # other users must not read its data
+    path.parent.mkdir(exist_ok=True)
     with path.open("wb" if path.exists() and path.stat().st_size > STDERR_BYTES_MAX else "ab") as stderr:
         process = run(words, folder.path, stderr.fileno())
     try:

@@ -7,7 +7,7 @@ for so long that a burst of connecting clients times out and retries.
 import ipaddress
 import socket
 import struct
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -30,6 +30,9 @@ _ESTABLISHED: Final = 1
 _TRIES: Final = 3
 """The listing in /proc may skip a line while other sockets open and close."""
 
+_kept: Final[list[socket.socket]] = []
+"""The netlink socket of `keep_user_namespace`, if the process has called that."""
+
 
 class _Socket(NamedTuple):
     """What the kernel reports about a socket. A closed one has no inode, and appears to belong to root."""
@@ -43,6 +46,19 @@ def owner_of(own: str, peer: str) -> int | None:
     """Return the user ID of the socket with these two addresses (HOST:PORT), or None unless it is open and connected."""
     found = _look_up(own, peer) if _has_sock_diag() else _search_proc(own, peer)
     return found.user_id if found and found.state == _ESTABLISHED and found.inode else None
+
+
+def keep_user_namespace() -> None:
+    """Keep reporting the user IDs of the current user namespace after this process has entered another one.
+
+    There, root and all other users would appear as `nobody`. The kernel answers in the namespace that opened the socket.
+    """
+    with suppress(OSError):
+        _kept.append(_open_netlink())
+
+
+def _open_netlink() -> socket.socket:
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG)
 
 
 @cache
@@ -62,7 +78,7 @@ def _look_up(own: str, peer: str) -> _Socket | None:
         *(socket.AF_INET6 if source.version == 6 else socket.AF_INET, socket.IPPROTO_TCP, _ANY),
         *(struct.pack("!HH", own_port, peer_port), source.packed, target.packed, _ANY, _ANY),
     )
-    with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+    with suppress(OSError), nullcontext(_kept[0]) if _kept else _open_netlink() as kernel:
         kernel.send(request)
         reply, (sender, _) = kernel.recvfrom(4096, socket.MSG_DONTWAIT)  # the kernel answers within `send`
         if sender == 0 and len(reply) >= _REPLY.size:

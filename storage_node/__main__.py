@@ -18,6 +18,7 @@ from runtime.encryption.master_key import add_encryption_option, load_data_key
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
 from runtime.objects.keyring import Keyring
+from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.tls.directory import add_tls_option
 from storage_node.encryption import disk_for
@@ -70,7 +71,8 @@ async def serve(arguments: argparse.Namespace, stopping: asyncio.Event) -> int:
                 native_append(),
             )
             await node.open()
-            server = await transport.serve(arguments.listen, StorageService(node).handlers())
+            policy = OwnersOnly(arguments.listen, arguments.dir)
+            server = await transport.serve(arguments.listen, StorageService(node).handlers(), policy)
             metrics = await serve_metrics(*host_and_port(arguments.metrics), registry_of(node))
         except (VolumeError, OSError) as error:
             log.error("node.not_started", reason=f"{type(error).__name__}: {error}")

@@ -1,34 +1,17 @@
 """Authenticates callers of the control port: by token, else by certificate, else by user id on loopback."""
 
-import ipaddress
-import os
 import pwd
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 from cluster.roles import AccessRole, Principal
 from control_plane.state.access_tokens import principal_of
 from control_plane.state.state import State
-from runtime.addresses import host_and_port
 from runtime.rpc.callers import Caller
 
 _SHOW_TOKEN: Final = (
     "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold token make`"
 )
-
-
-def local_owners(listen: str, folder: Path) -> frozenset[int] | None:
-    """Return the user ids that administer a loopback deployment.
-
-    Returns None if other hosts can reach the port, because user ids prove nothing then.
-    """
-    host = host_and_port(listen)[0]
-    try:
-        is_loopback = ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        is_loopback = host == "localhost"
-    return frozenset({0, os.geteuid(), folder.stat().st_uid}) if is_loopback else None
 
 
 def authenticate(caller: Caller, state: State, owners: frozenset[int] | None, now_s: float) -> Principal:

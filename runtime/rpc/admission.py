@@ -17,6 +17,10 @@ class AdmissionPolicy:
     admits_unauthenticated = False
     """Whether a client may use TLS without a certificate. If so, the handlers must check its token."""
 
+    def refusal(self, who: Caller) -> str:
+        """Return why this caller may not connect at all, or "" if it may."""
+        return ""
+
     def is_authenticated(self, who: Caller) -> bool:
         """Return whether this admitted caller is authenticated. If not, its connection remains pending."""
         return True
@@ -35,7 +39,7 @@ class Admission:
     def __init__(
         self, tls: Tls | None = None, policy: AdmissionPolicy | None = None, deployment: str = ""
     ) -> None:
-        """Without `tls`, every client is admitted unless it sends a different deployment ID."""
+        """Without `tls`, a client is admitted unless the policy refuses it or it sends a different deployment ID."""
         self.deployment: Final = deployment
         self.tls: Final = tls
         self.policy: Final = policy or AdmissionPolicy()
@@ -51,6 +55,8 @@ class Admission:
 
     def admit(self, connection: asyncio.Transport, who: Caller) -> None:
         """Admit the connection, or raise NotTrusted. An admitted connection is closed when its machine is removed."""
+        if reason := self.policy.refusal(who):
+            raise NotTrusted(reason)
         if self.tls is None:
             return
         self.tls.refresh()

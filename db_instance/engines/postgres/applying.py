@@ -65,7 +65,7 @@ class PostgresParameters:
         self.at_start: dict[str, str] = {}
         """The settings that the parameters asked for at the server's start."""
         self.aurora_defaults: Final = AuroraDefaults(env)
-        self._tokens = TokenServer(env.key_file, env.access_client)
+        self._tokens = TokenServer(env.owner.uid, env.key_file, env.access_client)
         self._sandbox = sandbox
         self._sessions = sessions
         self._chosen = {name.lower(): value for name, value in chosen.items()}

@@ -1,18 +1,19 @@
 """Checks IAM tokens for PostgreSQL, which forwards them with its authentication method `ldap`.
 
-This is an LDAP server on loopback that supports one request, the simple bind (RFC 4511, 4.2).
+This is an LDAP server on loopback that supports one request, the simple bind (RFC 4511, 4.2). It answers only the
+engine's user.
 """
 
 import asyncio
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from clients.access import AccessClient
 from db_instance.engines.postgres.access import BIND_PREFIX
 from db_instance.engines.tokens import TokenCheck
 from runtime.logs import get_logger
-from runtime.rpc.callers import Caller
+from runtime.rpc.admission import caller_at
 from runtime.rpc.pending_connections import PendingConnections
 
 events = get_logger("instance")
@@ -30,8 +31,11 @@ _REASON_BYTES_MAX: Final = 100
 class TokenServer(TokenCheck):
     """An LDAP server that accepts a bind if its password is a valid IAM token."""
 
-    def __init__(self, key_file: Path | None, access_client: AccessClient | None = None) -> None:
+    def __init__(
+        self, user_id: int, key_file: Path | None, access_client: AccessClient | None = None
+    ) -> None:
         super().__init__(key_file, access_client)
+        self._user_id = user_id
         self._server: asyncio.Server | None = None
         self._pending_connections = PendingConnections()
 
@@ -45,8 +49,11 @@ class TokenServer(TokenCheck):
             self._server.close()
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        pending = self._pending_connections.holding(writer.transport.abort, Caller())
+        who = caller_at(cast(asyncio.Transport, writer.transport))
+        pending = self._pending_connections.holding(writer.transport.abort, who)
         with closing(writer), suppress(ValueError, EOFError, OSError), pending:
+            if who.user_id != self._user_id:
+                return
             async with asyncio.timeout(_REQUEST_S):
                 number, request = _parts(await _read_message(reader), _INTEGER, _BIND)
                 _, name, token = _parts(request, _INTEGER, _TEXT, _PASSWORD)

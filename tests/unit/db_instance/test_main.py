@@ -7,6 +7,7 @@ from pathlib import Path
 from db_instance.__main__ import serve
 from db_instance.config import InstanceConfig
 from runtime.engine_lock import ENGINE_LOCK
+from runtime.rpc.local_users import OwnersOnly
 
 
 async def test_an_instance_can_be_stopped_while_an_old_engine_is_still_exiting(tmp_path: Path) -> None:
@@ -18,4 +19,4 @@ async def test_an_instance_can_be_stopped_while_an_old_engine_is_still_exiting(t
         fcntl.flock(lock, fcntl.LOCK_SH)
         stopping.set()
         async with asyncio.timeout(10):
-            assert await serve(config, stopping) == 0
+            assert await serve(config, OwnersOnly(any_port, tmp_path), stopping) == 0

@@ -164,7 +164,7 @@ async def test_a_process_that_cannot_be_started_holds_up_no_other(world: World) 
     world.folder.data_dir("s1").write_text("where its folder should be")
     await world.until(lambda: world.local.step() or world.facts("s1").crashes >= 2)
     assert [facts.id for facts in world.local.statuses() if facts.pid] == ["s2", "w1"]
-    assert world.facts("s1").last_exit.startswith("not started: [Errno 20]")
+    assert world.facts("s1").last_exit.startswith("not started: [Errno 17]")
     assert world.facts("s1").restart_in_s > 0, "it is not tried ten times a second"
     world.folder.data_dir("s1").unlink()
     await world.until(lambda: world.local.step() or world.facts("s1").pid is not None)

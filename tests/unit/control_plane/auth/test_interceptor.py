@@ -15,7 +15,7 @@ from clients.control import CONTROL
 from clients.services import CLUSTERS
 from cluster.roles import METHODS, AccessRole, Action, Principal, is_allowed
 from control_plane.auth.audit import AuditedRequest
-from control_plane.auth.authentication import authenticate, local_owners
+from control_plane.auth.authentication import authenticate
 from control_plane.state import access_tokens
 from control_plane.state.audit_entries import ENTRIES_MAX, AuditCategory, AuditEntry, with_entries
 from control_plane.state.machine_model import Machine
@@ -24,6 +24,7 @@ from control_plane.state.state import State
 from proto import clusters_pb2, control_pb2
 from proto import rights_pb2 as pb
 from runtime.rpc.callers import Caller
+from runtime.rpc.local_users import local_owners
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from tests.unit.control_plane.auth.intercepted_port import Port
