@@ -37,7 +37,7 @@ class Peer:
     id: str
     sql: str
     address: str
-    """Where the engines of the other members reach this one."""
+    """Where the engines of the other members reach this one. On several machines, that is `sql`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +65,9 @@ class GroupAssignment:
     """The run that may join now."""
 
     @property
-    def membership(self) -> tuple[str, tuple[Peer, ...]]:
-        """The configuration that an engine needs at its start."""
-        return self.identity, self.peers
+    def membership(self) -> tuple[str, ...]:
+        """The configuration that an engine needs at its start. Another member's address may change later."""
+        return self.identity, *(each.id for each in self.peers)
 
 
 def majority_of(members: int) -> int:

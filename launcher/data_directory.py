@@ -160,6 +160,8 @@ class DeploymentSpec:
     """Whether `main` is a multi-writer cluster."""
     machine: MachineSpec | None = None
     """None on loopback. Otherwise `processes` are only those of this machine, perhaps without a control plane."""
+    first_writers: int = 1
+    """On the first of several machines: the number of writers that `main` had at the first `up --listen`."""
 
     @property
     def ids(self) -> list[str]:
@@ -198,9 +200,10 @@ class DeploymentSpec:
     def group_addresses(self) -> dict[str, str]:
         """By multi-writer member: the address at which the other engines reach it.
 
-        MySQL accepts only 127.0.0.1.
+        MySQL accepts only 127.0.0.1. On several machines, only the metadata lists the members.
         """
-        members = self.instances_of(MAIN_VOLUME) if self.is_group else ()
+        is_on_loopback = self.machine is None or self.machine.stage is Stage.FOUNDING
+        members = self.instances_of(MAIN_VOLUME) if self.is_group and is_on_loopback else ()
         return {
             each.id: f"127.0.0.1:{self.base_port + GROUP_PORTS.start + at}" for at, each in enumerate(members)
         }
@@ -302,6 +305,7 @@ class DeploymentSpec:
                 str(found.get("mysql", "")),
                 bool(found.get("is_group", False)),
                 MachineSpec(**{**machine, "stage": Stage(machine["stage"])}) if machine else None,
+                int(found.get("first_writers", 1)),
             )
         except (KeyError, TypeError, ValueError) as error:
             raise DataDirectoryError(f"cluster.json is corrupt: {type(error).__name__}: {error}") from error

@@ -22,7 +22,7 @@ CHECK_TABLES_S_MAX: Final = 600.0
 
 
 def writers_of(spec: DeploymentSpec) -> int:
-    return len(spec.group_addresses) or 1
+    return len(spec.group_addresses) or spec.first_writers
 
 
 def check_writers(spec: DeploymentSpec, writers: int | None, readers: int) -> None:
@@ -53,6 +53,21 @@ def check_writers(spec: DeploymentSpec, writers: int | None, readers: int) -> No
     if instances > writers:
         raise CommandFailed(
             f"each of the {instances} instances would become a writer: raise --writers, or `sixfold remove-reader` first"
+        )
+
+
+def check_writers_on_machines(spec: DeploymentSpec, writers: int | None, *, exists: bool) -> None:
+    """Raise CommandFailed unless `main` can have this many writers on several machines."""
+    if spec.machine and writers not in (None, writers_of(spec)):
+        raise CommandFailed(
+            "on several machines, the first `up --listen` fixes the number of writers: omit --writers. To"
+            " change it, restore a backup into a new data directory, and run `up --writers N` before --listen"
+        )
+    if exists and not spec.is_group and (writers or 1) > 1:
+        raise CommandFailed("Neither step can be undone, so take them one by one: --writers, then --listen.")
+    if (writers or writers_of(spec)) == 4:
+        raise CommandFailed(
+            "two of four writers would share a zone, and its loss would leave no majority: use --writers 5"
         )
 
 

@@ -7,6 +7,7 @@ import asyncio
 from typing import Final
 
 from cluster.processes import DesiredState
+from cluster.writer_group import majority_of
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.machines.placement_rules import machine_for
 from control_plane.machines.process_rules import hold
@@ -104,6 +105,8 @@ class RebalanceController:
         serving = {
             it.id for it in self._clusters.routing_table.targets() if it.cluster == cluster and it.serves
         }
+        if group := state.group_of(cluster):
+            return len(serving - {instance.id}) >= majority_of(len(group.members))
         last, moved_s = self._last_move.get(cluster, ("", self._started_s))
         is_stable = promoted.writer in serving and promoted.served_at_s is not None
         if self._clock.monotonic() - moved_s < _START_S and not (is_stable and last in {"", *serving}):

@@ -98,7 +98,7 @@ class MultiWriterController:
                 each.member.id for each in self._member_reports(state) if each.state is MemberState.UNKNOWN
             ]:
                 raise VolumeBusy(
-                    f"cannot backtrack: all writers must be available, but {unavailable[0]} is not; {_start_hint(unavailable)}"
+                    f"cannot backtrack: all writers must be available, but {unavailable[0]} is not; {self._start_hint(state, unavailable[0])}"
                 )
             forks = [(each, volume_names.creating(each.volume)) for each in state.members_with_volume()]
             try:
@@ -138,15 +138,18 @@ class MultiWriterController:
 
     def _assignment_of(self, state: State, instance: Instance, member: GroupMember) -> Assignment:
         group, sql = multi_writer.group_in(state), {each.id: each.sql for each in state.instances}
-        peers = tuple(Peer(each.id, sql[each.id], each.address) for each in group.members)
+        peers = tuple(
+            Peer(it.id, sql[it.id], sql[it.id] if state.machines else it.address) for it in group.members
+        )
         joins = self._joins.get(group.generation, "")
         of_group = GroupAssignment(
             str(group.begun_s), group.generation, member.volume, peers, group.founding, joins
         )
         assignment = assignment_of(state, self._cluster, instance, group.generation)
         assignment = assignment_for(state, self._cluster, instance.id, assignment)
-        # `alone` is True because no other instance ever opens this member's volume.
-        return replace(assignment, alone=True, database=state.database(member.volume), group=of_group)
+        # No other instance opens this member's volume, but its process on a lost machine may still run.
+        alone = not state.machines
+        return replace(assignment, alone=alone, database=state.database(member.volume), group=of_group)
 
     async def _note_service(self, member: GroupMember) -> None:
         """Record when the member starts and stops serving clients."""
@@ -252,12 +255,13 @@ class MultiWriterController:
         if needed := [id for id in lost if id in awaited]:
             return (
                 f"the writers are waiting for {' and '.join(needed)}, which may have the latest"
-                f" commits; {_start_hint(needed)}"
+                f" commits; {self._start_hint(state, needed[0])}"
             )
         if len(members) - len(lost) < (majority := majority_of(len(members))):
-            return f"{majority} of {len(members)} writers are needed; {_start_hint(lost)}"
+            return f"{majority} of {len(members)} writers are needed; {self._start_hint(state, lost[0])}"
         return ""
 
-
-def _start_hint(ids: list[str]) -> str:
-    return f"start {ids[0]} with `sixfold start {ids[0]}`"
+    def _start_hint(self, state: State, id: str) -> str:
+        if not state.machines or (machine := state.instance(id).machine) in self._machines.heard():
+            return f"start {id} with `sixfold start {id}`"
+        return f"run `sixfold up` on {machine}, or move {id} with `sixfold leave {machine} --lost`"

@@ -7,7 +7,7 @@ import hashlib
 import re
 from dataclasses import replace
 from ipaddress import ip_address
-from itertools import count
+from itertools import count, cycle
 from typing import Any, Final
 
 from cluster.endpoint import BUILT_IN_ENDPOINTS, WRITER_ENDPOINT
@@ -41,18 +41,19 @@ _NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 
 def found(state: State, machine: Machine, shared: SharedSettings) -> State:
     """Move a loopback deployment to this machine's address: every process and endpoint gets a new address."""
-    if state.writer_group:
-        raise InvalidRequest("a multi-writer cluster runs only on loopback: start it without --listen")
     _check_zone(machine.az)
     before = state
     state = replace(state, machines=(machine,), shared=shared, instances=(), endpoints=())
     for node in before.nodes:
         state = put_nodes(state, [placement_rules.node_on(state, node, machine)], ())
     state = _with_ports_for_endpoints(state, before)
+    members = state.writer_group.members if state.writer_group else ()
+    zones = dict(zip((each.id for each in members), cycle(ZONE_NAMES)))  # no zone may have a majority
     for instance in before.instances:
         # A cluster's only instance must not have to move when its zone gets a machine, because clients would
         # wait.
         az = machine.az if len(before.instances_of(instance.cluster)) == 1 else instance.az
+        az = zones.get(instance.id, az)
         state = put_nodes(state, (), [placement_rules.instance_on(state, replace(instance, az=az), machine)])
     return state
 
@@ -174,7 +175,7 @@ def arrive(state: State, name: str) -> State:
     one_moves_here = any(
         each.az == machine.az and placement_rules.is_misplaced(state, each) for each in instances
     )
-    if 0 < len(instances) < INSTANCES_MAX and not one_moves_here:
+    if 0 < len(instances) < INSTANCES_MAX and not one_moves_here and not state.writer_group:
         id = next_name(MAIN_VOLUME, {each.id for each in state.instances})
         spec = Instance(id, machine.az, "", engine=state.engine_of(MAIN_VOLUME), is_new=True)
         state = put_nodes(state, (), [placement_rules.instance_on(state, spec, machine)])

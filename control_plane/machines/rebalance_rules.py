@@ -81,11 +81,13 @@ def instances_to_move(state: State) -> list[Instance]:
 
 
 def move_instance(state: State, id: str, reporting: Collection[str]) -> State:
-    """Place a stopped instance on another machine. It keeps its name, and its zone if that has a machine."""
+    """Place a stopped instance on another machine. It keeps its name, and its zone if that has a machine.
+
+    A multi-writer member always keeps its zone, so that it returns when the zone gets a machine again.
+    """
     instance = state.instance(id)
     machine = placement_rules.machine_for(state, instance, reporting)
     moved = placement_rules.instance_on(state, instance, machine)
     state = replace(state, holds=tuple(each for each in state.holds if each.process != id))
-    return change_instance(
-        state, id, az=machine.az, address=moved.address, sql=moved.sql, machine=machine.name
-    )
+    az = instance.az if state.is_multi_writer(instance.cluster) else machine.az
+    return change_instance(state, id, az=az, address=moved.address, sql=moved.sql, machine=machine.name)

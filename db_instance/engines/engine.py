@@ -13,7 +13,7 @@ from clients.access import AccessClient
 from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, StaleIndex, UpgradeCheck
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.regions import Progress
-from cluster.writer_group import GroupAssignment, MemberState
+from cluster.writer_group import GroupAssignment, MemberState, Peer
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
@@ -411,6 +411,9 @@ class MemberEngine(Engine, Protocol):
 
     It starts read-only. All methods may raise EngineError.
     """
+
+    peers: tuple[Peer, ...]
+    """All members. The role updates this when one moves to another machine."""
 
     async def position(self) -> tuple[str, int]:
         """Return the set of transactions that the volume has, and their number."""

@@ -65,6 +65,8 @@ class MemberWriter(Writer):
             return False
         self.outdated &= not is_next
         self.assignment = assignment.group
+        if self._member is not None:
+            self._member.peers = assignment.group.peers
         self._assigned.set()
         if is_next:
             self.context.on_change()

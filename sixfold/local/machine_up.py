@@ -16,6 +16,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.layout import machine_ports
 from sixfold.local.settings import Settings, is_taken
 from sixfold.local.stop import running, stop
+from sixfold.multi_writer import writers_of
 from sixfold.options import check_has_not_left, connect
 from sixfold.parsing.hosts import own_address
 
@@ -31,10 +32,6 @@ def check_machine(spec: DeploymentSpec, settings: Settings) -> None:
         if settings.az is not None:
             raise CommandFailed("--az applies only to a deployment on several machines: add --listen ADDRESS")
         return
-    if spec.is_group or (settings.writers or 1) > 1:
-        raise CommandFailed(
-            "a multi-writer cluster runs only on one machine: use either --writers or --listen"
-        )
     if machine is None:
         return
     check_has_not_left(spec)
@@ -90,7 +87,9 @@ def bootstrap(folder: DataDirectory, settings: Settings) -> DeploymentSpec:
     write_password(folder.password_file, _first_password(folder))
     bootstrap_ca(folder.tls_dir, machine.name, [machine.host])
     folder.save_control_planes([machine.at(base_port + CONTROL_PORT)])
-    return folder.change(lambda spec: replace(spec, machine=machine, endpoint=machine.at(base_port)))
+    return folder.change(
+        lambda it: replace(it, machine=machine, endpoint=machine.at(base_port), first_writers=writers_of(it))
+    )
 
 
 def _first_password(folder: DataDirectory) -> str:

@@ -32,7 +32,7 @@ from sixfold.local.settings import (
 )
 from sixfold.local.startup_wait import has_crash_loop, wait_for_control_plane, wait_for_startup
 from sixfold.local.stop import kill_moved, running, stop
-from sixfold.multi_writer import check_tables, writers_of
+from sixfold.multi_writer import check_tables, check_writers_on_machines, writers_of
 from sixfold.options import check_no_conflict, connect
 
 
@@ -102,8 +102,10 @@ def _start(folder: DataDirectory, settings: Settings, wait: _Wait) -> StartResul
     check_no_conflict(folder)
     machine_up.check_machine(before, settings)
     bootstraps = settings.listen is not None and not before.machine
-    if (bootstraps or before.machine) and wait is wait_for_startup:
-        wait = partial(wait_for_startup, readers=settings.readers)
+    if bootstraps or before.machine:
+        check_writers_on_machines(before, settings.writers, exists=folder.exists())
+        if wait is wait_for_startup:
+            wait = partial(wait_for_startup, readers=settings.readers)
     if _is_running(folder) and not bootstraps:
         if _needs_restart(folder, before, settings):
             raise CommandFailed(

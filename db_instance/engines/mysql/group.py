@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Final
 
-from cluster.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, majority_of
+from cluster.writer_group import MEMBERS_MAX, GroupAssignment, MemberState, Peer, majority_of
 from db_instance.engines.engine import EngineEnvironment, EngineError, GroupView, UntilSoleWriter
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
@@ -17,6 +17,7 @@ from db_instance.engines.mysql.conflicts import ApplierWatch
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.server import Mysql
 from db_instance.engines.mysql.sessions import SqlError, root_session
+from runtime.addresses import address_at
 from runtime.clock import Clock
 from runtime.logs import get_logger
 
@@ -25,7 +26,6 @@ events = get_logger("instance")
 _OF_PLUGIN: Final = {
     "single_primary_mode": "OFF",
     "enforce_update_everywhere_checks": "ON",
-    "ip_allowlist": "127.0.0.0/8",
     "recovery_use_ssl": "ON",
     # Only the instance makes a server join the group. A server that drops out stays read-only until it is killed.
     "start_on_boot": "OFF",
@@ -57,7 +57,7 @@ _APPLIER: Final = "group_replication_applier"
 _CHANNELS: Final = (_APPLIER, "group_replication_recovery")
 
 _VIEW: Final = """
-SELECT member_id = @@server_uuid AS own, concat(member_host, ':', member_port) AS address, member_state AS state,
+SELECT member_id = @@server_uuid AS own, member_host AS host, member_port AS port, member_state AS state,
        count_transactions_remote_in_applier_queue AS queued, count_transactions_local_rollback AS conflicts
   FROM performance_schema.replication_group_members
   LEFT JOIN performance_schema.replication_group_member_stats USING (member_id)
@@ -67,12 +67,22 @@ _FIRST_ERROR: Final = """(SELECT data FROM performance_schema.error_log
   WHERE prio = 'Error' AND subsystem = 'Repl' AND logged >= %s ORDER BY logged LIMIT 1)"""
 
 
-def member_settings(assignment: GroupAssignment, id: str) -> dict[str, str]:
+def _communication_settings(own: Peer, authority: str) -> dict[str, str]:
+    """On several machines, members connect to each other's SQL ports, with TLS and the password of REPLICA."""
+    if own.address != own.sql:
+        return {"ip_allowlist": "127.0.0.0/8"}
+    tls = {"ssl_mode": "VERIFY_CA", "recovery_ssl_ca": authority} if authority else {"ssl_mode": "REQUIRED"}
+    return {"communication_stack": "MYSQL", **tls}
+
+
+def member_settings(assignment: GroupAssignment, id: str, authority: str) -> dict[str, str]:
     ids = [each.id for each in assignment.peers]
+    own = assignment.peers[ids.index(id)]
     of_plugin = {
         **_OF_PLUGIN,
+        **_communication_settings(own, authority),
         "group_name": str(uuid.uuid5(uuid.NAMESPACE_OID, assignment.identity)),
-        "local_address": assignment.peers[ids.index(id)].address,
+        "local_address": own.address,
     }
     named = {f"group_replication_{name}": value for name, value in of_plugin.items()}
     return {**_OF_SERVER, "auto_increment_offset": str(1 + ids.index(id)), **named}
@@ -91,9 +101,9 @@ class MysqlMember(Mysql):
         id: str,
     ) -> None:
         super().__init__(env, binaries, settings, clock)
-        self._peers = assignment.peers
+        self.peers = assignment.peers
         self._id = id
-        self._fixed = member_settings(assignment, id)
+        self._assignment = assignment
         self._session = root_session(self._sandbox.folder)
         """The session for group operations. They may take long, so `activity` uses another one."""
         self._entered_at: object = None
@@ -102,16 +112,18 @@ class MysqlMember(Mysql):
         self.ended.add_done_callback(lambda _: self._session.close())
 
     async def start(self, alone: UntilSoleWriter) -> None:
-        await self._server.start(self._settings, {"plugin_load": "group_replication.so", **self._fixed})
+        fixed = member_settings(self._assignment, self._id, self._authority)
+        await self._server.start(self._settings, {"plugin_load": "group_replication.so", **fixed})
         await alone()
-        await self._server.open([FORGET_SOURCE])
+        # Each member sets the password for itself, because the group rejects a member with a transaction of its own.
+        await self._server.open([FORGET_SOURCE, "SET sql_log_bin = OFF", *self._password_statements()])
 
     async def position(self) -> tuple[str, int]:
         executed = gtids.text_of(await self._session.value("@@gtid_executed"))
         return executed, gtids.count(executed)
 
     async def bootstrap(self, positions: Mapping[str, str]) -> None:
-        for peer in self._peers:
+        for peer in self.peers:
             if not gtids.is_within(positions.get(peer.id, gtids.NONE), (await self.position())[0]):
                 await self._fetch(peer.id, peer.sql, positions[peer.id])
         await self._session.query("SET GLOBAL group_replication_bootstrap_group = ON")
@@ -129,7 +141,8 @@ class MysqlMember(Mysql):
     async def _fetch(self, id: str, address: str, position: str) -> None:
         """Replicate from a peer up to `position`. The group has certified those transactions, so they cannot
         conflict with ours."""
-        replication = Replication(self._session, self._clock, address, await self._data.replica_password())
+        password = await self._data.replica_password()
+        replication = Replication(self._session, self._clock, address, password, self._authority)
         for statement in replication.first_statements:
             await self._session.query(statement)
         while await self._session.value("wait_for_executed_gtid_set(%s, 1)", position):
@@ -142,7 +155,7 @@ class MysqlMember(Mysql):
         for channel in _CHANNELS:
             with suppress(SqlError):  # the volume has never been in a group
                 await self._session.query(f"{FORGET_SOURCE} FOR CHANNEL %s", channel)
-        seeds = ",".join(each.address for each in self._peers if each.id != self._id)
+        seeds = ",".join(each.address for each in self.peers if each.id != self._id)
         await self._session.query("SET GLOBAL group_replication_group_seeds = %s", seeds)
         self._entered_at = await self._session.value("now(6)")
         try:
@@ -159,9 +172,10 @@ class MysqlMember(Mysql):
         await self._set_flow_control(any(row["state"] == "RECOVERING" for row in rows))
         reachable = sum(row["state"] in ("ONLINE", "RECOVERING") for row in rows)
         state = MemberState.ONLINE if own["state"] == "ONLINE" else MemberState.JOINING
+        addresses = {address_at(row["host"], row["port"]) for row in rows}
         return GroupView(
             state if reachable >= majority_of(len(rows)) else MemberState.CUT_OFF,
-            tuple(each.id for each in self._peers if any(row["address"] == each.sql for row in rows)),
+            tuple(each.id for each in self.peers if each.sql in addresses),
             reachable,
             own["queued"] or 0,
             own["conflicts"] or 0,

@@ -138,6 +138,17 @@ class Mysql:
             **self._of_staging,
         }
 
+    @property
+    def _authority(self) -> str:
+        """The file with the CA that has signed the certificates of the cluster's other engines; empty if none has."""
+        identity = None if "ssl_cert" in self._settings else self._env.identity
+        return AUTHORITY if identity and identity.peers_have_one else ""
+
+    def _password_statements(self) -> list[str]:
+        series, are_on = self._sandbox.binaries.version.series, self._aurora_defaults.are_on
+        privileges = privileges_of(series, aurora_defaults=are_on)
+        return password_statements(self._env.password, privileges) if self._env.keeps_password else []
+
     async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
         is_empty = not await self._data.replica_password()
@@ -214,16 +225,10 @@ class Mysql:
             await copies.abandon_replicas(self._data)  # there are none yet; BinlogKeeper needs the GTID
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.
-        resets_password = (
-            self._env.keeps_password
-            and self.shipping.primary_settings["rpl_semi_sync_source_enabled"] == "OFF"
-        )
+        commits_wait = self.shipping.primary_settings["rpl_semi_sync_source_enabled"] == "ON"
+        passwords = [] if commits_wait else self._password_statements()
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
-        privileges = privileges_of(
-            self._sandbox.binaries.version.series, aurora_defaults=self._aurora_defaults.are_on
-        )
-        passwords = password_statements(self._env.password, privileges) if resets_password else ()
         await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
 
     async def start_reader(self, writer: Upstream, name: str) -> None:
@@ -245,8 +250,7 @@ class Mysql:
         if not password:
             raise NotYet("the volume has no MySQL database")
         await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
-        identity = self._env.identity if self._is_reader and "ssl_cert" not in self._settings else None
-        authority = AUTHORITY if identity and identity.peers_have_one else ""
+        authority = self._authority if self._is_reader else ""
         self._replication = Replication(
             self._server.session, self._clock, source.address, password, authority
         )

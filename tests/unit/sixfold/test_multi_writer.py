@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from cluster.engine import EngineName
+from launcher.data_directory import MachineSpec
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec, listeners, with_readers
-from sixfold.multi_writer import check_writers
+from sixfold.multi_writer import check_writers, check_writers_on_machines
 
 _ONE = cluster_spec(engine=EngineName.MYSQL)
 _THREE = replace(with_readers(_ONE, 2), is_group=True)
@@ -26,6 +27,19 @@ _THREE = replace(with_readers(_ONE, 2), is_group=True)
 def test_a_refusal_says_what_to_do(spec, writers, readers, advice):
     with pytest.raises(CommandFailed, match=advice):
         check_writers(spec, writers, readers)
+
+
+_ON_MACHINES = replace(_ONE, machine=MachineSpec("m1", "az1", "10.0.0.1"), is_group=True, first_writers=3)
+
+
+@pytest.mark.parametrize(
+    ("spec", "writers", "advice"),
+    [(_ON_MACHINES, 5, "omit --writers"), (_ONE, 3, "one by one"), (_THREE, 4, "--writers 5")],
+)
+def test_a_refusal_on_several_machines_says_what_to_do(spec, writers, advice):
+    check_writers_on_machines(_ON_MACHINES, 3, exists=True)  # the first command may be repeated
+    with pytest.raises(CommandFailed, match=advice):
+        check_writers_on_machines(spec, writers, exists=True)
 
 
 def test_a_group_may_grow_and_has_ports_of_its_own():

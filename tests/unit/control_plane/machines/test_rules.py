@@ -1,5 +1,6 @@
 """The pure rules by which a loopback deployment adds machines, rebalances onto them, and removes them."""
 
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -14,7 +15,9 @@ from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import AgedReport
 from control_plane.state import rules
 from control_plane.state.event_log import with_events
+from control_plane.state.machine_model import Machine, SharedSettings
 from control_plane.state.model import NodeReport, SegmentReport
+from control_plane.state.multi_writer import put_members
 from control_plane.state.state import State
 from control_plane.status.machine_status import add_machines
 from control_plane.volumes.repair_rules import Begin, RepairInputs, plan_membership
@@ -220,3 +223,14 @@ def test_events_record_machines_that_join_and_leave():
         "The instance was moved from m2 to m1",
         "The machine m2 was removed",
     ]
+
+
+def test_multi_writer_members_keep_one_zone_each_and_machines_add_no_reader():
+    state = put_members(on_loopback(2), dict.fromkeys(("db1", "db2", "db3"), ""), 0)
+    state = replace(state, instances=tuple(replace(each, az="az1") for each in state.instances))
+    state = join_rules.found(state, Machine("m1", "az1", "10.0.0.1", 5440), SharedSettings(base_port=5440))
+    state = joined(state, "az2")
+    state = move_instance(state, "db3", {"m2"})  # as after the loss of its machine
+    state = joined(state, "az3", "az3")
+    assert [each.az for each in state.instances_of("main")] == ["az1", "az2", "az3"]
+    assert [each.id for each in instances_to_move(state)] == ["db2", "db3"]

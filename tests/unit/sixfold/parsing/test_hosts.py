@@ -51,7 +51,6 @@ def test_others_must_be_able_to_reach_this_machine_there(host) -> None:
     ("spec", "settings", "message"),
     [
         (cluster_spec(), Settings(az="az2"), "add --listen"),
-        (cluster_spec(), Settings(listen="203.0.113.77", writers=3), "only on one machine"),
         (MEMBER, Settings(az="az3"), "zone of m2 is az2"),
         (MEMBER, Settings(base_port=6000), "base port of m2 is 5440"),
         (MEMBER, Settings(), "no longer has the address 203.0.113.77"),
