@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from clients.access import RIGHTS, AccessClient
 from clients.service import Reply, service_of
+from clients.versions import check_supported
 from cluster.roles import ROOT_KEY_PRINCIPAL, Action, Principal, denial_reason, is_allowed
 from proto.clusters_pb2 import Cluster, DescribeReply, DescribeRequest
 from proto.rights_pb2 import ActForReply, ActForRequest, Behalf
@@ -65,6 +66,7 @@ class ControlClient:
 
     async def ask(self, request: Message, reply: type[Reply], timeout_s: float = ASK_S_MAX) -> Reply:
         """Send the request to its gRPC service. Raises VolumeError, which app.py turns into a response."""
+        await check_supported(self.transport, self.address, request, timeout_s)
         service = service_of(request)
         if self.caller is None:
             return await service.ask(self.transport, self.address, request, reply, timeout_s)

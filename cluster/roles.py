@@ -96,6 +96,7 @@ _BY_ACTION: Final = {
     Action.LOOK: {
         "Control": "FindPoint GetClusters GetWriters GetEndpoints Status",
         "Clusters": "Describe GetRecords GetEvents",
+        "Machines": "GetOlderMachines",
         "Meter": "GetUsage GetSeries",
         "Regions": "CatchUp",
         "Upgrades": "GetUpgrade",

@@ -7,6 +7,7 @@ from typing import Final
 from clients.address_claims import claim_addresses
 from clients.pki import keep_renewed
 from clients.services import MACHINES
+from cluster.versions import VERSION
 from launcher.agent import EXPECTED_ERRORS, Agent
 from launcher.assignment import running_of, settings_of, with_assignment
 from launcher.command_lines import argument_parser
@@ -74,6 +75,7 @@ class MachineAgent(Agent):
             known_version=self._assignment.version,
             process=running_of(self._processes.statuses()),
             fresh=self._is_fresh,
+            version=VERSION,
             master_key=master_id_in(self._folder.encryption_file),
         )
         return await MACHINES.ask(self._transport, self._control, report, pb.ReportReply, _REPORT_TIMEOUT_S)

@@ -1,3 +1,5 @@
 """The command line."""
 
-__version__ = "0.2.0.dev0"
+from cluster.versions import VERSION
+
+__version__ = VERSION

@@ -8,6 +8,7 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
 from proto import status_pb2 as pb
 from sixfold.options import connect
+from sixfold.rolling_upgrade import complete_machines
 from volume.errors import NotAllowed, NotTrusted, VolumeError
 from volume.ids import MAIN_VOLUME
 
@@ -22,13 +23,13 @@ def status_of(
     """
     if address is not None:
         with connect(data_dir.path, address) as control:
-            return control.status(cluster)
+            return complete_machines(control, control.status(cluster))
     spec = data_dir.load()
     foreign_hosts = ConflictFiles(data_dir).foreign_hosts() if spec.machine else []
     if spec.machine or _is_running(data_dir, spec.control):
         try:
             with connect(data_dir.path) as control:
-                return control.status(cluster)
+                return complete_machines(control, control.status(cluster))
         except (NotTrusted, NotAllowed):
             if not foreign_hosts:
                 raise

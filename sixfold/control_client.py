@@ -13,6 +13,7 @@ from clients.control import Routes, endpoints_after
 from clients.instance import INSTANCE
 from clients.regions import region_state_from
 from clients.service import Reply, service_of
+from clients.versions import check_supported
 from cluster.processes import DesiredState
 from cluster.regions import RegionState
 from control_plane.state.model import InstanceReport, WriterTerm
@@ -89,8 +90,14 @@ class ControlClient:
         self, request: Message, reply: type[Reply], timeout_s: float = CHANGE_S_MAX, *, address: str = ""
     ) -> Reply:
         """Call the method that takes this request. `address` selects another process of the deployment."""
-        service = service_of(request)
-        return self._run(lambda it: service.ask(it, address or self._address, request, reply, timeout_s))
+
+        async def ask(transport: Transport) -> Reply:
+            await check_supported(transport, self._address, request, timeout_s)
+            return await service_of(request).ask(
+                transport, address or self._address, request, reply, timeout_s
+            )
+
+        return self._run(ask)
 
     def change(self, request: Message) -> None:
         """Request a change that may take long, and whose reply is not needed."""

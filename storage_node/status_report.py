@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from cluster.versions import VERSION
 from proto import storage_pb2 as pb
 from storage_node.hot_log import SegmentKey
 from storage_node.node import StorageNode
@@ -27,6 +28,7 @@ class StatusReport:
             node=node.id, az=node.az, free_bytes=host.free_bytes, sync_us=round(1e6 * host.log.recent_sync_s)
         )
         reply.clock_s, reply.lacks_fast_path = host.clock.now(), node.fast_path is None
+        reply.version = VERSION
         if host.log.failed is not None:
             reply.failed = f"hot log: {host.log.failed}"
         self._update_sums()

@@ -6,6 +6,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
+from cluster.versions import OLDER, VERSION
 from control_plane.machines import join_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
@@ -13,6 +14,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import certify, policy_of
 from control_plane.state.machine_model import JoinToken
+from control_plane.state.machine_versions import machine_versions, older_machines, record_version
 from control_plane.state.model import segments_by_node
 from control_plane.state.state import State
 from proto import machines_pb2 as pb
@@ -63,6 +65,9 @@ class MachineHandlers:
             raise InvalidRequest("this deployment has no machines, so no claim concerns it")
         self._conflicts.note_claim()
 
+    async def get_older_machines(self, request: pb.GetOlderMachinesRequest) -> pb.GetOlderMachinesReply:
+        return pb.GetOlderMachinesReply(machine=older_machines(await self._metadata.state()))
+
     async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
         self._registry_and_directory()
         secret, now_s = secrets.token_hex(16), self._clock.now()
@@ -72,6 +77,8 @@ class MachineHandlers:
 
     async def join(self, request: pb.JoinRequest) -> pb.JoinReply:
         _, folder = self._registry_and_directory()
+        if not request.version:
+            raise InvalidRequest(f"this machine runs an older release of Sixfold: install {VERSION} on it")
         reply = pb.JoinReply()
 
         def admit(state: State) -> State:
@@ -113,6 +120,8 @@ class MachineHandlers:
         machine = (await self._metadata.state()).machine(name)
         if not machine.removed:
             machine_registry.note(request)
+            if machine_versions(self._metadata.known).get(name) != (version := request.version or OLDER):
+                await self._metadata.change(record_version, name, version)
         if request.fresh or not machine.arrived:
             async with machine_registry.placement_lock:
                 await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))

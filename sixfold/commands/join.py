@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from cluster.ports import BASE_PORTS, CONTROL_PORT
+from cluster.versions import VERSION
 from launcher.assignment import with_settings
 from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec
 from proto import machines_pb2 as pb
@@ -218,6 +219,7 @@ def _register(
         certificate_request=make_request(key).encode(),
         master_key=key_ids[0],
         other_master_keys=key_ids[1:],
+        version=VERSION,
     )
     with ControlClient(control) as client:
         reply = client.ask(request, pb.JoinReply, SLOW_S_MAX)

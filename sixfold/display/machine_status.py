@@ -22,7 +22,7 @@ _COLOURS: Final = {"running": "green", "joining": "yellow", "leaving": "cyan"}
 
 
 def machines_table(machines: Sequence[pb.Machine]) -> Table:
-    table = new_table("machine", "az", "address", "state", "segments", "its loss stops", "")
+    table = new_table("machine", "az", "address", "state", "version", "segments", "its loss stops", "")
     for each in machines:
         notes = ["control plane" if each.runs_control else "", _to_move(each)]
         table.add_row(
@@ -30,6 +30,7 @@ def machines_table(machines: Sequence[pb.Machine]) -> Table:
             each.az,
             each.host,
             Text(each.state, style=_COLOURS.get(each.state, "red")),
+            Text(each.version),
             str(each.segments),
             _SHORT_COSTS.get(each.loss_costs, each.loss_costs),
             "; ".join(filter(None, notes)),

@@ -16,6 +16,7 @@ from sixfold.display.output import size_text
 from sixfold.display.region_status import region_notes
 from sixfold.display.upgrade_status import upgrade_notes
 from sixfold.parsing.times import format_time
+from sixfold.rolling_upgrade import version_warning
 from volume.quorum import COPIES, WRITE_QUORUM
 from volume.segment_state import SegmentState
 
@@ -39,6 +40,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
         *capacity_notes(status.instances),
         *machine_notes(status.machines),
+        *([Text(line, style="yellow")] if (line := version_warning(status)) else []),
         *region_notes(status.regions),
         *_restore_lines(status.restore),
         *import_notes(status),

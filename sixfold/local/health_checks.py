@@ -26,6 +26,7 @@ from sixfold.errors import CommandFailed
 from sixfold.local.settings import check_ports
 from sixfold.local.stop import running
 from sixfold.parsing.times import format_time
+from sixfold.rolling_upgrade import version_warning
 from volume.errors import VolumeError
 from volume.limits import GIB, RESERVE_BYTES
 
@@ -140,8 +141,12 @@ def _deployment(folder: DataDirectory) -> Iterator[Finding]:
     yield from (Finding("clock", "warning", each) for each in clocks)
     if not clocks:
         yield Finding("clock", "ok", "The clocks agree within a second, and have not jumped.")
+    if versions := version_warning(status):
+        yield Finding("version", "warning", versions)
+    elif status.machines and all(each.version for each in status.machines):
+        yield Finding("version", "ok", f"All machines run Sixfold {status.machines[0].version}.")
     yield from _run("backup", lambda: _backup(status))
-    yield from _run("redundancy", lambda: _redundancy(status, clocks))
+    yield from _run("redundancy", lambda: _redundancy(status, [*clocks, versions]))
 
 
 def _backup(status: pb.ClusterStatus) -> _Results:

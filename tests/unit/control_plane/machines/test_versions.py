@@ -1,0 +1,67 @@
+"""New features are refused while a machine runs an older release, and `status` guides the rolling upgrade."""
+
+import pytest
+
+from clients.versions import new_feature_in
+from cluster.versions import OLDER, VERSION
+from control_plane.machines.registry import MachineRegistry
+from control_plane.machines.rpc import MachineHandlers
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state.machine_versions import older_machines, record_version
+from proto import clusters_pb2, regions_pb2, status_pb2
+from proto.machines_pb2 import JoinRequest
+from proto.upgrades_pb2 import StartUpgradeRequest
+from runtime.clock import RealClock
+from sixfold.rolling_upgrade import complete_machines, version_warning
+from tests.unit.control_plane.machines.machine_states import first, joined
+from volume.errors import InvalidRequest
+
+NETWORKS = "sixfold:allowed-networks/main"
+
+
+@pytest.mark.parametrize(
+    ("message", "is_new"),
+    [
+        (StartUpgradeRequest(), True),
+        (regions_pb2.PromoteRequest(cluster="shop"), True),
+        (regions_pb2.PromoteRequest(cluster="main"), False),
+        (clusters_pb2.MakeClusterRequest(aurora_defaults=True), True),
+        (clusters_pb2.MakeClusterRequest(aurora_defaults=True, source="main"), False),
+        (clusters_pb2.PutRecordsRequest(record=[{"key": NETWORKS, "json": "[]"}]), True),
+        (clusters_pb2.PutRecordsRequest(record=[{"key": NETWORKS}]), False),
+    ],
+)
+def test_only_requests_that_an_older_release_would_misread_are_new(message, is_new):
+    assert bool(new_feature_in(message)) == is_new
+
+
+def test_a_machine_counts_as_older_until_it_reports_a_version():
+    state = record_version(record_version(joined(first(), "az2", "az3"), "m1", VERSION), "m2", OLDER)
+    assert older_machines(state) == ["m2", "m3"]
+    assert older_machines(record_version(record_version(state, "m2", VERSION), "m3", VERSION)) == []
+
+
+async def test_an_older_machine_cannot_join(tmp_path):
+    metadata, clock = Metadata(SqliteStore(tmp_path / "metadata.db")), RealClock()
+    handlers = MachineHandlers(metadata, MachineRegistry(metadata, clock), tmp_path, clock)
+    with pytest.raises(InvalidRequest, match="older release"):
+        await handlers.join(JoinRequest())
+    await metadata.close()
+
+
+@pytest.mark.parametrize(
+    ("trouble", "step"),
+    [
+        ({}, "safe to stop one of m1 now"),
+        ({"segments": [{"node": "s1", "state": "behind"}]}, "Do not stop a machine now: pg0 on s1 is behind"),
+        ({"processes": [{"id": "etcd@m1", "state": "crashed", "wanted": "running"}]}, "etcd@m1 is crashed"),
+    ],
+)
+def test_status_says_when_the_next_machine_may_stop(trouble, step):
+    status = status_pb2.ClusterStatus(**trouble)
+    status.machines.add(name="m1", state="running", version=OLDER, loss_costs="nothing")
+    status.machines.add(name="m2", state="running", version=VERSION, loss_costs="commits")
+    assert step in version_warning(complete_machines(None, status))
+    status.machines[0].version = VERSION
+    assert not version_warning(status)
