@@ -8,6 +8,19 @@ from typing import Final, NamedTuple
 
 from volume.ids import MAIN_VOLUME
 
+SECONDARY_REGIONS_MAX: Final = 5
+"""Together with 15 readers, they take all of a PostgreSQL writer's 20 WAL senders."""
+
+
+def receives_nothing(error: str, *, log_is_gone: bool) -> str:
+    """Return the problem of a secondary region that cannot replicate. `error` is the engine's last one, if any."""
+    if log_is_gone:
+        return (
+            "receives nothing: the primary no longer has the log that it needs. Stop that region, and run"
+            " `sixfold follow` with an empty --dir and the same address"
+        )
+    return f"receives nothing: {error or 'it connects'}"
+
 
 def cluster_option(cluster: str) -> str:
     """Return the option, with a leading space, that a suggested command needs to act on this cluster."""

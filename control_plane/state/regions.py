@@ -12,7 +12,15 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
-from cluster.regions import GlobalTopology, PrimaryTerm, Progress, Region, RegionState, cluster_option
+from cluster.regions import (
+    SECONDARY_REGIONS_MAX,
+    GlobalTopology,
+    PrimaryTerm,
+    Progress,
+    Region,
+    RegionState,
+    cluster_option,
+)
 from control_plane.state.state import State
 from control_plane.state.upgrades import is_upgrading
 from volume.errors import InvalidRequest
@@ -107,6 +115,11 @@ def joined(region_state: RegionState, new: Region, primary: Region) -> RegionSta
     if any(each.sql == new.sql for each in kept):
         raise InvalidRequest(
             f"{new.sql} is the address of {region_state.own}: choose another --base-port or --own-url"
+        )
+    if len(kept) == len(known) > SECONDARY_REGIONS_MAX:
+        raise InvalidRequest(
+            f"a global database can have at most {SECONDARY_REGIONS_MAX} secondary regions: remove one with"
+            " `sixfold leave REGION` first"
         )
     names = {each.name for each in kept}
     if new.name in names:

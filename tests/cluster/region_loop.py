@@ -53,7 +53,7 @@ class Rounds:
         self._numbers = itertools.count(1)
 
     @contextmanager
-    def _load(self, region: RealRegion) -> Iterator[None]:
+    def load(self, region: RealRegion) -> Iterator[None]:
         def write(ends: threading.Event) -> None:
             with region.writing() as rows:
                 while not ends.wait(_EVERY_S):
@@ -61,10 +61,10 @@ class Rounds:
                     self.acknowledged[number] = time.time()
 
         with _repeating(write):
-            self._until_written(region)
+            self.until_written(region)
             yield
 
-    def _until_written(self, region: RealRegion) -> None:
+    def until_written(self, region: RealRegion) -> None:
         count = len(self.acknowledged)
         region.until(lambda: len(self.acknowledged) > count + 3)
 
@@ -83,25 +83,25 @@ class Rounds:
                     seen.update(dict.fromkeys(rows.above(max(seen, default=first)), time.time()))
 
         with _repeating(read):
-            with self._load(primary):
+            with self.load(primary):
                 time.sleep(_LAG_S)
             secondary.until(lambda: max(self.acknowledged) in seen)
         self.seconds["lag"] += [seen[n] - at_s for n, at_s in self.acknowledged.items() if n > first]
 
     def switch_over(self, old: RealRegion, new: RealRegion) -> None:
         first = next(self._numbers)
-        with self._load(old), self._load(new):
+        with self.load(old), self.load(new):
             self._timed(new, "switchover")
-            self._until_written(new)
+            self.until_written(new)
         times = sorted(at_s for n, at_s in self.acknowledged.items() if n > first)
         self.seconds["no writes in a switchover"].append(max(b - a for a, b in itertools.pairwise(times)))
         assert not (missing := self.acknowledged.keys() - self._all(new)), f"a switchover has lost {missing}"
         self._until_equal(new, old)
 
     def promote(self, old: RealRegion, new: RealRegion, *, kills: bool, opens_snapshot: bool) -> None:
-        with self._load(old):
+        with self.load(old):
             cut([old, new])
-            self._until_written(old)
+            self.until_written(old)
             if kills:
                 old.kill_everything()
             new.until(lambda: any(each["state"] == "no answer" for each in new.regions()["members"]))
@@ -111,7 +111,7 @@ class Rounds:
             "more is lost than was said"
         )
         self.lost += len(lost)
-        with self._load(new):
+        with self.load(new):
             self._come_back(old, new, lost, kills)
         self._until_equal(new, old)
         snapshot = f"lost-{primary_term['term']}"

@@ -1,6 +1,7 @@
 """Real clusters that follow each other. region_loop.py repeats switchover and promotion under load."""
 
 import os
+import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir, contextmanager
@@ -11,7 +12,8 @@ import pymysql
 import pytest
 
 from cluster.engine import EngineName
-from tests.harness.real_regions import cut, global_database
+from tests.cluster.region_loop import Rounds
+from tests.harness.real_regions import RealRegion, cut, global_database
 
 each_engine = pytest.mark.parametrize("engine", EngineName)
 
@@ -67,6 +69,60 @@ def test_a_third_region_follows_each_primary(tmp_path: Path, engine) -> None:
 
         three.must("leave", "region1")
         one.until(lambda: "removed" in one.regions()["trouble"])
+
+
+def _until_all_follow(primary: RealRegion, regions: list[RealRegion], ledger: Rounds) -> set[int]:
+    """Wait until every region has the primary's rows, which include all acknowledged ones. Returns them."""
+    with primary.writing() as rows:
+        numbers = rows.above(0)
+    assert ledger.acknowledged.keys() <= numbers
+    for each in regions:
+        each.until(lambda it=each: it.follows(primary) and it.numbers() == numbers)
+    return numbers
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@each_engine
+def test_five_secondary_regions_follow_a_switchover_and_a_promotion(tmp_path: Path, engine) -> None:
+    with global_database(tmp_path, 6, engine=engine) as regions:
+        ahead, old, new, ahead_and_down, behind, behind_and_down = regions
+        ledger, seventh = Rounds(), RealRegion(tmp_path / "region7", 0.0, engine)
+        seventh.relay.close()
+        source = (ahead.url, "--from", str(tmp_path / "backup"), "--base-port", str(seventh.port))
+        assert "at most 5 secondary regions" in seventh.run("follow", *source).stderr
+        behind.must("regions", "--max-lag", "60s")  # a new primary starts with its commits blocked
+        with ledger.load(ahead), ledger.load(behind):
+            new.must("switchover", "--to", old.name)
+            ledger.until_written(old)
+        _until_all_follow(old, regions, ledger)
+
+        with ledger.load(old):
+            behind.kill_everything()
+            behind_and_down.kill_everything()
+            ledger.until_written(old)
+        kept = _until_all_follow(old, [new], ledger)
+        new.down()
+        with ledger.load(old):
+            ledger.until_written(old)
+        lost = _until_all_follow(old, [ahead, ahead_and_down], ledger) - kept
+        ahead_and_down.kill_everything()
+        old.kill_everything()
+        new.up()
+        behind.up()
+        assert behind.numbers() < kept
+        new.must("promote")
+        ledger.acknowledged = dict.fromkeys(kept, 0.0)
+        with ledger.load(new):
+            for each in (old, ahead_and_down, behind_and_down):
+                each.up()
+                assert not lost & (each.numbers() or set())
+            with ledger.load(old):  # its endpoint leads to the new primary
+                ledger.until_written(old)
+        assert not lost & _until_all_follow(new, regions, ledger)
+        assert [each for each in regions if each.regions()["lost"]] == [ahead, old, ahead_and_down]
+        old.must("restore", "lost-3", "abandoned")
+        assert old.numbers_in("--cluster", "abandoned") == kept | lost
 
 
 @contextmanager
@@ -191,3 +247,30 @@ def test_a_secondary_of_mysql_continues_after_its_replication_was_stopped_or_blo
             blocker.execute("LOCK TABLES numbers READ")
             one.add(2)
             two.until_it_has({1, 2})
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@each_engine
+def test_a_secondary_that_needs_deleted_log_says_how_to_replace_it(tmp_path: Path, engine) -> None:
+    with global_database(tmp_path, 2, engine=engine) as (one, two):
+        two.down()
+        one.add(1)
+        if engine is EngineName.MYSQL:
+            run_dir = one.folder.data_dir("db1") / "mysql/run"
+            with chdir(run_dir), pymysql.connect(unix_socket="mysql.sock", user="root") as root:
+                root.query("FLUSH BINARY LOGS")
+                root.query("PURGE BINARY LOGS BEFORE now() + INTERVAL 1 DAY")
+        else:
+            advance = "SELECT pg_replication_slot_advance('sixfold_region_region2', pg_current_wal_lsn())"
+            with one.connect() as session:
+                for statement in 3 * ["SELECT pg_switch_wal()", "CHECKPOINT", advance]:
+                    session.execute(statement)
+        two.up()
+        for each in (two, one):
+            each.until(lambda it=each: "`sixfold follow`" in it.regions()["members"][1]["state"])
+        two.down()
+        shutil.rmtree(two.folder.path)
+        own = ("--own-url", two.url, "--base-port", str(two.port))
+        two.must("follow", one.url, "--from", str(tmp_path / "backup"), *own)
+        two.until_it_has({1})

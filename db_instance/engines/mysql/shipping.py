@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import aiomysql
 
-from cluster.regions import Progress
+from cluster.regions import Progress, receives_nothing
 from db_instance.engines.mysql import gtids
 from db_instance.engines.mysql.accounts import REPLICA
 from db_instance.engines.mysql.data import MysqlData
@@ -121,7 +121,7 @@ class BinlogShipping:
         self._complete_s = max(self._complete_s, state.applied_s)
         follows = state.is_connected and not state.has_stopped
         return found._replace(
-            problem="" if follows else f"receives nothing: {state.error or 'it connects'}",
+            problem="" if follows else receives_nothing(state.error, log_is_gone="purged" in state.error),
             complete_s=self._complete_s,
             lag_s=state.lag_s if follows else max(0.0, self._clock.now() - self._complete_s),
         )

@@ -8,7 +8,7 @@ its slots itself; it needs them once it is promoted.
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from cluster.regions import Progress
+from cluster.regions import Progress, receives_nothing
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineError
 from db_instance.engines.postgres.data import DataDirectory
@@ -150,7 +150,10 @@ class WalShipping:
         has_all = row.known_end is not None and row.position >= row.known_end
         self._complete_s = max(self._complete_s, row.repeated_s, row.sent_s if has_all else 0.0)
         if row.sent_s is None:
-            found = found._replace(problem=f"receives nothing: {self._sandbox.last_error() or 'it connects'}")
+            error = self._sandbox.last_error()
+            found = found._replace(
+                problem=receives_nothing(error, log_is_gone="already been removed" in error)
+            )
         return found._replace(
             complete_s=self._complete_s,
             lag_s=max(0.0, (row.received_s if has_all else row.now_s) - self._complete_s),

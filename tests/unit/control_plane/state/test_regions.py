@@ -117,3 +117,10 @@ def test_limits_as_users_write_them() -> None:
     assert [parse_limit(each) for each in ("20", "20s", "2 minutes", "OFF")] == [20, 20, 120, 0]
     with pytest.raises(CommandFailed):
         parse_limit("0")
+
+
+def test_a_sixth_secondary_is_refused_but_may_replace_one_at_its_address() -> None:
+    full = _regions("abcdef")[0]
+    with pytest.raises(InvalidRequest, match="at most 5 secondary regions"):
+        rules.joined(full, Region("g", "g:1", "g:2"), full.charter.primary)
+    assert len(rules.joined(full, Region("g", "f:1", "f:2"), full.charter.primary).others) == 5
