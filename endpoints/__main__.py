@@ -133,7 +133,8 @@ class Endpoints:
         """
         for endpoint, relay in self._relays.items():
             writers = [each.id for each in self._targets if each.cluster == endpoint.cluster and each.writes]
-            if endpoint.spread is BalancingPolicy.WRITER and writers and isinstance(relay, Relay):
+            is_for_writes = endpoint.spread is BalancingPolicy.WRITER or endpoint.name == WRITER_ENDPOINT
+            if is_for_writes and writers and isinstance(relay, Relay):
                 relay.keep_only(writers)
 
     async def _listen(self) -> None:

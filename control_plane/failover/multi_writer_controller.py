@@ -12,6 +12,7 @@ from functools import partial
 
 from cluster import volume_names
 from cluster.assignment import Assignment
+from cluster.endpoint import Target
 from cluster.writer_group import GroupAssignment, GroupBootstrap, MemberState, Peer, majority_of
 from control_plane.failover.instance_health import InstanceHealth
 from control_plane.failover.multi_writer_rules import (
@@ -133,8 +134,14 @@ class MultiWriterController:
             {it: self._assignment_of(state, it, member) for it, member in members_with_volume.items()}
         )
         members = [instances[each.id] for each in multi_writer.group_in(state).members]
-        targets = [replace(each, writes=True) for each in self._instance_health.targets(members, "")]
-        self._routing_table.update(self._cluster, targets)
+        self._routing_table.update(self._cluster, self._targets(members))
+
+    def _targets(self, members: list[Instance]) -> list[Target]:
+        """Every member counts as a writer, unless the others have expelled it. The relays then disconnect its clients."""
+        reports = (self._instance_health.report_of(each.id) for each in members)
+        seen = {id for each in reports if each and each.serves for id in each.member.sees}
+        targets = self._instance_health.targets(members, "")
+        return [replace(each, writes=not seen or each.id in seen) for each in targets]
 
     def _assignment_of(self, state: State, instance: Instance, member: GroupMember) -> Assignment:
         group, sql = multi_writer.group_in(state), {each.id: each.sql for each in state.instances}

@@ -112,7 +112,15 @@ def test_writers_outlive_the_loss_of_one_machine_and_of_all(tmp_path):
     with _on_three_machines(tmp_path / "logs") as group:
         a, b, c = group.machines
         with group.loaded():
+            sessions = [group.connect(b.address) for _ in range(9)]
+            relayed = next(
+                it for it in sessions if it.execute("SELECT @@report_host").fetchone() == (a.address,)
+            )
+            relayed._read_timeout = _WAIT_S
             (restore,) = _lose_power([a])
+            with pytest.raises(pymysql.OperationalError) as failure:
+                relayed.execute("SELECT 1")
+            assert "timed out" not in str(failure.value)
             for number, address in enumerate(group.until_writing([b, c])):
                 with group.fresh(address) as connection:
                     connection.execute(f"CREATE TABLE t{number} (n int PRIMARY KEY)")
@@ -136,9 +144,14 @@ def test_writers_outlive_the_loss_of_one_machine_and_of_all(tmp_path):
         assert not _secrets_shown(group)
 
 
-def test_a_writer_moves_to_the_replacement_of_its_machine(tmp_path):
+def test_a_writer_rejoins_after_a_partition_and_moves_to_the_replacement_of_its_machine(tmp_path):
     with _on_three_machines(tmp_path / "logs") as group:
         a, b, c = group.machines
+        with group.loaded():
+            reconnect = c.cut_from([a, b])
+            group.until_writing([a, b])
+            until_acknowledged(group.ledger, 20)
+            reconnect()
         with group.loaded():
             c.kill()
             shutil.rmtree(c.folder)
