@@ -1,5 +1,6 @@
 """Endpoints, and the instances that they route to. The control plane sends both to the endpoints process."""
 
+import re
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -25,6 +26,18 @@ CUSTOM_ENDPOINTS_MAX: Final = 8
 PRIMARY_REGION: Final = "~primary"
 """In a secondary region the cluster endpoint is a relay, which routes to a cluster of this name. For a cluster other
 than `main`, a slash and its name follow."""
+
+DOMAIN: Final = "sixfold"
+
+
+def domain_of(cluster: str) -> str:
+    """Return the DNS domain of a cluster's names; empty if it has none.
+
+    DNS ignores case and splits at dots, so a name with either could lead to another cluster.
+    """
+    if cluster == MAIN_VOLUME:
+        return DOMAIN
+    return f"{cluster}.{DOMAIN}" if re.fullmatch(r"[a-z0-9_-]+", cluster) else ""
 
 
 class BalancingPolicy(StrEnum):

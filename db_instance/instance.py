@@ -101,7 +101,9 @@ class DbInstance:
             self.usage_counters,
             self._on_change,
             self.parameter_applier,
-            Identity(config.tls, config.id, host_and_port(config.sql)[0]) if config.tls else None,
+            Identity(config.tls, config.id, host_and_port(config.sql)[0], config.volume)
+            if config.tls
+            else None,
             self.capacity_controller,
             self.load_sampler,
         )

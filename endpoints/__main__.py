@@ -35,7 +35,6 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Transport
 from runtime.tls.directory import Tls, add_tls_option
 from volume.errors import VolumeError
-from volume.ids import MAIN_VOLUME
 
 log = logs.get_logger("endpoints")
 
@@ -75,9 +74,8 @@ class Endpoints:
         self._not_open: dict[Endpoint, float] = {}
         """The time from which a failure to listen is logged; infinity once it has been logged."""
 
-    def named(self) -> list[Target]:
-        """Return the instances that have DNS names: only those of `main`."""
-        return [each for each in self._targets if each.cluster == MAIN_VOLUME]
+    def targets(self) -> list[Target]:
+        return self._targets
 
     async def run(self) -> None:
         """Listen at the endpoints that the control plane knows, until cancelled."""
@@ -231,7 +229,7 @@ async def serve(
 
         try:
             await asyncio.get_running_loop().create_datagram_endpoint(
-                lambda: NameServer(endpoints.named), local_addr=host_and_port(names)
+                lambda: NameServer(endpoints.targets), local_addr=host_and_port(names)
             )
         except OSError as error:  # clients that use addresses must still be served
             log.error("dns.not_open", address=names, reason=str(error))

@@ -1,8 +1,9 @@
-"""A DNS server for the names of a cluster. Answers are valid for 5 s, so clients soon find a new writer.
+"""A DNS server for the names of the clusters. Answers are valid for 5 s, so clients soon find a new writer.
 
-cluster.sixfold     the writer
-reader.sixfold      the readers; the writer while there are none
-db1.sixfold         the instance db1
+cluster.sixfold        the writer of main
+reader.sixfold         its readers; the writer while there are none
+db1.sixfold            its instance db1
+cluster.blog.sixfold   the writer of the cluster blog, and so on
 """
 
 import asyncio
@@ -20,27 +21,28 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
-from cluster.endpoint import Target
+from cluster.endpoint import DOMAIN, Target, domain_of
 from endpoints.balancing import readers_or_writer
 from runtime.addresses import host_and_port
 
-DOMAIN: Final = "sixfold"
 TTL_S: Final = 5
 
 
 def addresses_of(name: str, targets: Sequence[Target]) -> list[str] | None:
-    """The hosts of a name; None if the cluster does not have this name."""
-    host, _, domain = name.lower().rstrip(".").partition(".")
-    if (host, domain) == (DOMAIN, ""):
-        return []  # NXDOMAIN for the domain would deny all names below it
-    if domain != DOMAIN:
-        return None
+    """Return the hosts of a name; None if no cluster has this name."""
+    name = name.lower().rstrip(".")
+    host, _, domain = name.partition(".")
+    of_cluster = [each for each in targets if domain and domain_of(each.cluster) == domain]
+    if not of_cluster and domain != DOMAIN:
+        return [] if name == DOMAIN else None
     if host == "cluster":
-        chosen = [each for each in targets if each.writes]
+        writers = [each for each in of_cluster if each.writes]
+        chosen = [each for each in writers if each.serves] or writers
     elif host == "reader":
-        chosen = readers_or_writer(targets)
-    elif not (chosen := [each for each in targets if each.id == host]):
-        return None
+        chosen = readers_or_writer(of_cluster)
+    elif not (chosen := [each for each in of_cluster if each.id.lower() == host]):
+        # NXDOMAIN for a cluster's domain would deny all names below it.
+        return [] if any(domain_of(each.cluster) == name for each in targets) else None
     return [host_and_port(each.sql)[0] for each in chosen]
 
 

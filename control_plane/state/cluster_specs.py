@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from cluster.assignment import Assignment
-from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT
+from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of
 from cluster.parameters import ClusterParameters, Sibling
 from cluster.phase import STOPPED_PHASES, Phase, Transition
 from control_plane.state.clones import is_staging
@@ -188,10 +188,9 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]
         endpoints += [f"127.0.0.1:{port}" for port in ports]
     # The DNS names of endpoints/dns_server.py.
-    hosts = [
-        (host, each) for each in instances if name == MAIN_VOLUME for host in ("cluster", "reader", each.id)
-    ]
-    named = sorted({f"{host}.sixfold:{each.sql.rpartition(':')[2]}" for host, each in hosts})
+    domain = domain_of(name)
+    hosts = [(host, each) for each in instances if domain for host in ("cluster", "reader", each.id)]
+    named = sorted({f"{host}.{domain}:{each.sql.rpartition(':')[2]}" for host, each in hosts})
     return Assignment(
         term,
         writer.id,

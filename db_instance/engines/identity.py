@@ -4,8 +4,10 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from clients.sql_certificate import SqlCertificate
+from cluster.endpoint import domain_of
 from db_instance.engines.paths import LOCAL
 from runtime.tls.directory import Tls
+from volume.ids import MAIN_VOLUME
 
 AUTHORITY: Final = f"{LOCAL}/authority.crt"
 
@@ -16,8 +18,10 @@ Write = Callable[[str, bytes], object]
 class Identity(SqlCertificate):
     """An engine's certificate, and the files from which the engine reads it."""
 
-    def __init__(self, tls: Tls, instance: str, host: str) -> None:
+    def __init__(self, tls: Tls, instance: str, host: str, cluster: str = MAIN_VOLUME) -> None:
         names = [f"{instance}.sixfold"] if instance.isalnum() and instance.isascii() else []
+        if cluster != MAIN_VOLUME and (domain := domain_of(cluster)):
+            names = [f"*.{domain}"]
         super().__init__(tls, instance, [host, *names])
         self._written = ""
 

@@ -64,7 +64,7 @@ Dns = Annotated[
     network_option(
         parser=_parse_dns,
         metavar="ADDRESS",
-        help="Serve DNS for cluster.sixfold, reader.sixfold and the instances on this UDP address: PORT or"
+        help="Serve DNS for names such as cluster.sixfold and reader.NAME.sixfold on this UDP address: PORT or"
         " HOST:PORT. It is saved until `off` removes it.",
     ),
 ]

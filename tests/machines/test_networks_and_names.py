@@ -62,6 +62,11 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         wait_until(lambda: all(admitted(b, port) for port in ports), "the end of the refusals")
         assert not admitted(b, int(copy["endpoint"].rpartition(":")[2]))
 
+        (address,) = _resolved(b, "cluster.copy.sixfold")
+        port = copy["instances"][0]["sql_address"].rpartition(":")[2]
+        verified = {"sslmode": "verify-full", "sslrootcert": str(a.folder / "tls/authority.crt")}
+        psycopg.connect(url(a, port), host="cluster.copy.sixfold", hostaddr=address, **verified).close()
+
         def names():
             return [_resolved(each, f"{name}.sixfold") for each in (a, b) for name in ("cluster", "reader")]
 

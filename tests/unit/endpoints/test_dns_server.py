@@ -14,6 +14,10 @@ _TARGETS = [
     Target("db1", "10.0.0.1:5440", writes=True, serves=True),
     Target("db2", "10.0.0.2:5440", writes=False, serves=True),
     Target("db3", "10.0.0.3:5440", writes=False, serves=False),
+    Target("blog-db1", "10.0.0.4:5481", writes=True, serves=True, cluster="blog"),
+    Target("Blog-db1", "10.0.0.5:5481", writes=True, serves=True, cluster="Blog"),
+    Target("a", "10.0.0.6:5481", writes=True, serves=True, cluster="group"),
+    Target("b", "10.0.0.7:5481", writes=True, serves=False, cluster="group"),
 ]
 
 
@@ -26,6 +30,13 @@ _TARGETS = [
         ("db9.sixfold.", None),
         ("a.db1.sixfold.", None),
         ("sixfold.", []),
+        ("cluster.blog.sixfold.", ["10.0.0.4"]),
+        ("reader.blog.sixfold.", ["10.0.0.4"]),
+        ("blog-db1.blog.sixfold.", ["10.0.0.4"]),
+        ("db1.blog.sixfold.", None),
+        ("blog.sixfold.", []),
+        ("cluster.other.sixfold.", None),
+        ("cluster.group.sixfold.", ["10.0.0.6"]),
     ],
 )
 def test_a_name_leads_to_instances(name: str, addresses: list[str] | None) -> None:
