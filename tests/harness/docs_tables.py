@@ -13,6 +13,8 @@ from typing import Final
 from backup import envelope
 from cluster import ports
 from cluster.ports import CUSTOM_PORTS, GATEWAY_METRICS_PORT, GATEWAY_PORT
+from cluster.regions import SECONDARY_REGIONS_MAX
+from cluster.writer_group import MEMBERS_MAX
 from control_plane.metadata import sqlite_store
 from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.model import WINDOW_S
@@ -107,6 +109,8 @@ def limit_rows() -> Rows:
     )
     yield "size of a protection group", _size(limits.SEGMENT_SIZE_BYTES), "the volume gets another group"
     yield "instances of a cluster, writer included", INSTANCES_MAX, "`add-reader` fails"
+    yield "writers of a multi-writer cluster", MEMBERS_MAX, "`up --writers` fails"
+    yield "secondary regions of a cluster", SECONDARY_REGIONS_MAX, "`follow` fails"
     yield "clones on one machine", CLONES_MAX, "`clone` and `restore` fail"
     yield "custom endpoints", len(CUSTOM_PORTS), "`endpoints --add` fails"
     yield (
