@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes manifest test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines soak rolling-upgrade failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes manifest test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines soak rolling-upgrade rolling-upgrade-machines failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -174,6 +174,10 @@ soak: $(VENV)/plot-ready ## run three machines for two hours under load, faults 
 
 rolling-upgrade: $(VENV)/dev-ready ## upgrade a deployment of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"
 	@$(BIN)/python -m tests.machines.upgrade $(ARGS)
+
+rolling-upgrade-machines: $(VENV)/dev-ready ## upgrade three machines one at a time under load, with the leader first and last, as root
+	@$(BIN)/python -m tests.machines.upgrade_machines --leader first
+	@$(BIN)/python -m tests.machines.upgrade_machines --leader last
 
 failovers: $(VENV)/dev-ready ## lose the writer 200 times under load, as root; repeat it to continue: make failovers ARGS="--rounds 12"
 	@$(BIN)/python -m tests.chaos.failover_loop $(ARGS)

@@ -49,6 +49,8 @@ class Host:
         self.home = home
         """Commands run here."""
         self.folder = home / ".sixfold"
+        self.code = _ROOT
+        """The source tree of the release that is installed here."""
         self._network = network
         self._namespace = network.namespace(name)
         home.mkdir()
@@ -65,7 +67,7 @@ class Host:
         return subprocess.run(
             self.inside(sys.executable, "-m", "sixfold", *arguments),
             cwd=self.home,
-            env={**inherited, "PYTHONPATH": str(_ROOT), **(env or {})},
+            env={**inherited, "PYTHONPATH": str(self.code), **(env or {})},
             input=stdin,
             capture_output=True,
             text=True,

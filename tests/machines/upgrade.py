@@ -20,6 +20,7 @@ from cluster.engine import EngineName
 from proto.control_pb2 import StatusReply, StatusRequest
 from runtime.tls.directory import read_policy
 from sixfold.control_client import ControlClient, ControlTarget
+from tests.harness.chaos.base_cluster import BaseCluster
 from tests.harness.chaos.checks import Finding, check_all, scrub_all, wait_until_converged
 from tests.harness.chaos.clients import Gate
 from tests.harness.chaos.history import History
@@ -38,6 +39,7 @@ from tests.harness.chaos.processes import (
 from tests.harness.chaos.runner import print_finding
 from tests.harness.chaos.setup import Load, is_complete, run_with_cluster, start
 from tests.harness.dialects import ERRORS
+from tests.harness.ledger import Ledger
 from tests.harness.waiting import wait_until
 from tests.machines.write_probe import WriteProbe
 
@@ -49,15 +51,21 @@ _READER_PORT: Final = 5441
 _LOGS: Final = ROOT / "build" / "upgrade-logs"
 
 
+def unpack(commit: str, folder: Path) -> Path:
+    """Return a source tree of this commit, below the folder."""
+    code, packed = folder / "release", str(folder / "release.tar")
+    code.mkdir()
+    command("git", "-C", str(ROOT), "archive", "--output", packed, commit)
+    command("tar", "-xf", packed, "-C", str(code))
+    return code
+
+
 class OldCluster(Processes):
     """A cluster of the old release whose processes can be replaced one by one."""
 
     def __init__(self, prefix: str, undoing: ExitStack) -> None:
         super().__init__(prefix, undoing, EngineName.POSTGRES, _NODES, INSTANCES, _ENDPOINTS)
-        code, packed = self.path / "release", str(self.path / "release.tar")
-        code.mkdir()
-        command("git", "-C", str(ROOT), "archive", "--output", packed, RELEASE)
-        command("tar", "-xf", packed, "-C", str(code))
+        code = unpack(RELEASE, self.path)
         for machine in self.machines.values():
             machine.code = code
         self.admin: Path | None = None
@@ -189,13 +197,22 @@ def _perform(cluster: OldCluster, seed: int | None) -> list[Finding]:
     note = (
         f"{upgrade.gaps[longest]:.1f} s at `{longest}`; the failover of a lost writer took {failover_s:.1f} s"
     )
-    load.end()
-    probe.stop()
     return [
         Finding("writers", upgrade.surprises),
         Finding(
             "longest gap", ["longer than a failover"] if upgrade.gaps[longest] > failover_s else [], note
         ),
+        *final_findings(cluster, ledger, history, load, probe),
+    ]
+
+
+def final_findings(
+    cluster: BaseCluster, ledger: Ledger, history: History, load: Load, probe: WriteProbe
+) -> list[Finding]:
+    """Stop the clients, and check the data."""
+    load.end()
+    probe.stop()
+    return [
         Finding("processes", [f"{each.name} ended: {each.last_output}" for each in cluster.exits()]),
         Finding("pulse", [f"lost: {lost[:5]}"] if (lost := probe.lost()) else [], f"{probe.rows} rows"),
         wait_until_converged(cluster),
@@ -222,18 +239,18 @@ def _lose_writer(cluster: OldCluster) -> None:
         wait_until(lambda: cluster.epoch() > epoch, "another writer", 90)
 
 
+def report(findings: list[Finding]) -> int:
+    """Print the findings, and return the exit status."""
+    for finding in findings:
+        print_finding(finding)
+    return int(any(finding.violations for finding in findings))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.machines.upgrade", description=__doc__)
     parser.add_argument("--seed", type=int, help="replace the processes in a random order")
     seed = parser.parse_args().seed
-
-    def perform(cluster: OldCluster) -> int:
-        findings = _perform(cluster, seed)
-        for finding in findings:
-            print_finding(finding)
-        return int(any(finding.violations for finding in findings))
-
-    return run_with_cluster(OldCluster, perform, _LOGS, EngineName.POSTGRES)
+    return run_with_cluster(OldCluster, lambda it: report(_perform(it, seed)), _LOGS, EngineName.POSTGRES)
 
 
 if __name__ == "__main__":
