@@ -20,8 +20,12 @@ events = get_logger("control.clock")
 _FRESH_S: Final = 10.0
 """An older reading of a storage node's clock is ignored."""
 
-_SAVE_S: Final = 600.0
-"""After a crash, the running time since the last save counts as a forward jump."""
+_SAVE_S_MIN: Final = 10.0
+_SAVE_S_MAX: Final = 600.0
+"""After a crash, the running time since the last save counts as a forward jump, and delays all expiry.
+
+Within these bounds, a leader saves after a tenth of the time that it has led, so frequent crashes lose little.
+"""
 
 
 class DeploymentClock:
@@ -38,6 +42,7 @@ class DeploymentClock:
         self._correction_s = 0.0
         self._history: ClockHistory | None = None
         self._history_s = 0.0
+        self._started_s = own.monotonic()
 
     def now(self) -> float:
         return self._own.now() + self._correction_s
@@ -88,7 +93,8 @@ class DeploymentClock:
         has_jumped = (saved.forward, saved.back) != (history.forward, history.back)
         if has_jumped and (jump := history.recent_jump()) and jump != saved.recent_jump():
             events.warning("clock.jumped", from_s=jump.from_s, to_s=jump.to_s)
-        if has_jumped or not saved.now_s or history.run_s - saved.run_s >= _SAVE_S:
+        interval_s = min(max((self.monotonic() - self._started_s) / 10, _SAVE_S_MIN), _SAVE_S_MAX)
+        if has_jumped or not saved.now_s or history.run_s - saved.run_s >= interval_s:
             await self._save()
 
     async def _save(self) -> None:

@@ -178,3 +178,15 @@ def test_a_jump_delays_the_end_of_a_time_to_live_that_it_skips(created_s, expire
     assert jumped.advanced(jumped.now_s, 0).delays_expiry(profile) == bool(delay_s)
     assert jumped.advanced(jumped.now_s + delay_s / 2, delay_s / 2).delays_expiry(profile) == bool(delay_s)
     assert not jumped.advanced(jumped.now_s + delay_s, delay_s).delays_expiry(profile)
+
+
+def test_history_expires_although_the_leader_crashes_every_few_minutes():
+    async def scene(world: World) -> None:
+        for _ in range(10):
+            clock = DeploymentClock(SimClock(), world.metadata)
+            for _ in range(60):
+                await clock._save_if_due()
+                await asyncio.sleep(4)
+        assert DeploymentClock(SimClock(), world.metadata).history().skipped_s(600) < 120
+
+    in_world(scene)
