@@ -18,6 +18,7 @@ from control_plane.state.retention import (
     time_of,
     window_from,
 )
+from control_plane.state.state import State
 from runtime.clock import Clock
 from runtime.logs import get_logger
 from volume.errors import VolumeError
@@ -93,11 +94,19 @@ class RetentionController:
         self, volume: PlacedVolume, present: VdlSample, needed_since_s: float
     ) -> tuple[VdlSample, ...]:
         """Return the volume's VDL samples, after storing the current one if it is due."""
-        samples = (await self._metadata.state()).vdl_samples(volume.name)
+
+        def samples_in(state: State) -> tuple[VdlSample, ...]:
+            return state.records[volume.id].moments if volume.id in state.records else ()
+
+        def record(state: State) -> State:
+            """The volume may have been renamed or deleted during this round."""
+            is_same = state.has_volume(volume.name) and state.volume(volume.name).id == volume.id
+            return rules.record_vdl_sample(state, volume.name, present, needed_since_s) if is_same else state
+
+        samples = samples_in(await self._metadata.state())
         if not present.lsn or not is_due(samples, volume.window_s, present.time_s, present.lsn):
             return samples
-        state = await self._metadata.change(rules.record_vdl_sample, volume.name, present, needed_since_s)
-        return state.vdl_samples(volume.name)
+        return samples_in(await self._metadata.change(record))
 
     async def _send_window(self, volume: PlacedVolume, begins: Lsn, addresses: Sequence[str]) -> None:
         requests = (self._rpc_clients.set_window(volume.id, begins, address) for address in addresses)
