@@ -24,7 +24,7 @@ from runtime.rpc.calls import error_to_send
 from runtime.rpc.pending_connections import PENDING_BYTES_MAX, TOO_MUCH_DATA
 from runtime.rpc.pipe import PipeEnd
 from runtime.rpc.transport import Unary
-from volume.errors import NotTrusted, PeerUnavailable, UnknownFormat, error_by_name
+from volume.errors import InvalidRequest, NotTrusted, PeerUnavailable, UnknownFormat, error_by_name
 from volume.limits import CONNECT_TIMEOUT_S, MESSAGE_BYTES_MAX
 
 events = get_logger("runtime.grpc")
@@ -188,21 +188,27 @@ class GrpcBridge:
         return f"/proc/self/fd/{file}"
 
     def _unary(self, grpc: Any, method: str) -> Any:
-        async def answer(request: bytes, context: Any) -> bytes:
+        """Return the handler of a method. The request of an unauthenticated client counts as empty."""
+
+        async def answer(_requests: object, context: Any) -> bytes:
             try:
                 metadata = dict(context.invocation_metadata())
-                set_caller(self._caller_of(context.peer(), metadata.get("authorization", "")))
+                set_caller(who := self._caller_of(context.peer(), metadata.get("authorization", "")))
                 requested = metadata.get(_PROTOCOL_KEY, self._protocol)
                 if requested != self._protocol:
                     raise UnknownFormat(
                         f"{method}: the caller speaks protocol {requested}, this release {self._protocol}"
                     )
+                # A compressed message can expand far beyond PENDING_BYTES_MAX, and gRPC expands it only when it is read.
+                request = await context.read() if self._admission.policy.is_authenticated(who) else b""
+                if request is grpc.aio.EOF:
+                    raise InvalidRequest(f"{method}: the call has no request")
                 return await self._handlers[method](request)
             except Exception as error:
                 await context.abort(grpc.StatusCode.UNKNOWN, error_to_send(error, method))
                 raise AssertionError("abort raises") from error
 
-        return grpc.unary_unary_rpc_method_handler(answer)
+        return grpc.stream_unary_rpc_method_handler(answer)
 
     async def stop(self) -> None:
         """Stop the gRPC server, and close all connections. Call this only after the listener has closed."""

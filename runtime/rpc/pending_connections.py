@@ -16,8 +16,8 @@ PENDING_S_MAX: Final = 10.0
 """Long enough for an unauthenticated client to fetch the CA's certificate, or to learn why its token is rejected."""
 
 PENDING_BYTES_MAX: Final = 320 * 1024
-"""What a pending connection may send in all. A gRPC client is pending until its first request is complete, and that
-may hold the largest API record."""
+"""What a pending connection may send in all. A gRPC client is pending until its first call is handled, and by then
+it may have sent the largest API record."""
 
 TOO_MUCH_DATA: Final = "it has sent too much data without a certificate or valid token"
 

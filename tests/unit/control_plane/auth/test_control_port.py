@@ -206,9 +206,14 @@ async def test_a_grpc_client_can_send_much_data_only_after_it_has_shown_a_token(
             token = [("authorization", f"Bearer {leader.jane}")]
             await channel.unary_unary(FAILOVER)(_failover_of(size), timeout=20, metadata=token)
     async with grpc.aio.secure_channel(leader.address, files, options) as channel:
-        with pytest.raises(grpc.aio.AioRpcError) as closed:
-            await channel.unary_unary(FAILOVER)(_failover_of(2_000_000), timeout=20)
-    assert closed.value.code() is grpc.StatusCode.UNAVAILABLE
+        for _ in range(20):  # a call may be refused before the client has sent much of it
+            with pytest.raises(grpc.aio.AioRpcError):
+                await channel.unary_unary(FAILOVER)(_failover_of(2_000_000), timeout=20)
+            if any(
+                each.reason == pending_connections.TOO_MUCH_DATA for each in await leader.port.audit.lines()
+            ):
+                return
+    pytest.fail("the connection was not closed")
 
 
 def _failover_of(size):

@@ -13,6 +13,7 @@ import pytest
 
 from proto.runtime_pb2 import LocateReply
 from runtime.rpc import stream_client, stream_server
+from runtime.rpc.admission import AdmissionPolicy
 from runtime.rpc.calls import calls_handler
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.stream_server import StreamServer
@@ -85,3 +86,14 @@ def test_our_own_calls_do_not_load_grpc() -> None:
         [sys.executable, "-c", _OWN_CALL], cwd=Path(__file__).parents[4], text=True
     )
     assert printed == "b'hello' False\n"
+
+
+async def test_the_compressed_request_of_an_unauthenticated_client_is_not_read() -> None:
+    policy, large = AdmissionPolicy(), bytes(3_000_000)
+    policy.is_authenticated = lambda who: who.token == "secret"
+    server = await SocketTransport().serve("127.0.0.1:0", Handlers({"/test/Echo": _echo}), policy)
+    async with AsyncExitStack() as stack, grpc.aio.insecure_channel(server.address) as channel:
+        stack.push_async_callback(server.stop)
+        echo, gzip = channel.unary_unary("/test/Echo"), grpc.Compression.Gzip
+        assert await echo(large, compression=gzip) == b""
+        assert await echo(large, compression=gzip, metadata=[("authorization", "Bearer secret")]) == large
