@@ -10,7 +10,7 @@ from proto import machines_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.tls_by_token import ca_at
-from runtime.tls.directory import Tls, ca_hash
+from runtime.tls.directory import Tls, ca_hash, cas_in
 from volume.errors import VolumeError
 
 _PROBE_S: Final = 2.0
@@ -26,7 +26,7 @@ async def _claim(tls: Tls, address: str) -> str:
         theirs = ca_hash(await asyncio.wait_for(ca_at(address), _PROBE_S))
     except (VolumeError, TimeoutError):
         return ""
-    if theirs == ca_hash(tls.authority):
+    if theirs in map(ca_hash, cas_in(tls.authority)):
         return ""
     # With a token that has no secret, we accept that server's certificate, but reveal no credentials.
     transport = SocketTransport(token=f".{theirs}")

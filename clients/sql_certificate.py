@@ -10,7 +10,7 @@ from runtime.clock import Clock, until_tick
 from runtime.installation import module_name
 from runtime.loops import ErrorLog, Signal
 from runtime.rpc.transport import Transport
-from runtime.tls.directory import RELOAD_S, Tls
+from runtime.tls.directory import RELOAD_S, Tls, confirm
 from volume.errors import VolumeError
 
 _RENEW_S: Final = 30 * 86_400
@@ -20,7 +20,7 @@ _RETRY_S: Final = 0.2
 class SqlCertificate:
     """A certificate that names all of the cluster's endpoints.
 
-    Its key is new at each start of the process.
+    Each renewal has a new key.
     """
 
     def __init__(self, tls: Tls, name: str, hosts: Sequence[str]) -> None:
@@ -38,16 +38,18 @@ class SqlCertificate:
         A machine that joins relays clients to this process, so the certificate must name its host too.
         """
         library = await asyncio.to_thread(import_module, module_name("runtime.tls.certificates"))
-        self.key = library.make_key()
-        request, named, due_s = library.make_request(self.key), [""], 0.0
+        named, authority, due_s = [""], "", 0.0
         errors = ErrorLog("engine.not_certified", VolumeError)
         while True:
-            if (hosts := self._hosts()) != named or clock.now() >= due_s:
+            if (hosts := self._hosts()) != named or self._tls.authority != authority or clock.now() >= due_s:
                 with errors:
+                    key, trusted = library.make_key(), self._tls.authority
+                    request = library.make_request(key)
                     self.certificate = await certify_engine(transport, control, self._name, hosts, request)
-                    named, due_s = hosts, clock.now() + _RENEW_S
+                    self.key, named, authority, due_s = key, hosts, trusted, clock.now() + _RENEW_S
                     self.is_ready.set()
                     self._renewed.set()
+            confirm(self._tls.folder, self._name, authority)
             await clock.sleep(until_tick(RELOAD_S) if self.certificate else _RETRY_S)
 
     def _hosts(self) -> list[str]:

@@ -24,6 +24,7 @@ _REGIONS: Final = "a global database of another cluster than main"
 _NEW_METHODS: Final = {
     "clusters.FetchSoftwareRequest": "changing an engine version or its extensions",
     "clusters.ResetClusterRequest": "resetting a clone",
+    "machines.RotateRequest": "rotating the CA or the passwords",
     "upgrades.StartUpgradeRequest": "upgrading an engine",
 }
 _NEW_FIELDS: Final = {

@@ -119,7 +119,7 @@ _BY_ACTION: Final = {
         "Regions": "Join",
         "Rights": "MakeToken RevokeToken",
         "Trust": "Certify Revoke Secure SetRegionToken",
-        "Machines": "MakeJoinToken Leave ChangeSettings",
+        "Machines": "MakeJoinToken Leave ChangeSettings Rotate",
     },
     Action.SERVE: {
         "Control": "OpenVolume GetVolume AddGroup ReportMachine",

@@ -34,7 +34,7 @@ from control_plane.state.model import Node, NodeId, PlacedVolume, segments_by_no
 from control_plane.state.software import misleading_label
 from control_plane.state.state import State
 from control_plane.status.cluster_status import StatusSources, describe
-from control_plane.status.machine_status import add_machines, add_metadata
+from control_plane.status.machine_status import add_machines, add_metadata, add_rotation
 from control_plane.upgrades.rpc import UpgradeHandlers
 from control_plane.volumes.controller import Volumes
 from proto import control_pb2 as pb
@@ -265,6 +265,7 @@ class ControlServer:
             for machine in status.machines:
                 machine.master_key = self._machines.master_key_of(machine.name)
             add_metadata(status, state, self._own.address)
+            add_rotation(status, state, self._machines.rotation_waits())
         if self._conflicts:
             status.foreign_hosts.extend(sorted(self._conflicts.foreign_hosts))
             status.claimed_by.extend(self._conflicts.claimed_by())

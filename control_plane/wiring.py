@@ -66,7 +66,7 @@ from runtime.deployment import ID_LENGTH
 from runtime.objects.keyring import Keyring
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
-from runtime.tls.directory import ca_hash
+from runtime.tls.directory import ca_hash, cas_in
 
 
 class Components:
@@ -288,7 +288,7 @@ class Components:
 
 
 def _deployment_id(config: Config) -> str:
-    return ca_hash(config.tls.authority)[:ID_LENGTH] if config.tls else config.deployment
+    return ca_hash(cas_in(config.tls.authority)[0])[:ID_LENGTH] if config.tls else config.deployment
 
 
 def _own_name(config: Config, state: State) -> str:

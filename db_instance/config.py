@@ -46,6 +46,7 @@ class InstanceConfig:
     encryption: Path | None = None
     keeps_password: bool = False
     deployment: str = ""
+    password_file: Path | None = None
 
     @property
     def bindir(self) -> Path | None:
@@ -62,6 +63,10 @@ def parse_arguments(arguments: list[str] | None = None) -> InstanceConfig:
     local_cache_bytes = found.pop("local_cache_mib") * MIB
     if not 0 <= local_cache_bytes <= LOCAL_CACHE_BYTES_MAX:
         parser.error(f"--local-cache-mib must be from 0 to {LOCAL_CACHE_BYTES_MAX // MIB}")
+    try:
+        found["password"] = _password(found["password_file"])
+    except argparse.ArgumentTypeError as error:
+        parser.error(f"argument --password-file: {error}")
     found |= {
         "local_cache_bytes": local_cache_bytes,
         "dir": found["dir"].resolve(),
@@ -139,9 +144,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--password-file",
-        dest="password",
-        type=_password,
-        default="",
+        type=Path,
         metavar="FILE",
         help="file with the first password of the user `sixfold`; clients and instances on other machines need it",
     )
@@ -158,11 +161,11 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _password(file: str) -> str:
+def _password(file: Path | None) -> str:
     if not file:
         return ""
     try:
-        password = read_password(Path(file))
+        password = read_password(file)
     except OSError as error:
         raise argparse.ArgumentTypeError(f"read {file}: {error.strerror}") from error
     except InvalidRequest as error:

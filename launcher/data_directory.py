@@ -14,6 +14,7 @@ files:
 
     control-planes    the addresses of the control planes
     password          the password of the engines' user `sixfold`
+    replica-password  the password of MySQL's replicas; empty or missing before the first rotation
     tls/              the machine's key and certificate, and the CA's certificate
 """
 

@@ -15,6 +15,7 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, Stage
 from launcher.machine_processes import MachineProcesses
 from launcher.nursery import ForkServer
+from launcher.rotation import RotationInstaller
 from proto import machines_pb2 as pb
 from runtime import lifecycle, logs
 from runtime.encryption.master_key import master_id_in
@@ -40,6 +41,7 @@ class MachineAgent(Agent):
         self._transport = transport
         self._control = str(folder.control_planes_file)
         self._conflicts = ConflictFiles(folder)
+        self._rotation = RotationInstaller(folder, processes, transport)
         self._is_fresh = True
         self._may_list_foreign_hosts = True
 
@@ -77,6 +79,7 @@ class MachineAgent(Agent):
             fresh=self._is_fresh,
             version=VERSION,
             master_key=master_id_in(self._folder.encryption_file),
+            rotation=self._rotation.report,
         )
         return await MACHINES.ask(self._transport, self._control, report, pb.ReportReply, _REPORT_TIMEOUT_S)
 
@@ -89,6 +92,7 @@ class MachineAgent(Agent):
         policy = Policy(assignment.accepts_plain, tuple(assignment.removed_machines), tuple(assignment.hosts))
         write_policy(self._folder.tls_dir, policy)
         await self._processes.apply(lambda spec: with_assignment(spec, assignment))
+        await self._rotation.perform(assignment.rotation)
         return True
 
 

@@ -2,10 +2,12 @@
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Final
 
-from cluster.processes import plan_processes
+from cluster.processes import DesiredState, ProcessStatus, plan_processes
 from launcher.assignment import processes_to_stop
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
 from launcher.local_processes import POLL_S, SETTLE_S_MAX, ProcessSupervisor
@@ -22,6 +24,8 @@ class MachineProcesses(ProcessSupervisor):
 
     def __init__(self, folder: DataDirectory, fork_server: ForkServer | None) -> None:
         super().__init__(folder, RealClock(), random.Random(), fork_server=fork_server)
+        self._held: tuple[str, ...] = ()
+        """The roles whose processes `stopped` keeps from restarting."""
         self._seen: object = None
         self._waiter: asyncio.Future[None] | None = None
 
@@ -52,6 +56,24 @@ class MachineProcesses(ProcessSupervisor):
         self.step()
         await poll_until(lambda: not plan_processes(self.statuses()), POLL_S, SETTLE_S_MAX / 10)
         self._notify_if_changed()
+
+    @asynccontextmanager
+    async def stopped(self, *roles: str) -> AsyncIterator[None]:
+        """Stop these processes in this order, and restart them after the block. cluster.json does not change, so they
+        also restart if the agent is killed meanwhile."""
+        self._held = roles
+        try:
+            for role in roles:
+                await self._terminate([each for each in self._managed() if each.role == role])
+            yield
+        finally:
+            self._held = ()
+            self.wake()
+
+    def _observe(self, process: ProcessSpec) -> ProcessStatus:
+        return super()._observe(
+            replace(process, wanted=DesiredState.STOPPED) if process.role in self._held else process
+        )
 
     async def stop_in_order(self, *, with_all_machines: bool) -> None:
         """Stop all processes role by role, because each role needs the later ones while it shuts down."""

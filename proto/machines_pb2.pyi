@@ -90,6 +90,110 @@ class ClaimAddressReply(_message.Message):
 Global___ClaimAddressReply: _TypeAlias = ClaimAddressReply  # noqa: Y015
 
 @_typing.final
+class RotateRequest(_message.Message):
+    """Start a rotation of the CAs, or continue the current one. `sixfold status` shows the progress."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PASSWORDS_FIELD_NUMBER: _builtins.int
+    PREPARE_FIELD_NUMBER: _builtins.int
+    passwords: _builtins.bool
+    """rotate the generated passwords instead"""
+    prepare: _builtins.bool
+    """stop when every machine trusts the new CAs"""
+    def __init__(
+        self,
+        *,
+        passwords: _builtins.bool = ...,
+        prepare: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["passwords", b"passwords", "prepare", b"prepare"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RotateRequest: _TypeAlias = RotateRequest  # noqa: Y015
+
+@_typing.final
+class RotateReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RotateReply: _TypeAlias = RotateReply  # noqa: Y015
+
+@_typing.final
+class RotationStep(_message.Message):
+    """What a machine has to install: either the CAs or the passwords."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    AUTHORITY_FIELD_NUMBER: _builtins.int
+    ETCD_AUTHORITY_FIELD_NUMBER: _builtins.int
+    PASSWORD_FIELD_NUMBER: _builtins.int
+    API_KEY_FILE_FIELD_NUMBER: _builtins.int
+    REPLICA_PASSWORD_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    authority: _builtins.str
+    """the trusted CAs, as PEM; the first one signs"""
+    etcd_authority: _builtins.str
+    """the same for etcd"""
+    password: _builtins.str
+    """these three as in JoinReply"""
+    api_key_file: _builtins.bytes
+    replica_password: _builtins.str
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        authority: _builtins.str = ...,
+        etcd_authority: _builtins.str = ...,
+        password: _builtins.str = ...,
+        api_key_file: _builtins.bytes = ...,
+        replica_password: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_key_file", b"api_key_file", "authority", b"authority", "etcd_authority", b"etcd_authority", "id", b"id", "password", b"password", "replica_password", b"replica_password"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RotationStep: _TypeAlias = RotationStep  # noqa: Y015
+
+@_typing.final
+class RotationReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DONE_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_FIELD_NUMBER: _builtins.int
+    done: _builtins.str
+    """the id of the last step that the machine has completed"""
+    waits_for: _builtins.str
+    """processes, or an error"""
+    def __init__(
+        self,
+        *,
+        done: _builtins.str = ...,
+        waits_for: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "waits_for", b"waits_for"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RotationReport: _TypeAlias = RotationReport  # noqa: Y015
+
+@_typing.final
 class MakeJoinTokenRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -190,6 +294,7 @@ class JoinReply(_message.Message):
     API_KEY_FILE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     CONTROL_PLANES_FIELD_NUMBER: _builtins.int
+    REPLICA_PASSWORD_FIELD_NUMBER: _builtins.int
     WRAPPED_KEY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     certificate: _builtins.bytes
@@ -200,6 +305,8 @@ class JoinReply(_message.Message):
     """of the engines' user `sixfold`"""
     api_key_file: _builtins.bytes
     """the content of the file with the API's access key"""
+    replica_password: _builtins.str
+    """of MySQL's replicas; empty before the first rotation"""
     wrapped_key: _builtins.bytes
     """of an encrypted deployment: its data key, wrapped with the master key"""
     @_builtins.property
@@ -216,11 +323,12 @@ class JoinReply(_message.Message):
         api_key_file: _builtins.bytes = ...,
         settings: Global___Settings | None = ...,
         control_planes: _abc.Iterable[_builtins.str] | None = ...,
+        replica_password: _builtins.str = ...,
         wrapped_key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_key_file", b"api_key_file", "authority", b"authority", "certificate", b"certificate", "control_planes", b"control_planes", "name", b"name", "password", b"password", "settings", b"settings", "wrapped_key", b"wrapped_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_key_file", b"api_key_file", "authority", b"authority", "certificate", b"certificate", "control_planes", b"control_planes", "name", b"name", "password", b"password", "replica_password", b"replica_password", "settings", b"settings", "wrapped_key", b"wrapped_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -319,6 +427,7 @@ class ReportRequest(_message.Message):
     PROCESS_FIELD_NUMBER: _builtins.int
     FRESH_FIELD_NUMBER: _builtins.int
     MASTER_KEY_FIELD_NUMBER: _builtins.int
+    ROTATION_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     machine: _builtins.str
     known_version: _builtins.int
@@ -331,6 +440,8 @@ class ReportRequest(_message.Message):
     """of Sixfold; older releases send none"""
     @_builtins.property
     def process(self) -> _containers.RepeatedCompositeFieldContainer[Global___Running]: ...
+    @_builtins.property
+    def rotation(self) -> Global___RotationReport: ...
     def __init__(
         self,
         *,
@@ -339,11 +450,12 @@ class ReportRequest(_message.Message):
         process: _abc.Iterable[Global___Running] | None = ...,
         fresh: _builtins.bool = ...,
         master_key: _builtins.str = ...,
+        rotation: Global___RotationReport | None = ...,
         version: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rotation", b"rotation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh", "known_version", b"known_version", "machine", b"machine", "master_key", b"master_key", "process", b"process", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fresh", b"fresh", "known_version", b"known_version", "machine", b"machine", "master_key", b"master_key", "process", b"process", "rotation", b"rotation", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -401,6 +513,7 @@ class ReportReply(_message.Message):
     REMOVED_MACHINES_FIELD_NUMBER: _builtins.int
     ACCEPTS_PLAIN_FIELD_NUMBER: _builtins.int
     HOSTS_FIELD_NUMBER: _builtins.int
+    ROTATION_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     end: _builtins.bool
     """the deployment is being stopped: stop all processes, then the machine's own"""
@@ -423,6 +536,10 @@ class ReportReply(_message.Message):
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """for the same policy"""
 
+    @_builtins.property
+    def rotation(self) -> Global___RotationStep:
+        """only while it is this machine's turn"""
+
     def __init__(
         self,
         *,
@@ -435,10 +552,11 @@ class ReportReply(_message.Message):
         removed_machines: _abc.Iterable[_builtins.str] | None = ...,
         accepts_plain: _builtins.bool = ...,
         hosts: _abc.Iterable[_builtins.str] | None = ...,
+        rotation: Global___RotationStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rotation", b"rotation", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_plain", b"accepts_plain", "control_planes", b"control_planes", "end", b"end", "hosts", b"hosts", "process", b"process", "removed", b"removed", "removed_machines", b"removed_machines", "settings", b"settings", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_plain", b"accepts_plain", "control_planes", b"control_planes", "end", b"end", "hosts", b"hosts", "process", b"process", "removed", b"removed", "removed_machines", b"removed_machines", "rotation", b"rotation", "settings", b"settings", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -86,13 +86,19 @@ def ensure_access_key(path: Path) -> None:
     """Generate an access key unless the file exists. Raises OSError."""
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
-        id, secret = "SIXF" + b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20)
-        write_access_key(path, AccessKey(id, secret))
+        write_access_key(path, new_access_key())
+
+
+def new_access_key() -> AccessKey:
+    return AccessKey("SIXF" + b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20))
+
+
+def access_key_text(key: AccessKey) -> str:
+    return f"[default]\naws_access_key_id = {key.id}\naws_secret_access_key = {key.secret}\n"
 
 
 def write_access_key(path: Path, key: AccessKey) -> None:
-    text = f"[default]\naws_access_key_id = {key.id}\naws_secret_access_key = {key.secret}\n"
-    write_privately(path, text.encode())
+    write_privately(path, access_key_text(key).encode())
 
 
 def service_in(authorization: str) -> str:

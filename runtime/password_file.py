@@ -15,6 +15,7 @@ from runtime.user_files import read_text
 from volume.errors import InvalidRequest
 
 _KEEP_SPACES: Final = "\nkeep-spaces"
+_REPLICA_FILE: Final = "replica-password"
 
 
 def read_password(path: Path) -> str:
@@ -27,6 +28,16 @@ def read_password(path: Path) -> str:
 
 def write_password(path: Path, password: str) -> None:
     write_privately(path, f"{password}{'' if password == password.strip() else _KEEP_SPACES}\n".encode())
+
+
+def read_replica_password(password_file: Path) -> str:
+    """Read the password of MySQL's replicas, which lies beside that file. It is empty before the first rotation."""
+    path = password_file.with_name(_REPLICA_FILE)
+    return read_password(path) if path.exists() else ""
+
+
+def write_replica_password(password_file: Path, password: str) -> None:
+    write_password(password_file.with_name(_REPLICA_FILE), password)
 
 
 def password_in_environment() -> str:

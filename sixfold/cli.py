@@ -54,7 +54,10 @@ COMMANDS: Final = {
     "Backup": {"backup": ["backup"]},
     "Encryption": {"change_key": ["change-key"]},
     "Regions": {"follow": ["follow"], "regions": ["regions", "switchover", "promote"]},
-    "Certificates": {"secure": ["certificate", "secure", "region-token"]},
+    "Certificates and passwords": {
+        "secure": ["certificate", "secure", "region-token"],
+        "rotate": ["rotate-ca", "rotate-passwords"],
+    },
     "Storage nodes": {
         "nodes": ["add-node", "drain", "remove-node"],
         "scrub": ["scrub"],

@@ -7,6 +7,7 @@ from cluster.ports import ETCD_PORT
 from control_plane.election import rules as election_rules
 from control_plane.election.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
+from control_plane.pki.certificate_authority import trusted_etcd_cas
 from control_plane.state.state import State
 from proto import council_pb2 as pb
 from runtime.clock import Clock, until_tick
@@ -136,5 +137,5 @@ def _certificate_reply(state: State, name: str, request: str, now_s: float) -> p
         name=own_name,
         address=machine.at(ETCD_PORT),
         certificate=certificates.sign(authority, request, own_name, hosts, now_s, lifetime_s=_CERTIFICATE_S),
-        authority=authority.certificate,
+        authority=trusted_etcd_cas(state),
     )

@@ -48,6 +48,7 @@ class _MachineReport(NamedTuple):
     running: dict[str, pb.Running]
     at_s: float
     master_key: str = ""
+    rotation_waits_for: str = ""
 
 
 class MachineRegistry:
@@ -78,12 +79,19 @@ class MachineRegistry:
 
     def note(self, report: pb.ReportRequest) -> None:
         self._reports[report.machine] = _MachineReport(
-            {it.id: it for it in report.process}, self._clock.monotonic(), report.master_key
+            {it.id: it for it in report.process},
+            self._clock.monotonic(),
+            report.master_key,
+            report.rotation.waits_for,
         )
 
     def master_key_of(self, name: str) -> str:
         """Return the id of the master key that this machine has reported; empty if there is none."""
         return self._reports[name].master_key if name in self._reports else ""
+
+    def rotation_waits(self) -> dict[str, str]:
+        """Return, for each reporting machine, what its step of a rotation waits for."""
+        return {name: self._reports[name].rotation_waits_for for name in self.heard()}
 
     def heard(self) -> set[str]:
         """Return the machines that are reporting."""
@@ -123,7 +131,7 @@ class MachineRegistry:
         ]
 
     def _status_of(self, process: ProcessSpec, machine: str) -> ProcessStatus:
-        running, at_s, _ = self._reports[machine]
+        running, at_s, *_ = self._reports[machine]
         reported = running.get(process.id) or pb.Running()
         age_s = reported.age_s + self._clock.monotonic() - at_s if reported.pid else 0.0
         address = (reported.address if process.role == "api" else "") or process.address

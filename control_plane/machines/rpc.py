@@ -1,5 +1,6 @@
 """The RPC handlers of proto/machines.proto."""
 
+import asyncio
 import secrets
 import zlib
 from dataclasses import asdict, replace
@@ -7,21 +8,22 @@ from pathlib import Path
 from typing import Final
 
 from cluster.versions import OLDER, VERSION
-from control_plane.machines import join_rules
+from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
-from control_plane.pki.certificate_authority import certify, policy_of
+from control_plane.pki.certificate_authority import certify, policy_of, trusted_cas, trusted_etcd_cas
 from control_plane.state.machine_model import JoinToken
 from control_plane.state.machine_versions import machine_versions, older_machines, record_version
 from control_plane.state.model import segments_by_node
+from control_plane.state.pki_model import Rotation, RotationStep
 from control_plane.state.state import State
 from proto import machines_pb2 as pb
-from runtime.aws_signature import KEY_FILE
+from runtime.aws_signature import KEY_FILE, access_key_text, new_access_key
 from runtime.clock import Clock, until_tick
 from runtime.encryption.master_key import DataKey
-from runtime.password_file import read_password
+from runtime.password_file import read_password, read_replica_password
 from runtime.rpc.callers import caller
 from runtime.tls.directory import ca_hash
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
@@ -71,7 +73,12 @@ class MachineHandlers:
     async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
         self._registry_and_directory()
         secret, now_s = secrets.token_hex(16), self._clock.now()
-        state = await self._metadata.change(lambda state: join_rules.add_token(state, secret, now_s))
+
+        def rule(state: State) -> State:
+            rotation_rules.check_not_rotating(state, "add a machine")
+            return join_rules.add_token(state, secret, now_s)
+
+        state = await self._metadata.change(rule)
         token = f"{secret}.{ca_hash(_authority(state))}"
         return pb.MakeJoinTokenReply(token=token, expires_s=now_s + join_rules.TOKEN_S)
 
@@ -95,7 +102,7 @@ class MachineHandlers:
             reply.certificate = certify(
                 state, signing_request, machine.name, [machine.host], self._clock.now()
             ).encode()
-            reply.password, reply.api_key_file = _secrets_in(folder)
+            reply.password, reply.replica_password, reply.api_key_file = _secrets_in(folder)
             return state
 
         state = await self._metadata.change(admit)
@@ -125,6 +132,9 @@ class MachineHandlers:
         if request.fresh or not machine.arrived:
             async with machine_registry.placement_lock:
                 await self._metadata.change(lambda state: release(join_rules.arrive(state, name), name))
+            machine_registry.wake()
+        if rotation_rules.confirm(known := self._metadata.known, name, request.rotation.done) is not known:
+            await self._metadata.change(rotation_rules.confirm, name, request.rotation.done)
             machine_registry.wake()
         reply = pb.ReportReply()
 
@@ -162,6 +172,21 @@ class MachineHandlers:
             instances=sum(each.machine == name for each in state.instances),
         )
 
+    async def rotate(self, request: pb.RotateRequest) -> None:
+        if self._parts is None:
+            raise InvalidRequest(
+                "only a deployment that was started with `up --listen` can rotate its CA and passwords:"
+                " docs/operate/rotation.md describes the others"
+            )
+        machine_registry = self._parts[0]
+        new = _new_passwords() if request.passwords else _new_cas(self._clock.now(), pauses=request.prepare)
+        # A new leader has not heard from every machine yet.
+        await asyncio.gather(
+            *(machine_registry.confirm_lost(each.name) for each in self._metadata.known.present_machines())
+        )
+        await self._metadata.change(rotation_rules.start, new, machine_registry.heard())
+        machine_registry.wake()
+
     async def change_settings(self, request: pb.ChangeSettingsRequest) -> None:
         (machine_registry, _), given = self._registry_and_directory(), request.settings
         cache_mib = given.local_cache_mib if given.HasField("local_cache_mib") else None
@@ -193,8 +218,39 @@ def _assignment(state: State, machine_registry: MachineRegistry, name: str) -> p
     )
     for each in machine_registry.desired_processes(name):
         reply.process.add(**{field: getattr(each, field) for field in _PROCESS_FIELDS})
+    if name in rotation_rules.in_turn(state, machine_registry.heard()):
+        reply.rotation.CopyFrom(_rotation_step(state))
     reply.version = 1 + zlib.crc32(reply.SerializeToString(deterministic=True))
     return reply
+
+
+def _new_cas(now_s: float, *, pauses: bool) -> Rotation:
+    from runtime.tls.certificates import make_ca  # a large import
+
+    own, etcd = make_ca("cluster", now_s), make_ca("etcd", now_s)
+    return Rotation(RotationStep.TRUST, (), pauses, own.certificate, own.key, etcd.certificate, etcd.key)
+
+
+def _new_passwords() -> Rotation:
+    return Rotation(
+        RotationStep.PASSWORDS,
+        password=secrets.token_hex(16),
+        api_key_file=access_key_text(new_access_key()),
+        # MySQL takes up to 32 characters for replication, and validate_password may demand all classes of characters.
+        replica_password=f"Aa1-{secrets.token_urlsafe(21)}",
+    )
+
+
+def _rotation_step(state: State) -> pb.RotationStep:
+    assert state.rotation is not None
+    return pb.RotationStep(
+        id=rotation_rules.step_id(state),
+        authority=trusted_cas(state),
+        etcd_authority=trusted_etcd_cas(state),
+        password=state.rotation.password,
+        api_key_file=state.rotation.api_key_file.encode(),
+        replica_password=state.rotation.replica_password,
+    )
 
 
 def _settings(state: State) -> pb.Settings:
@@ -224,10 +280,11 @@ def _wrapped_key(key: DataKey | None, master_id: str, *other_ids: str) -> bytes:
     return as_json(wrapped)
 
 
-def _secrets_in(folder: Path) -> tuple[str, bytes]:
-    """Read the engines' password and the API's access key, which every machine has."""
+def _secrets_in(folder: Path) -> tuple[str, str, bytes]:
+    """Read the engines' passwords and the API's access key, which every machine has."""
     try:
-        return read_password(folder / "password"), (folder / "api" / KEY_FILE).read_bytes()
+        file = folder / "password"
+        return read_password(file), read_replica_password(file), (folder / "api" / KEY_FILE).read_bytes()
     except OSError as error:
         raise VolumeError(
             f"cannot read {error.filename} on the control plane's machine: {error.strerror}"

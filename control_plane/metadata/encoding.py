@@ -32,7 +32,7 @@ def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
         if part in _ONE_KEY_EACH:
             changed |= _changes_of(_ONE_KEY_EACH[part][0], before, after)
         elif before != after:
-            changed[part] = as_json(after)
+            changed[part] = None if after is None else as_json(after)
     return changed
 
 

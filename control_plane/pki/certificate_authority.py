@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.pki_model import Pki
+from control_plane.state.pki_model import Pki, RotationStep
 from control_plane.state.state import State
 from runtime.addresses import host_and_port
 from runtime.rpc.socket_transport import SocketTransport
@@ -36,7 +36,7 @@ async def adopt_ca(metadata: Metadata, tls: Tls | None) -> None:
     if (path := tls.folder / AUTHORITY_KEY_FILE).exists():
         pki = Pki(tls.authority, path.read_text(), tls.policy.accepts_plain)
         state = await metadata.change(lambda state: replace(state, trust=state.trust or pki))
-    if state.trust is None or state.trust.authority != tls.authority:
+    if state.trust is None or state.trust.authority not in tls.authority:
         raise InvalidRequest(f"the certificates in {tls.folder} belong to another deployment")
     path.unlink(missing_ok=True)
     write_policy(tls.folder, policy_of(state))
@@ -58,6 +58,15 @@ def pki_of(state: State) -> Pki:
             "this deployment has no certificates: `sixfold up --listen ADDRESS` creates them"
         )
     return state.trust
+
+
+def trusted_cas(state: State) -> str:
+    """Return the content of authority.crt: the CA that signs, and during a rotation the other one."""
+    return pki_of(state).authority + (state.rotation.authority if state.rotation else "")
+
+
+def trusted_etcd_cas(state: State) -> str:
+    return state.council.authority + (state.rotation.etcd_authority if state.rotation else "")
 
 
 def policy_of(state: State) -> Policy:
@@ -90,6 +99,8 @@ def renewed(state: State, certificate: str, name: str, now: float) -> str:
     """Return a renewal of the machine's certificate, or "" if none is due yet. Raises InvalidRequest."""
     from runtime.tls.certificates import CertificateAuthority, renew
 
+    if state.rotation is not None and state.rotation.step is RotationStep.ISSUE:
+        return ""  # the certificate may be from the old CA, and the machine is about to replace it
     pki = pki_of(state)
     return renew(CertificateAuthority(pki.authority, pki.key), certificate, name, now)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from clients.pki import policy_message
 from control_plane.metadata.metadata import Metadata
-from control_plane.pki.certificate_authority import certify, name_of, pki_of, policy_of, renewed
+from control_plane.pki.certificate_authority import certify, name_of, pki_of, policy_of, renewed, trusted_cas
 from control_plane.state.pki_model import Pki, RegionToken
 from control_plane.state.state import State
 from proto import trust_pb2 as pb
@@ -59,7 +59,7 @@ class PkiHandlers:
             return state
 
         state = await self._metadata.change(rule)
-        reply.authority = pki_of(state).authority
+        reply.authority = trusted_cas(state)
         reply.policy.CopyFrom(policy_message(policy_of(state)))
         return reply
 

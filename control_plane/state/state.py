@@ -28,7 +28,7 @@ from control_plane.state.model import (
     WriterGroup,
     WriterTerm,
 )
-from control_plane.state.pki_model import Pki, RegionToken
+from control_plane.state.pki_model import Pki, RegionToken, Rotation
 from control_plane.state.retention import VdlSample
 from control_plane.state.upgrade_model import Upgrade
 from control_plane.state.usage_model import MeterState
@@ -103,6 +103,8 @@ class State:
     """At most one for each cluster. The key exists only after the first upgrade, because older releases reject it."""
     region_states: tuple[tuple[str, RegionState], ...] = ()
     """The region states of the clusters other than `main`, by name. The key exists only once there has been one."""
+    rotation: Rotation | None = None
+    """The key exists only during a rotation, because older releases reject it."""
 
     def machine(self, name: str) -> Machine:
         for each in self.machines:

@@ -9,6 +9,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import GaugeMetricFamily, Metric
 
+from control_plane.machines import rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
@@ -27,6 +28,10 @@ _GAUGES: Final = {
     ),
     "process_crashes": ("Consecutive crashes of a local process", "process"),
     "etcd_running": ("1 while the machine runs its member of etcd", "machine"),
+    "rotation_pending": (
+        "1 while a step of a rotation of the CA or the passwords waits for the machine",
+        "machine",
+    ),
 }
 """Each gauge's help text and label."""
 
@@ -66,6 +71,7 @@ class Gauges:
             },
             "node_answering": {each.id: each.id in answering for each in nodes},
             "machine_answering": {each.name: each.name in reporting for each in state.present_machines()},
+            "rotation_pending": dict.fromkeys(rotation_rules.pending(state), 1),
             "process_crashes": machines.crashes(),
             "etcd_running": {each.machine: f"etcd@{each.machine}" in running for each in etcd_members},
         }

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 
 from cluster.ports import CONTROL_PORT
+from control_plane.machines import rotation_rules
 from control_plane.machines.placement_rules import advertised_machine, port_of
 from control_plane.machines.rebalance_rules import instances_to_move
 from control_plane.probes.health import answers
@@ -63,6 +64,19 @@ def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:
     reported.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
     reported.members.extend(each.name for each in machines if each.runs_control)
     reported.joining.extend(each.machine for each in state.council.seats if not each.votes)
+
+
+def add_rotation(status: pb.ClusterStatus, state: State, reporting: Mapping[str, str]) -> None:
+    """Add the progress of a rotation. `reporting` has what each reporting machine waits for."""
+    if state.rotation is None:
+        return
+    found, pending = status.rotation, rotation_rules.pending(state)
+    found.step, found.prepared = state.rotation.step, state.rotation.pauses and not pending
+    found.pending.extend(pending)
+    found.waits_for.extend(rotation_rules.obstacles(state, reporting))
+    for name in rotation_rules.in_turn(state, reporting):
+        if reporting.get(name):
+            found.waits_for.append(f"{name} waits for {reporting[name]}")
 
 
 def _state_of(machine: Machine, reporting: Collection[str]) -> str:

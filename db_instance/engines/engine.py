@@ -182,6 +182,8 @@ class EngineEnvironment:
     keeps_password: bool = False
     """If true, a writer resets the user's password to `password` at each start. The database may come from a
     loopback deployment or from a backup."""
+    replica_password: str = ""
+    """The password of MySQL's replicas since the last rotation. If it is empty, the one on the volume applies."""
     memory_bytes: int = field(default_factory=usable_bytes)
     """The engine sizes its buffers by this."""
 
@@ -312,6 +314,9 @@ class Engine(Protocol):
 
     async def follow(self, writer: Upstream, name: str) -> None:
         """Update what the reader knows about the writer. If the writer has changed, replicate from the new one."""
+
+    async def set_passwords(self, password: str, replica_password: str) -> None:
+        """Replace those of the environment in a server that is ready. Idempotent. Raises EngineError."""
 
     async def announce_promotion(self) -> None:
         """Tell drivers that search for the writer that this reader is about to be killed and restarted as the writer."""

@@ -29,6 +29,7 @@ from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.load_source import ActiveSessions, HasLoadSource, LoadSource
 from db_instance.load.sampler import LoadSampler
 from db_instance.parameter_applier import ParameterApplier
+from db_instance.passwords import current_passwords, keep_passwords_set
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.software import Installation, Installations
 from db_instance.start_pages import StartPages
@@ -160,6 +161,7 @@ class InstanceRole(ABC):
 
     def engine_environment(self, served: ServedFiles, addresses: Iterable[str]) -> EngineEnvironment:
         context, config = self.context, self.context.config
+        password, replica_password = current_passwords(config)
         return EngineEnvironment(
             volume=served.mount.folder,
             read=served.files.read_file,
@@ -170,7 +172,8 @@ class InstanceRole(ABC):
             addresses=tuple(host_and_port(address)[0] for address in addresses),
             port=host_and_port(config.sql)[1],
             owner=served.owner,
-            password=config.password,
+            password=password,
+            replica_password=replica_password,
             keeps_password=config.keeps_password,
             locale=config.locale,
             identity=context.identity,
@@ -189,9 +192,13 @@ class InstanceRole(ABC):
             await self.engine.ended
 
     async def keep_parameters_applied(self, engine: Engine) -> None:
-        """Apply the parameters to an engine that is ready. Return when the engine must restart."""
+        """Apply the parameters and passwords to an engine that is ready. Return when the engine must restart."""
         parameter_applier = self.context.parameter_applier
-        await until_first_ends(parameter_applier.keep_applied(engine), parameter_applier.until_restart())
+        config, clock = self.context.config, self.context.clock
+        rotating = [keep_passwords_set(engine, config, clock)] if config.tls else []
+        await until_first_ends(
+            parameter_applier.keep_applied(engine), parameter_applier.until_restart(), *rotating
+        )
         events.info("instance.restarts")
         self.phase = f"restarting: {self.context.kind.name} shuts down"
 

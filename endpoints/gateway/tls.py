@@ -55,7 +55,6 @@ class GatewayTls:
         self._tls = tls
         self._signed: SqlCertificate | None = None
         self._waits_s = _CERTIFY_S
-        self._to_engines: dict[bool, ssl.SSLContext] = {}
 
     async def renew_loop(self, transport: Transport, control: str) -> None:
         """Obtain and renew the certificate until cancelled, if the deployment has a CA."""
@@ -87,14 +86,18 @@ class GatewayTls:
         one from the CA.
         """
         tls = self._tls if verifies and self._tls and not self._tls.policy.accepts_plain else None
-        if bool(tls) not in self._to_engines:
-            context = self._to_engines[bool(tls)] = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname = False
-            if tls:
-                context.load_verify_locations(cadata=tls.authority)
-            else:
-                context.verify_mode = ssl.CERT_NONE
-        return self._to_engines[bool(tls)]
+        return _client_context(tls.authority if tls else "")
+
+
+@lru_cache(maxsize=2)
+def _client_context(authority: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    if authority:
+        context.load_verify_locations(cadata=authority)
+    else:
+        context.verify_mode = ssl.CERT_NONE
+    return context
 
 
 @cache

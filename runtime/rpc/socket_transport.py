@@ -21,7 +21,7 @@ from runtime.rpc.stream_client import connect
 from runtime.rpc.stream_server import StreamServer
 from runtime.rpc.tls_by_token import AUTHORITY_METHOD, TlsByToken, check_token
 from runtime.rpc.transport import Handlers, Stream
-from runtime.tls.directory import ClientTls, Tls
+from runtime.tls.directory import ClientTls, Tls, cas_in
 
 _LOCATE: Final = "/sixfold.runtime.Streams/Locate"
 _CALLS: Final = "/sixfold.runtime.Streams/Calls"
@@ -62,7 +62,7 @@ class GrpcServer:
 
     async def _send_ca(self, stream: Stream) -> None:
         if tls := self._streams.admission.tls:
-            await stream.send(tls.authority.encode())
+            await stream.send(cas_in(tls.authority)[0].encode())
 
     async def stop(self) -> None:
         await self._streams.stop()

@@ -28,6 +28,7 @@ from runtime.tls.directory import (
     AUTHORITY_KEY_FILE,
     SHARED_NAME,
     Policy,
+    cas_in,
     write_atomically,
     write_identity,
     write_policy,
@@ -124,6 +125,14 @@ def renew(authority: CertificateAuthority, certificate: str, name: str, now: flo
         return ""
     # The new certificate must not expire before the old one, because this clock may be the wrong one.
     return _issue(authority, old.public_key(), name, listed, now, max(LIFETIME_S, left_s), False)
+
+
+def is_issued_by(certificate: str, authority: str) -> bool:
+    """Does the certificate name the first of these CAs as its issuer? The signature is not verified."""
+    issued, issuer = (
+        x509.load_pem_x509_certificate(each.encode()) for each in (certificate, cas_in(authority)[0])
+    )
+    return issued.issuer == issuer.subject
 
 
 def name_in(certificate: str) -> str:

@@ -1,8 +1,10 @@
 """A machine's TLS directory, which all of its processes read. A running process reloads changed files within two seconds.
 
-    authority.crt   the deployment's certificate authority (CA)
+    authority.crt   the deployment's certificate authority (CA); two during a rotation, of which the first signs
     machine.crt     signed by the CA. A renewal keeps the key, so the two files always match
     machine.key
+    machine.new     a new key with its certificate, while a rotation replaces those two files
+    confirmed/      during a rotation: which processes have installed what
     policy.json     the Policy; without this file, only plaintext connections are rejected
 
 Clients know only addresses, so every machine's certificate has the DNS name `sixfold`, and clients verify that name.
@@ -13,13 +15,17 @@ import asyncio
 import hashlib
 import json
 import os
+import random
+import re
 import ssl
 import tempfile
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final, Protocol
 
 from runtime.clock import until_tick
+from runtime.directories import sync_folder
 from runtime.logs import get_logger
 from volume.errors import InvalidRequest
 
@@ -30,9 +36,14 @@ AUTHORITY_FILE: Final = "authority.crt"
 AUTHORITY_KEY_FILE: Final = "authority.key"
 CERTIFICATE_FILE: Final = "machine.crt"
 KEY_FILE: Final = "machine.key"
+_NEW_FILE: Final = "machine.new"
+CONFIRMATIONS: Final = "confirmed"
 POLICY_FILE: Final = "policy.json"
 POLICY_FORMAT: Final = 1
 RELOAD_S: Final = 2.0
+_DISCONNECT_S: Final = 10.0
+"""The connections of a dropped CA are closed at random times in this period. A writer that lost all of its
+connections at once would look dead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,12 +81,14 @@ class Tls:
 
     def __init__(self, folder: Path) -> None:
         self.folder: Final = folder
-        self.authority: Final = (folder / AUTHORITY_FILE).read_text()
+        self.authority = ""
         self.policy = Policy()
         self._contexts: dict[tuple[bool, ssl.VerifyMode], ssl.SSLContext] = {}
         self._seen: list[tuple[int, int] | None] = []
         self._problem = ""
+        self._issuers: list[object] = []
         self._watched: dict[asyncio.Transport, str | None] = {}
+        self._issuer_of: dict[asyncio.Transport, object] = {}
         self._timer_loop: asyncio.AbstractEventLoop | None = None
         self._read()
 
@@ -112,26 +125,37 @@ class Tls:
                 events.warning("tls.not_read", folder=str(self.folder), reason=self._problem)
 
     def _read(self) -> None:
-        seen = [_version_of(self.folder / each) for each in (CERTIFICATE_FILE, KEY_FILE, POLICY_FILE)]
+        seen = [
+            _version_of(self.folder / each)
+            for each in (AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, POLICY_FILE)
+        ]
         if seen == self._seen:
             return
         policy = read_policy(self.folder)
         # A missing policy file must not readmit the removed machines.
         self.policy = policy if seen[-1] else replace(policy, removed=self.policy.removed)
         uses = [(False, ssl.CERT_REQUIRED), *((True, mode) for mode in ssl.VerifyMode)]
-        self._contexts = {each: self._new_context(*each) for each in uses}
+        authority = (self.folder / AUTHORITY_FILE).read_text()
+        self._contexts = {each: self._new_context(authority, *each) for each in uses}
+        self.authority = authority
+        self._issuers = [each["subject"] for each in self._contexts[uses[0]].get_ca_certs()]
         self._seen = seen  # set last, so that the next call retries after a transient error, such as too many open files
 
-    def _new_context(self, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
-        context = new_context(self.authority, is_server=is_server)
+    def _new_context(self, authority: str, is_server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
+        context = new_context(authority, is_server=is_server)
         context.verify_mode = mode
         if is_server and mode != ssl.CERT_NONE:
             context.set_alpn_protocols(["h2"])  # gRPC clients require it
-        context.load_cert_chain(self.folder / CERTIFICATE_FILE, self.folder / KEY_FILE)
+        try:
+            context.load_cert_chain(self.folder / _NEW_FILE)
+        except FileNotFoundError:
+            context.load_cert_chain(self.folder / CERTIFICATE_FILE, self.folder / KEY_FILE)
         return context
 
     def watch(self, connection: asyncio.Transport, name: str | None) -> None:
         self._watched[connection] = name
+        if name:
+            self._issuer_of[connection] = connection.get_extra_info("peercert")["issuer"]
         if self._timer_loop is not asyncio.get_running_loop():
             self._schedule_enforcement()
 
@@ -151,6 +175,12 @@ class Tls:
         for connection, name in self._watched.items():
             if self.policy.refusal(name):
                 connection.abort()
+        for connection, issuer in list(self._issuer_of.items()):
+            if connection.is_closing():
+                del self._issuer_of[connection]
+            elif issuer not in self._issuers:
+                del self._issuer_of[connection]
+                asyncio.get_running_loop().call_later(random.uniform(0, _DISCONNECT_S), connection.abort)
         self._timer_loop = None
         if self._watched:
             self._schedule_enforcement()
@@ -171,9 +201,38 @@ def new_context(authority: str | None, *, is_server: bool = False) -> ssl.SSLCon
     return context
 
 
+def cas_in(authority: str) -> list[str]:
+    """Split the content of authority.crt into its certificates."""
+    return re.findall(r"(?s)-----BEGIN.*?END CERTIFICATE-----\n?", authority)
+
+
 def ca_hash(certificate: str) -> str:
     """Return the CA's hash, which is the second half of every token. Raises ValueError if the text is not a certificate."""
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest()
+
+
+def replace_key(folder: Path, key: str, certificate: str) -> None:
+    """Replace the machine's key and certificate, so that a matching pair can be loaded after a crash at any point."""
+    write_atomically(folder / _NEW_FILE, key + certificate)
+    complete_replacement(folder)
+
+
+def complete_replacement(folder: Path) -> None:
+    if (new := folder / _NEW_FILE).exists():
+        key, begin, rest = new.read_text().partition("-----BEGIN CERTIFICATE")
+        write_atomically(folder / KEY_FILE, key)
+        write_atomically(folder / CERTIFICATE_FILE, begin + rest)
+        new.unlink()
+
+
+def confirmation(folder: Path, process: str, installed: str) -> Path:
+    """Return the file that exists once this process uses these CAs or this random password."""
+    return folder / CONFIRMATIONS / f"{process}.{hashlib.sha256(installed.encode()).hexdigest()[:16]}"
+
+
+def confirm(folder: Path, process: str, installed: str) -> None:
+    with suppress(OSError):  # the directory exists only during a rotation
+        confirmation(folder, process, installed).touch()
 
 
 def write_identity(folder: Path, authority: str, certificate: str, key: str) -> None:
@@ -214,6 +273,7 @@ def write_atomically(path: Path, text: str) -> None:
         file.flush()
         os.fsync(file.fileno())
     os.replace(file.name, path)
+    sync_folder(path.parent)
 
 
 def _version_of(path: Path) -> tuple[int, int] | None:

@@ -234,6 +234,8 @@ class TlsLayer(asyncio.BufferedProtocol, asyncio.Transport):
         return self._socket.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "peercert":
+            return self._tls.getpeercert()
         return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
 
     def pause_reading(self) -> None:

@@ -18,7 +18,7 @@ from runtime.addresses import PORT_MAX, address_at, host_and_port, is_loopback
 from runtime.aws_signature import KEY_FILE
 from runtime.encryption.master_key import KeySource
 from runtime.objects.opening import write_privately
-from runtime.password_file import write_password
+from runtime.password_file import write_password, write_replica_password
 from runtime.user_files import UserFile, chunks_of, decode_text
 from sixfold.control_client import SLOW_S_MAX, ControlClient, ControlTarget
 from sixfold.display.output import console
@@ -226,6 +226,7 @@ def _register(
     store_data_key(folder, master, reply.wrapped_key)
     write_identity(folder.tls_dir, reply.authority.decode(), reply.certificate.decode(), key)
     write_password(folder.password_file, reply.password)
+    write_replica_password(folder.password_file, reply.replica_password)
     write_privately(folder.data_dir("api") / KEY_FILE, reply.api_key_file)
     folder.save_control_planes(reply.control_planes)
     empty = DeploymentSpec("", 0, 0, "", (), machine=replace(spec, name=reply.name))

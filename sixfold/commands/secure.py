@@ -13,6 +13,7 @@ from runtime.tls.directory import (
     AUTHORITY_FILE,
     KEY_FILE,
     ca_hash,
+    cas_in,
     write_atomically,
     write_identity,
     write_policy,
@@ -54,7 +55,9 @@ def certificate(
             console.out(f"Revoked {name}. Every process rejects it within a few seconds.")
             return
         reply = _certify(client, pb.CertifyRequest(name=name, hosts=host), folder)
-    console.out(f"Wrote the certificate of {name} to {folder}. The CA's hash is {ca_hash(reply.authority)}.")
+    console.out(
+        f"Wrote the certificate of {name} to {folder}. The CA's hash is {ca_hash(cas_in(reply.authority)[0])}."
+    )
     if not reply.is_machine:
         write_atomically(folder / CONTROL_FILE, where.address)
         console.out(f"Start the processes there with --tls {folder.absolute()}")
@@ -72,7 +75,9 @@ def _certify(client: ControlClient, request: pb.CertifyRequest, folder: Path) ->
     except ValueError:
         raise CommandFailed(f"{folder / KEY_FILE} is corrupt: delete it, and try again") from None
     reply = client.ask(request, pb.CertifyReply)
-    if (folder / AUTHORITY_FILE).exists() and (folder / AUTHORITY_FILE).read_text() != reply.authority:
+    if (file := folder / AUTHORITY_FILE).exists() and set(cas_in(file.read_text())).isdisjoint(
+        cas_in(reply.authority)
+    ):
         raise CommandFailed(
             f"{folder} contains the certificates of another deployment: choose an empty directory"
         )

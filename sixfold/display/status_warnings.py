@@ -40,6 +40,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *(Text(line, style="yellow") for line in clock_warnings(status.clock)),
         *capacity_notes(status.instances),
         *machine_notes(status.machines),
+        *([Text(rotation_line(status.rotation), style="yellow")] if status.rotation.step else []),
         *([Text(line, style="yellow")] if (line := version_warning(status)) else []),
         *region_notes(status.regions),
         *_restore_lines(status.restore),
@@ -50,6 +51,19 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
         *_other_version(status),
         *_without_fast_path(status),
     ]
+
+
+def rotation_line(rotation: pb.RotationStatus) -> str:
+    if rotation.prepared:
+        return "A new CA is prepared. Give clients tls/authority.crt, then run `sixfold rotate-ca`."
+    doing = {
+        "trust": "Rotating the CA, step 1 of 3: adding the new CA",
+        "issue": "Rotating the CA, step 2 of 3: replacing the certificates",
+        "drop": "Rotating the CA, step 3 of 3: removing the old CA",
+    }.get(rotation.step, "Rotating the passwords")
+    return (
+        "; ".join((f"{doing} on {', '.join(rotation.pending) or 'all machines'}", *rotation.waits_for)) + "."
+    )
 
 
 def _other_version(status: pb.ClusterStatus) -> Iterator[Text]:

@@ -39,6 +39,6 @@ def remove_lost_machine(
             client.ask(LeaveRequest(machine=name, stand_ins=True, lost=True), LeaveReply, SLOW_S_MAX)
     console.out(
         f"Removed {name} from the deployment. Its disk still has the SQL password and the API's access key: if you"
-        " do not trust it, rotate both (docs/operate/security.md)."
+        " do not trust it, run `sixfold rotate-ca` and `sixfold rotate-passwords` when its replacement runs."
     )
     return az or zones[name], token

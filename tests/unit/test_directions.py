@@ -83,6 +83,7 @@ PROTO_EDGES: Final = {
     "control_plane/machines/containers.py",
     "launcher/__main__.py",
     "launcher/machine.py",
+    "launcher/rotation.py",
     "launcher/assignment.py",
     "launcher/agent.py",
     "control_plane/state/model.py",

@@ -89,10 +89,14 @@ def password_statements(password: str, privileges: str) -> list[str]:
     grant, revoke = grants(account, privileges)
     return [
         f"CREATE USER IF NOT EXISTS {account} {identified}",
-        f"ALTER USER {account} {identified}",
+        password_change(password),
         f"{grant} AS {ROOT}@localhost",
         revoke,
     ]
+
+
+def password_change(password: str) -> str:
+    return f"ALTER USER IF EXISTS {Login().user}@'%' {_identified_by(password)}"
 
 
 def proxy_statements(proxy_host: str) -> list[str]:

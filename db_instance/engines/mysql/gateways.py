@@ -2,16 +2,15 @@
 token."""
 
 import asyncio
-import hmac
 import json
 import re
 from typing import Final
 
-from cluster.engine import EngineName, LoginRules, SessionDetails
-from cluster.passwords import SALT_BYTES, verifier_of
+from cluster.engine import LoginRules, SessionDetails
 from db_instance.engines.engine import DesiredParameters, NotYet
 from db_instance.engines.mysql.accounts import HAS_NATIVE_PASSWORDS
 from db_instance.engines.mysql.data import MysqlData
+from db_instance.engines.mysql.passwords import token_password_of, token_verifier_of
 from db_instance.engines.mysql.sessions import SqlSession
 from db_instance.engines.tokens import TokenCheck
 from runtime.logs import get_logger
@@ -70,7 +69,6 @@ class MysqlGatewaySupport:
         self._data = data
         self._tokens = tokens
         self._takes_tokens = False
-        self._verifier = ""
 
     def take(self, desired: DesiredParameters) -> None:
         self._tokens.reached_at, self._takes_tokens = desired.reached_at, desired.parameters.tokens
@@ -120,10 +118,7 @@ class MysqlGatewaySupport:
 
     async def token_verifier(self) -> str:
         """Return the verifier that an account has if and only if it uses IAM tokens. No user knows its password."""
-        if not self._verifier:
-            password, salt = await self._token_password(), b"tokens".ljust(SALT_BYTES, b"!")
-            self._verifier = await asyncio.to_thread(verifier_of, EngineName.MYSQL, password, salt)
-        return self._verifier
+        return await asyncio.to_thread(token_verifier_of, await self._replica_password())
 
     async def admit_token(self, user: str, token: str) -> str:
         """Return the password of the accounts that use IAM tokens; empty if the token is refused."""
@@ -133,10 +128,9 @@ class MysqlGatewaySupport:
             reason = "the account is not IDENTIFIED WITH AWSAuthenticationPlugin"
         if reason:
             events.info("token.refused", user=user[:80], reason=reason)
-        return "" if reason else await self._token_password()
+        return "" if reason else token_password_of(await self._replica_password())
 
-    async def _token_password(self) -> str:
-        """Derive the password from a secret on the volume, so that all instances and copies agree on it."""
+    async def _replica_password(self) -> str:
         if not (secret := await self._data.replica_password()):
             raise NotYet("the volume has no MySQL database")
-        return hmac.digest(secret.encode(), b"accounts that take tokens", "sha256").hex()
+        return secret

@@ -56,7 +56,7 @@ class Replication:
     ) -> None:
         self._authority = authority
         self.address = address
-        self.password: Final = password
+        self.password = password
         self._session = session
         self._clock = clock
         self._last_progress = ""
@@ -84,6 +84,13 @@ class Replication:
             statements = ["STOP REPLICA IO_THREAD", *self._start_statements(address, "IO_THREAD")]
             await self._session.query("; ".join(statements))
             self.address = address
+
+    async def set_password(self, password: str) -> None:
+        """Reconnect with this password. Raises SqlError."""
+        self.password = password
+        await self._session.query(
+            f"STOP REPLICA IO_THREAD; {self._start_statements(self.address, 'IO_THREAD')[-1]}"
+        )
 
     async def keep_running(self) -> None:
         """Restart the replication threads if an error has stopped them, until cancelled. The cause may be transient."""

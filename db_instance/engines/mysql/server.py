@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from cluster.engine import EngineUpgrade, Login, LoginRules, UpgradeCheck
@@ -24,7 +24,12 @@ from db_instance.engines.engine import (
 from db_instance.engines.identity import AUTHORITY
 from db_instance.engines.listening import proxy_host
 from db_instance.engines.mysql import aurora, copies, upgrading
-from db_instance.engines.mysql.accounts import password_statements, privileges_of, proxy_statements
+from db_instance.engines.mysql.accounts import (
+    password_change,
+    password_statements,
+    privileges_of,
+    proxy_statements,
+)
 from db_instance.engines.mysql.applying import MysqlParameters
 from db_instance.engines.mysql.binaries import MysqlBinaries
 from db_instance.engines.mysql.binlog_keeper import BinlogKeeper
@@ -36,6 +41,7 @@ from db_instance.engines.mysql.group_requirements import incompatible_tables
 from db_instance.engines.mysql.import_applier import DROP_APPLIER
 from db_instance.engines.mysql.importing import MysqlFollower
 from db_instance.engines.mysql.load import MysqlLoad
+from db_instance.engines.mysql.passwords import set_replica_password
 from db_instance.engines.mysql.process import Mysqld, of_machine
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sandbox import MysqlSandbox
@@ -249,6 +255,8 @@ class Mysql:
         password = await self._data.replica_password()
         if not password:
             raise NotYet("the volume has no MySQL database")
+        if self._is_reader:
+            password = self._env.replica_password or password
         await self._data.take_new_uuid()  # a source refuses a replica with its own UUID
         authority = self._authority if self._is_reader else ""
         self._replication = Replication(
@@ -284,6 +292,15 @@ class Mysql:
         assert self._replication is not None
         with suppress(SqlError):  # the next call comes within a second
             await self._replication.follow(writer.address)
+
+    async def set_passwords(self, password: str, replica_password: str) -> None:
+        if self._replication is None:
+            with closing(root_session(self._sandbox.folder)) as session:
+                if password != self._env.password:
+                    await session.query(password_change(password))
+                await set_replica_password(session, self._data, replica_password)
+        elif self._is_reader and replica_password != self._env.replica_password:
+            await self._replication.set_password(replica_password)
 
     async def announce_promotion(self) -> None:
         """Do nothing: no driver asks MySQL for the writer."""

@@ -177,3 +177,33 @@ async def test_grpc_clients_show_a_certificate_or_a_token(world):
     async with grpc.aio.insecure_channel(address, [("grpc.enable_http_proxy", 0)]) as channel:
         with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
             await channel.unary_unary(WHO)(b"", timeout=20)
+
+
+async def test_a_dropped_ca_loses_its_open_and_new_connections(world, monkeypatch):
+    monkeypatch.setattr(tls_directory, "RELOAD_S", 0.02)
+    monkeypatch.setattr(tls_directory, "_DISCONNECT_S", 0.02)
+    server, old, new = world.machine("m1"), world.machine("m2", THEIRS), world.machine("m3")
+    tls_directory.write_atomically(server.folder / "authority.crt", OURS.certificate + THEIRS.certificate)
+    address = await world.serve(server)
+    ends, stays = (world.client(each).open_stream(address, "echo") for each in (old, new))
+    await ends.send(b"a")
+    assert await ends.receive() == b"a"
+    tls_directory.write_atomically(server.folder / "authority.crt", OURS.certificate)
+    with pytest.raises(PeerUnavailable):
+        await ends.receive()
+    with pytest.raises(NotTrusted):
+        await world.ask(address, old)
+    await stays.send(b"b")
+    assert await stays.receive() == b"b"
+    stays.cancel()
+
+
+async def test_a_crash_between_the_new_key_and_its_certificate_is_harmless(world):
+    folder, other = world.machine("m1").folder, world.machine("m2").folder
+    key, certificate = ((other / each).read_text() for each in ("machine.key", "machine.crt"))
+    (folder / "machine.new").write_text(key + certificate)
+    (folder / "machine.key").write_text(key)
+    address = await world.serve(world.machine("m3"))
+    assert (await world.ask(address, tls_directory.Tls.load(folder))).startswith("m2|")
+    tls_directory.complete_replacement(folder)
+    assert (folder / "machine.crt").read_text() == certificate and not (folder / "machine.new").exists()
