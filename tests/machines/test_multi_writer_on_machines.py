@@ -3,6 +3,7 @@
 import random
 import shutil
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from functools import partial
 from itertools import cycle
 from pathlib import Path
@@ -96,13 +97,13 @@ def _secrets_shown(group):
 
 
 @contextmanager
-def _on_three_machines(logs):
+def _on_three_machines(logs, *key):
     with hosts(3, logs) as (a, b, c):
-        group = _Group([a, b, c], create_deployment(a, *_OPTIONS))
+        group = _Group([a, b, c], create_deployment(a, *_OPTIONS, *key))
         group.ledger.set_up()
         with group.loaded():
-            join(a, b, "az2")
-            join(a, c, "az3")
+            join(a, b, "az2", *key)
+            join(a, c, "az3", *key)
             wait_until(lambda: is_settled(a, 3), "the copies to move", _WAIT_S, 1.0)
         wait_until(lambda: len(a.status()["metadata"]["members"]) == 3, "three control planes", _WAIT_S, 1.0)
         yield group
@@ -160,9 +161,24 @@ def test_a_writer_rejoins_after_a_partition_and_moves_to_the_replacement_of_its_
             join(a, c, "az3")
         assert "fixes the number of writers" in a.run("up", "--detach", "--writers", "5").stderr
         assert "neither readers nor failover" in b.run("add-reader").stderr
+
+
+def test_an_encrypted_group_is_copied_backed_up_and_backtracked(tmp_path):
+    key, backup = ("--master-key-file", str(tmp_path / "key")), str(tmp_path / "backup")
+    with _on_three_machines(tmp_path / "logs", *key) as group:
+        a, b, c = group.machines
         b.must("clone", "copy")
-        count = c.must("sql", "--cluster", "copy", "SELECT concat('rows=', count(*), '.') FROM ledger")
-        assert f"rows={len(group.ledger.acknowledged)}." in count
+        b.must("backup", backup, "--wait")
+        b.must("restore", "--from", backup, *key, "restored")
+        for name in ("copy", "restored"):
+            count = c.must("sql", "--cluster", name, "SELECT concat('rows=', count(*), '.') FROM ledger")
+            assert f"rows={len(group.ledger.acknowledged)}." in count
+            c.must("delete", name)
+        before = datetime.now(UTC).isoformat()
+        c.must("sql", "DROP TABLE ledger")
+        a.must("backtrack", before)
+        with group.loaded():
+            pass
 
 
 def test_a_group_on_loopback_gets_the_password_with_its_address(tmp_path):
