@@ -41,6 +41,8 @@ class BackupModel:
     """Where it begins in its cluster's history."""
     points: list[PointInTime] = field(default_factory=list)
     """Those up to the last `backup --wait`."""
+    inherited: list[PointInTime] = field(default_factory=list)
+    """Those of the clusters that have owned the location before."""
 
 
 @dataclass

@@ -205,7 +205,7 @@ def back_up(world: World, region: Deployment, name: str) -> BackupModel:
         location = [str(cluster.backup.location)]
     world.command(region, "backup", *location, "--wait", "--cluster", name)
     world.check_region(region)
-    cluster.backup.points = cluster.history[cluster.backup.first :]
+    cluster.backup.points = cluster.backup.inherited + cluster.history[cluster.backup.first :]
     return cluster.backup
 
 
@@ -271,7 +271,7 @@ def schedule_backup(world: World) -> None:
             raise NotYet(str(found))
         return found
 
-    if status()["snapshot_schedule"]:
+    if status()["snapshot_schedule"] or chosen.inherited:  # it may have a former owner's snapshots
         return
     world.command(region, "backup", "--keep-daily", "2", "--verify-every", "1 day", "--cluster", name)
     if problem := eventually("the schedules do not run", has_run)["verify_schedule"]["first_problem"]:
@@ -282,6 +282,28 @@ def schedule_backup(world: World) -> None:
     region.succeed("restore", "--from", str(chosen.location), *key_option(chosen), snapshot, "scheduled")
     compare(f"the snapshot {snapshot}", cluster.rows, region.rows("scheduled"))
     region.succeed("delete", "scheduled")
+
+
+@operation(1, LONG_WEIGHTS)
+def take_over_backup(world: World) -> None:
+    """A cluster is lost. Its successor continues the backup, whose earlier points stay restorable."""
+    region, name = world.primary, a_copy(world)
+    back_up(world, region, name)
+    world.write(region, name)
+    chosen = back_up(world, region, name)
+    source = ("restore", "--from", str(chosen.location), *key_option(chosen))
+    region.succeed("delete", name)
+    rows = region.ledger.clusters.pop(name).rows
+    new = _create(world, region, rows, *source, "--take-over")
+    if world.step.interrupt:  # the restore may have finished without the takeover
+        region.succeed("backup", str(chosen.location), "--take-over", "--cluster", new)
+    chosen.inherited, chosen.first = chosen.points[:-1], 0  # the last point may be after the last upload
+    region.ledger.clusters[new].backup = chosen
+    world.write(region, new)
+    back_up(world, region, new)
+    region.succeed(*source, "--at", (point := world.rng.choice(chosen.inherited)).time, "earlier")
+    compare(f"the former owner at {point.time}", point.rows, region.rows("earlier"))
+    region.succeed("delete", "earlier")
 
 
 @operation(1.5)

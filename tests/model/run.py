@@ -10,6 +10,7 @@ import tests.model.history_operations
 import tests.model.region_operations  # noqa: F401 - registers its operations
 from tests.model.api_operations import check_proxies_and_secrets
 from tests.model.deployment import Deployment, eventually
+from tests.model.dns_operations import check_names
 from tests.model.ledger import Rows, Violation, compare
 from tests.model.operations import LONG_WEIGHTS, OPERATIONS, WEIGHTS, back_up, key_option
 from tests.model.plan import Plan, Step, draw
@@ -41,6 +42,7 @@ def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Failure | None:
             OPERATIONS[step.operation](world)
             world.check()
             check_proxies_and_secrets(world)
+            check_names(world)
             if step.interrupt:
                 world.check_inventory()
         log("final check")
