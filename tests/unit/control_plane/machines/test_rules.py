@@ -231,6 +231,6 @@ def test_multi_writer_members_keep_one_zone_each_and_machines_add_no_reader():
     state = join_rules.found(state, Machine("m1", "az1", "10.0.0.1", 5440), SharedSettings(base_port=5440))
     state = joined(state, "az2")
     state = move_instance(state, "db3", {"m2"})  # as after the loss of its machine
-    state = joined(state, "az3", "az3")
+    state = joined(state, "az3", "az1")
     assert [each.az for each in state.instances_of("main")] == ["az1", "az2", "az3"]
     assert [each.id for each in instances_to_move(state)] == ["db2", "db3"]
