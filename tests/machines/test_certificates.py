@@ -95,6 +95,13 @@ def test_regions_with_different_cas_switch_over(tmp_path):
             assert connection.execute("INSERT INTO t SELECT n + 1 FROM t RETURNING n").fetchone() == (2,)
         wait_until(lambda: _has_met(east), "the old primary to follow", 60)
 
+        assert "other regions log in" in east.run("rotate-passwords").stderr
+        new_hash = json.loads(east.must("rotate-ca", "--json"))["ca_hash"]
+        west.must("region-token", "east", stdin=f"{token.partition('.')[0]}.{new_hash}")
+        wait_until(lambda: _has_met(east) and _has_met(west), "the regions to meet again", 60)
+        east.must("switchover")
+        wait_until(lambda: _writer(east, password), "the first primary", 60).close()
+
 
 def _writer(host, password):
     try:

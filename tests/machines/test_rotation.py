@@ -6,6 +6,7 @@ import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from datetime import UTC, datetime
 
 import psycopg
 import pymysql
@@ -16,6 +17,7 @@ from cluster.ports import CONTROL_PORT, ETCD_PEER_PORT, GATEWAY_PORT
 from db_instance.engines.mysql.passwords import token_password_of, token_verifier_of
 from runtime.addresses import host_and_port
 from tests.harness.dialects import ERRORS
+from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import needs_root
 from tests.machines.three_machines import ThreeMachines
@@ -33,7 +35,7 @@ def three(request, tmp_path):
         made.probe = WriteProbe(made.connect)
         undoing.callback(made.probe.stop)
         yield made
-        assert made.probe.lost() == []
+        assert made.probe is None or made.probe.lost() == []
         assert made.bugs() == []
 
 
@@ -153,6 +155,7 @@ def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
     old_key = (a.folder / "api/credentials").read_text()
     a.must("backup", str(tmp_path / "backup"))
     a.must("snapshot", "before")
+    before = datetime.now(UTC).isoformat()
     for _ in range(1 + is_mysql):  # the test cannot know the first password of MySQL's replicas
         first_replica_password = (c.folder / "replica-password").read_text().strip()
         if first_replica_password:
@@ -181,4 +184,24 @@ def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
     )
     copy = host_and_port(json.loads(a.must("status", "--cluster", "copy", "--json"))["endpoint"])
     assert _ask(three, copy) and not _ask(three, copy, password=old)
-    a.must("backup", "verify")
+    _check_restore_elsewhere(three, tmp_path)
+
+    three.probe.stop()
+    assert three.probe.lost() == []
+    a.must("backtrack", before)
+    three.probe = None
+    _until_readers_follow(three, "t")
+    assert not _ask(three, three.sql_address(a.name), password=old)
+
+
+def _check_restore_elsewhere(three, folder):
+    """A new deployment knows none of the rotated passwords, and its reader follows all the same."""
+    three.hosts[0].must("backup", "--wait")
+    restored = Cluster(folder, engine=three.engine)
+    try:
+        restored.must("restore", "--from", str(folder / "backup"), "main", f"--base-port={restored.port}")
+        restored.must("add-reader")
+        restored.must("sql", "CREATE TABLE w AS SELECT n FROM t")
+        assert restored.unequal_readers() == []
+    finally:
+        restored.down()
