@@ -51,6 +51,11 @@ class AuthInterceptor(AdmissionPolicy):
         is_invited = token_of(state, who.token.partition(".")[0], now_s) is not None
         return is_invited or authenticate(who, state, self._owners, now_s).right is not None
 
+    def reads_request(self, who: Caller, method: str) -> bool:
+        """The secret of a join token may be only in the request."""
+        expects_join = any(each.expires_s > self._clock.now() for each in self._metadata.known.join_tokens)
+        return self.is_authenticated(who) or (expects_join and short_name(method) == "Machines/Join")
+
     def may_relay(self, relay: Caller) -> bool:
         return any(each.name == relay.name and each.runs_control for each in self._metadata.known.machines)
 

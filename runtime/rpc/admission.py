@@ -25,6 +25,10 @@ class AdmissionPolicy:
         """Return whether this admitted caller is authenticated. If not, its connection remains pending."""
         return True
 
+    def reads_request(self, who: Caller, method: str) -> bool:
+        """Return whether to read this caller's gRPC request. If not, the handler gets an empty one."""
+        return self.is_authenticated(who)
+
     def may_relay(self, relay: Caller) -> bool:
         """Return whether this machine is trusted to report the address of a caller that it relays."""
         return False

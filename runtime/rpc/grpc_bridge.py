@@ -188,7 +188,7 @@ class GrpcBridge:
         return f"/proc/self/fd/{file}"
 
     def _unary(self, grpc: Any, method: str) -> Any:
-        """Return the handler of a method. The request of an unauthenticated client counts as empty."""
+        """Return the handler of a method."""
 
         async def answer(_requests: object, context: Any) -> bytes:
             try:
@@ -200,7 +200,7 @@ class GrpcBridge:
                         f"{method}: the caller speaks protocol {requested}, this release {self._protocol}"
                     )
                 # A compressed message can expand far beyond PENDING_BYTES_MAX, and gRPC expands it only when it is read.
-                request = await context.read() if self._admission.policy.is_authenticated(who) else b""
+                request = await context.read() if self._admission.policy.reads_request(who, method) else b""
                 if request is grpc.aio.EOF:
                     raise InvalidRequest(f"{method}: the call has no request")
                 return await self._handlers[method](request)

@@ -32,6 +32,7 @@ from tests.unit.control_plane.auth.intercepted_port import Port
 from volume.errors import InvalidRequest, NotAllowed, NotTrusted, PeerUnavailable
 
 FAILOVER = CONTROL.method(pb.FailoverRequest)
+JOIN = "/sixfold.machines.Machines/Join"
 CALLS = "/sixfold.runtime.Streams/Calls"
 FAR = "127.0.0.7"
 
@@ -46,7 +47,7 @@ class Leader(World):
         trust = Pki(OURS.certificate, OURS.key, False)
         await self.port.metadata.change(lambda state: replace(state, machines=machines, trust=trust))
         self.jane = f"{await self.port.token('jane', AccessRole.OPERATE)}.{ca_hash(OURS.certificate)}"
-        handlers = self.port.guard.before(Handlers({FAILOVER: self.port.handle}))
+        handlers = self.port.guard.before(Handlers(dict.fromkeys((FAILOVER, JOIN), self.port.handle)))
         server = await SocketTransport(self.tls).serve("127.0.0.1:0", handlers, self.port.guard)
         self.stack.push_async_callback(server.stop)
         self.address = server.address
@@ -214,6 +215,16 @@ async def test_a_grpc_client_can_send_much_data_only_after_it_has_shown_a_token(
             ):
                 return
     pytest.fail("the connection was not closed")
+
+
+async def test_a_grpc_request_to_join_is_read_only_while_a_join_token_is_valid(leader):
+    files = grpc.ssl_channel_credentials(OURS.certificate.encode())
+    options = [("grpc.ssl_target_name_override", "sixfold"), ("grpc.enable_http_proxy", 0)]
+    async with grpc.aio.secure_channel(leader.address, files, options) as channel:
+        await channel.unary_unary(JOIN)(b"\n\x01a", timeout=20)
+        await leader.port.metadata.change(join_rules.add_token, "a", time.time())
+        await channel.unary_unary(JOIN)(b"\n\x01a", timeout=20)
+    assert leader.port.reached == [b"", b"\n\x01a"]
 
 
 def _failover_of(size):
