@@ -18,12 +18,20 @@ def is_ours(pid: str) -> bool:
         process = Path("/proc", pid)
         try:
             words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-            if names_sixfold(words[1:]) and (process / "exe").readlink() == Path("/proc/self/exe").readlink():
+            if names_sixfold(words[1:]) and _runs_our_python(process):
                 return True
             pid = (process / "stat").read_bytes().rpartition(b")")[2].split()[1].decode()
         except (OSError, IndexError):
             break
     return False
+
+
+def _runs_our_python(process: Path) -> bool:
+    try:
+        return (process / "exe").readlink() == Path("/proc/self/exe").readlink()
+    except PermissionError:
+        # Without root, an instance has its own user namespace, from which other processes' `exe` is unreadable.
+        return process.stat().st_uid == os.getuid()
 
 
 def names_sixfold(arguments: list[str]) -> bool:

@@ -84,6 +84,14 @@ def test_a_cgroup_that_is_not_ours_alone_stays_unchanged(tmp_path, ours, files, 
     assert not (own / SERVICES).exists() and not (own / "cgroup.subtree_control").read_text()
 
 
+def test_processes_are_also_known_from_the_user_namespace_of_an_instance_without_root(ours):
+    inside = ["unshare", "--user", "--map-current-user"]
+    if subprocess.run([*inside, "true"]).returncode:
+        pytest.skip("needs user namespaces")
+    check = f"from db_instance.capacity.own_processes import is_ours; assert all(map(is_ours, {list(ours)}))"
+    subprocess.run([*inside, sys.executable, "-c", check], check=True)
+
+
 def test_processes_are_known_by_what_python_runs_and_by_their_ancestors(ours):
     assert all(map(is_ours, ours))
     for line in (
