@@ -183,14 +183,15 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
     """Return the assignment of a cluster's instances, with the writer and the engine's configuration."""
     instances = state.instances_of(name)
     endpoints = [each.address for each in (*state.endpoints, *proxy_endpoints(state)) if each.cluster == name]
+    ports = sorted(int(each.rpartition(":")[2]) for each in endpoints) if state.machines else []
     if state.machines:  # every machine listens on the endpoints' ports, also on loopback
-        ports = sorted(int(each.rpartition(":")[2]) for each in endpoints)
         endpoints = [each.at_port(port) for each in state.present_machines() for port in ports]
         endpoints += [f"127.0.0.1:{port}" for port in ports]
     # The DNS names of endpoints/dns_server.py.
     domain = domain_of(name)
     hosts = [(host, each) for each in instances if domain for host in ("cluster", "reader", each.id)]
     named = sorted({f"{host}.{domain}:{each.sql.rpartition(':')[2]}" for host, each in hosts})
+    named += [f"{host}.{domain}:{port}" for host in ("cluster", "reader") if domain for port in ports]
     return Assignment(
         term,
         writer.id,

@@ -14,6 +14,7 @@ from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.probes.health import RepairTimeouts
 from control_plane.probes.reports import AgedReport
 from control_plane.state import rules
+from control_plane.state.cluster_specs import assignment_of
 from control_plane.state.event_log import with_events
 from control_plane.state.machine_model import Machine, SharedSettings
 from control_plane.state.model import NodeReport, SegmentReport
@@ -234,3 +235,9 @@ def test_multi_writer_members_keep_one_zone_each_and_machines_add_no_reader():
     state = joined(state, "az3", "az1")
     assert [each.az for each in state.instances_of("main")] == ["az1", "az2", "az3"]
     assert [each.id for each in instances_to_move(state)] == ["db2", "db3"]
+
+
+def test_an_iam_token_may_name_a_dns_name_with_the_port_of_an_endpoint():
+    state = joined(first(), "az2")
+    accepted = assignment_of(state, "main", state.instances[0], 1).reached_at
+    assert {"cluster.sixfold:5440", "reader.sixfold:5441"} <= set(accepted)
