@@ -14,7 +14,7 @@ ENGINE =
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes manifest test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines soak rolling-upgrade rolling-upgrade-machines failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
+.PHONY: help up down compose-up compose-test compose-down mysql test test-kubernetes test-guest manifest test-aws test-long smoke docs docs-site check fmt fmt-check lint types proto proto-check model sim sim-seeds sim-long sim-bugs kill-loop upgrade-loop gateway-loop writers-loop region-loop chaos chaos-machines soak rolling-upgrade rolling-upgrade-machines failovers restores forks large-volume bench bench-mysql bench-idle bench-acus bench-recovery bench-cold bench-disk bench-failover bench-upgrade bench-gateway bench-forks bench-history bench-backup bench-machines bench-many-groups bench-many-tables bench-first-minute recording image clean
 
 help:            ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 20
@@ -85,6 +85,9 @@ test-aws: $(VENV)/aws-ready mysql ## test Terraform, boto3 and AWS's drivers aga
 test-kubernetes: $(VENV)/dev-ready ## test the Helm chart and its manifest against a real API server
 	@$(BIN)/python -m tests.containers.kubernetes
 	@$(BIN)/python -m pytest tests/containers/kubernetes.py
+
+test-guest: $(VENV)/dev-ready ## test the systemd service and cgroup v2 in an emulated Debian, as root
+	@$(BIN)/python -m tests.containers.guest
 
 manifest: $(VENV)/dev-ready ## render deploy/kubernetes.yml from the Helm chart
 	@$(BIN)/python -m tests.containers.kubernetes --render
