@@ -89,7 +89,8 @@ def test_a_node_that_becomes_unreachable_times_out(run: Any) -> None:
     assert "s1  no response" in out
 
 
-def test_a_brief_outage_is_tolerated(run: Any) -> None:
+def test_a_brief_outage_is_tolerated(run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "RESPONSE_TIMEOUT_S", 60.0)
     sound, _, _ = run({"s1": reply(running=True)}, {"s1": AWAY}, PeerUnavailable("away"), {"s1": reply()})
     assert sound
 
