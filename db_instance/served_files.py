@@ -59,10 +59,12 @@ async def served_files(
             files = VolumeFiles(store, clock, local, names)
             await files.open(*user)
             root = await files.call(files.tree.attributes, ROOT)
+            owner = engine_user(Owner(root.uid, root.gid))
+            files.tree.reported_owner = owner.of_file
             mount = new_mount(folder / at, files, clock, cache_bytes, write_back)
             flushing = asyncio.create_task(files.run())
             try:
-                yield ServedFiles(mount, files, flushing, engine_user(Owner(root.uid, root.gid)))
+                yield ServedFiles(mount, files, flushing, owner)
             finally:
                 await mount.close()
                 flushing.cancel()

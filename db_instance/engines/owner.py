@@ -13,6 +13,13 @@ class Owner(NamedTuple):
     uid: int
     gid: int
 
+    def of_file(self, uid: int, gid: int) -> tuple[int, int]:
+        """Return the owner to report for a file of the volume, if the engine runs as this user.
+
+        The file may come from a machine where Sixfold had another user. Under root, root's files stay root's.
+        """
+        return (uid, gid) if uid == 0 and os.geteuid() == 0 else self
+
 
 def engine_user(of_files: Owner | None = None) -> Owner:
     """Return the user of this process, unless that is root. For root, return the owner of the volume's files, if any."""

@@ -43,6 +43,8 @@ class FileSystem:
         self.names: Final = Names(self.space, self._inodes, now_ns, file_names.is_temporary)
         self._pages = pages
         self._now_ns = now_ns
+        self.reported_owner: Callable[[int, int], tuple[int, int]] = lambda uid, gid: (uid, gid)
+        """Maps a file's stored user and group to those that `attributes` reports."""
         self._written: dict[int, Inode] = {}
         """Files that may have something to commit."""
         self._goes_first: Final[dict[Purpose, dict[int, Inode]]] = {
@@ -60,7 +62,9 @@ class FileSystem:
         return is_formatted(get_all(self._pages, [SUPERBLOCK])[0])
 
     def attributes(self, ino: int) -> Attributes:
-        return self._inodes.inode(ino).attributes()
+        found = self._inodes.inode(ino).attributes()
+        uid, gid = self.reported_owner(found.uid, found.gid)
+        return found if (uid, gid) == (found.uid, found.gid) else found._replace(uid=uid, gid=gid)
 
     def note_name(self, parent: int, name: bytes, ino: int) -> None:
         """Record that a program uses this name, which determines the inode's purpose."""
