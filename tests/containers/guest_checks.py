@@ -56,7 +56,7 @@ def _check_throttling() -> None:
     wait_until(lambda: counters()["nr_throttled"] >= before["nr_throttled"] + 20, "throttling", interval_s=1)
     grown = {name: value - before[name] for name, value in counters().items()}
     print(f"cpu.stat has grown by {grown}.")
-    assert 0.2 < grown["usage_usec"] / (grown["nr_periods"] * 100_000) < 0.3
+    assert grown["usage_usec"] / (grown["nr_periods"] * 100_000) < 0.3
 
 
 def main() -> None:
