@@ -6,7 +6,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no
 # Not in pyproject.toml: it needs a compiler and a C library, and all other tests run without them.
 MYSQLCLIENT := mysqlclient>=2.2,<3
 SEED ?=
-TEST_PROCESSES ?= 3
+TEST_PROCESSES ?= 4
 ARGS ?=
 ENGINE =
 

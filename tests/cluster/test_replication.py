@@ -139,6 +139,7 @@ def test_a_switchover_tries_the_settings_first_and_keeps_the_statistics(cluster:
     ) == [(30, 30)]
 
 
+@pytest.mark.long
 def test_one_command_rebuilds_the_indexes_that_status_names(cluster: Cluster) -> None:
     _sql(cluster, "UPDATE pg_database SET datcollversion = '1.2' WHERE datname = 'main'")
     cluster.must("failover")
@@ -148,6 +149,7 @@ def test_one_command_rebuilds_the_indexes_that_status_names(cluster: Cluster) ->
     cluster.until(lambda: _instance(cluster, "writer").get("stale_indexes") == [])
 
 
+@pytest.mark.long
 def test_a_live_subscription_receives_nothing_in_a_clone(cluster: Cluster) -> None:
     _sql(
         cluster, "ALTER SYSTEM SET wal_level = logical", "CREATE DATABASE inbox", "CREATE TABLE news (id int)"

@@ -146,6 +146,7 @@ def test_commit_stamps_never_decrease_from_writer_to_writer() -> None:
     in_world(scene)
 
 
+@pytest.mark.long
 def test_a_volume_can_be_forked_as_far_back_as_its_window_reaches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coverage, "SPARSE_DELTAS", 4)
 
