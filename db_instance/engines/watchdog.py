@@ -135,7 +135,8 @@ def _supervise(child: int, renew: Callable[[], float | None]) -> int:
     while True:
         wait_s = renew()
         arrived = signal.sigwaitinfo(_HANDLED) if wait_s is None else signal.sigtimedwait(_HANDLED, wait_s)
-        if arrived is None:
+        # If this process was frozen until after the timeout, Python returns uninitialized memory instead of None.
+        if arrived is None or arrived.si_signo not in _HANDLED:
             continue
         if arrived.si_signo != signal.SIGCHLD:
             os.kill(child, arrived.si_signo)
