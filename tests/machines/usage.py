@@ -21,7 +21,10 @@ Series = dict[tuple[str, str, str], list[tuple[float, float]]]
 
 _INTERVAL_S: Final = 15.0
 _GROWTH_MAX: Final = 1.25
-_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 1, DISK: 100}
+_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 16, DISK: 100}
+"""Growth that is no leak. etcd's file never shrinks, and holds up to 16 MiB of old values between two compactions."""
+_PLOTTED_PARTS_MAX: Final = 7
+_PLOTTED_SAMPLES_MIN: Final = 3
 _ENGINES: Final = ("postgres", "mysqld")
 
 
@@ -117,7 +120,7 @@ def growing(series: Series) -> list[str]:
 
 
 def plot(series: Series, path: Path) -> None:
-    """Draw a row for each measure and a column for each host. Does nothing without matplotlib."""
+    """Draw the largest parts, with a row for each measure and a column for each host. Does nothing without matplotlib."""
     if find_spec("matplotlib") is None:
         return
     import_module("matplotlib").use("Agg")
@@ -127,7 +130,11 @@ def plot(series: Series, path: Path) -> None:
         len(_NOISE), len(hosts), sharex=True, sharey="row", figsize=(14, 10), layout="constrained"
     )
     for measure, row in zip(_NOISE, rows, strict=True):
-        parts = sorted({part for each, _, part in series if each == measure})
+        peaks = Counter()
+        for (each, _, part), points in series.items():
+            if each == measure and len(points) > _PLOTTED_SAMPLES_MIN:
+                peaks[part] = max(peaks[part], *(value for _, value in points))
+        parts = [part for part, _ in peaks.most_common(_PLOTTED_PARTS_MAX)]
         for host, axes in zip(hosts, row, strict=True):
             for part in parts:
                 points = series.get((measure, host, part), [])
