@@ -172,7 +172,7 @@ chaos: $(VENV)/plot-ready ## inject faults of all kinds in network namespaces, a
 chaos-machines: $(VENV)/plot-ready ## lose whole machines of three, with TLS and etcd, as root: make chaos-machines ARGS="--minutes 5 --encrypted"
 	@$(BIN)/python -m tests.machines.chaos $(ARGS)
 
-soak: $(VENV)/plot-ready ## run three machines for two hours under load, faults and clones, as root: make soak ARGS="--minutes 30"
+soak: $(VENV)/plot-ready ## run three machines for two hours under load, faults and clones, as root: make soak ARGS="--minutes 60 --engine mysql"
 	@$(BIN)/python -m tests.machines.soak $(ARGS)
 
 rolling-upgrade: $(VENV)/dev-ready ## upgrade a deployment of 0.1.0 process by process under load, as root: make rolling-upgrade ARGS="--seed 7"

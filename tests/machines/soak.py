@@ -40,6 +40,8 @@ from tests.machines.three_machines import ThreeMachines
 _CLIENTS: Final = (BankClient, BankClient, LedgerReader, ChurnClient)
 _WINDOW: Final = "10 minutes"
 """The retention window, and the backup's retention period. Disk use can level off only after it."""
+_LEVELS_OFF_MINUTES: Final = 60
+"""A shorter run does not check that resource use levels off."""
 _CLONE_INTERVAL_S: Final = 45.0
 _DELETED_S_MAX: Final = 300.0
 _NEWEST_ROWS: Final = 1_000
@@ -175,7 +177,9 @@ def _soak(cluster: SoakCluster, options: argparse.Namespace, output: Path) -> Ru
     load.end()
     end, series = time.monotonic(), usage.read_series(output / "usage.csv")
     usage.plot(series, output / "usage.png")
-    findings += [Finding("usage levels off", usage.growing(series)), Finding("logs", cluster.bugs())]
+    findings.append(Finding("logs", cluster.bugs()))
+    if options.minutes >= _LEVELS_OFF_MINUTES:
+        findings.append(Finding("usage levels off", usage.growing(series)))
     if not serves.violations:
         findings += [wait_until_converged(cluster), scrub_all(cluster)]
         findings += [*check_all(cluster, ledger, history, load.clients), cluster.check_restore(ledger)]
