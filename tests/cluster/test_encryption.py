@@ -172,6 +172,7 @@ def test_a_start_with_a_wrong_or_missing_key_changes_nothing(rotated, tmp_path) 
 @pytest.mark.parametrize("engine", [EngineName.POSTGRES])
 def test_corrupt_encrypted_layers_are_repaired(rotated, tmp_path) -> None:
     cluster = rotated.cluster
+    cluster.until(lambda: all(it["delta_layers"] for it in cluster.status()["segments"]))
     cluster.must("down")
     cluster.must("up", "--detach")
     for node, offset in (("s1", 20), ("s3", HEAD_BYTES + 5000)):
