@@ -1,5 +1,6 @@
-"""Samples the memory, file descriptors and disk use of hosts, plots them, and checks that they level off."""
+"""Samples the memory, descriptors, metadata and disk use of hosts, plots them, and checks that they level off."""
 
+import asyncio
 import csv
 import os
 import statistics
@@ -13,16 +14,23 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+from control_plane.metadata.etcd_client import EtcdClient
+from control_plane.metadata.etcd_store import EtcdStore
+from launcher.etcd_files import EtcdFiles
+from runtime.clock import RealClock
 from tests.machines.hosts import Host
+from volume.errors import VolumeBusy
 
-MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadata, MB", "disk, MB"
+MEMORY, DESCRIPTORS, METADATA, DISK = "memory, MB", "file descriptors", "metadata, kB", "disk, MB"
 Series = dict[tuple[str, str, str], list[tuple[float, float]]]
 """Minutes and values, by measure, host and part."""
 
 _INTERVAL_S: Final = 15.0
 _GROWTH_MAX: Final = 1.25
-_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 16, DISK: 100}
-"""Growth that is no leak. etcd's file never shrinks, and holds up to 16 MiB of old values between two compactions."""
+_NOISE: Final = {MEMORY: 20, DESCRIPTORS: 10, METADATA: 5, DISK: 100}
+"""Growth that is no leak."""
+_CAPPED: Final = {"event": "events", "audit": "audit log"}
+"""By key prefix, the metadata that grows to a fixed number of entries. A run may end before that is reached."""
 _PLOTTED_PARTS_MAX: Final = 7
 _PLOTTED_SAMPLES_MIN: Final = 3
 _ENGINES: Final = ("postgres", "mysqld")
@@ -50,7 +58,7 @@ class Sampler(threading.Thread):
                 csv.writer(file).writerows(
                     (minutes, measure, host.name, part, round(value, 2))
                     for host in self._hosts
-                    for (measure, part), value in (_processes(host) + _files(host)).items()
+                    for (measure, part), value in (_processes(host) + _files(host) + _metadata(host)).items()
                 )
 
 
@@ -83,18 +91,37 @@ def _files(host: Host) -> Counter:
             continue
         for name in names:
             with suppress(OSError):  # the file was removed
-                found[_kind_of(parts, name)] += os.lstat(f"{folder}/{name}").st_blocks * 512 / 1e6
+                found[DISK, _kind_of(parts)] += os.lstat(f"{folder}/{name}").st_blocks * 512 / 1e6
     return found
 
 
-def _kind_of(folders: tuple[str, ...], name: str) -> tuple[str, str]:
+def _kind_of(folders: tuple[str, ...]) -> str:
     if "log" in folders:
-        return DISK, "logs"
+        return "logs"
     if folders[:1] == ("etcd",):
-        return (METADATA, "etcd's database") if name == "db" else (DISK, "etcd's log")
+        return "etcd"
     if "segments" in folders or "hot" in folders:
-        return DISK, "storage nodes"
-    return DISK, "instances"
+        return "storage nodes"
+    return "instances"
+
+
+def _metadata(host: Host) -> Counter:
+    """The current keys and values in the host's etcd. The size of etcd's file would include old values."""
+    found = Counter()
+    with suppress(VolumeBusy):  # the host is down, or partitioned
+        for key, value in asyncio.run(_read_etcd(host)).items():
+            found[METADATA, _CAPPED.get(key.split("/")[0], "state")] += (len(key) + len(value)) / 1000
+    return found
+
+
+async def _read_etcd(host: Host) -> dict[str, bytes]:
+    if (member := EtcdFiles(host.folder).etcd_member()) is None:
+        return {}
+    store = EtcdStore(EtcdClient(member), RealClock())
+    try:
+        return (await store.read())[0]
+    finally:
+        await store.close()
 
 
 def read_series(path: Path) -> Series:
@@ -112,7 +139,7 @@ def growing(series: Series) -> list[str]:
     for (measure, host, part), points in sorted(series.items()):
         early = [value for minutes, value in points if end / 4 <= minutes < end / 2]
         late = [value for minutes, value in points if minutes >= end * 3 / 4]
-        if early and late:
+        if early and late and part not in _CAPPED.values():
             before, after = statistics.median(early), statistics.median(late)
             if after > before * _GROWTH_MAX + _NOISE[measure]:
                 found.append(f"{host}, {part}: {measure} from {before:.0f} to {after:.0f}")
