@@ -1,7 +1,6 @@
 """The documents agree with the code."""
 
 import re
-import shlex
 from pathlib import Path
 
 import pytest
@@ -45,17 +44,16 @@ def test_relative_links_and_anchors_exist(page: Path) -> None:
     assert [link for link in relative_links(page) if not link_exists(page.parent, link, page)] == []
 
 
-@pytest.mark.parametrize("page", [ROOT / "README.md", *sorted(ROOT.glob("docs/start/*.md"))], ids=_name)
-def test_commands_of_the_first_pages_exist_and_have_their_options(page: Path) -> None:
-    """tests/cluster/test_tutorial.py runs the code blocks. The other examples need buckets or machines."""
+def test_commands_in_the_manual_exist_and_have_their_options() -> None:
+    """tests/cluster/test_tutorial.py runs the first pages. The other examples need buckets or machines."""
     commands = get_command(_app(typed="")).commands
-    for text in [*shell_script(page).splitlines(), *inline_code(page)]:
-        for name, arguments in re.findall(r"(?:^|until |bin/)sixfold ([a-z][\w-]*)([^;]*)", text):
-            assert name in commands, text
-            known = {flag for each in commands[name].params for flag in (*each.opts, *each.secondary_opts)}
-            assert {
-                word for word in shlex.split(arguments, comments=True) if word.startswith("--")
-            } <= known, text
+    for page in (ROOT / "README.md", *pages()):
+        for text in [*shell_script(page).splitlines(), *inline_code(page)]:
+            for name, arguments in re.findall(r"(?:^|until |bin/)sixfold ([a-z][\w-]*)([^;|&#]*)", text):
+                assert name in commands, f"{_name(page)}: {text}"
+                known = {flag for it in commands[name].params for flag in (*it.opts, *it.secondary_opts)}
+                used = re.findall(r" (--[\w-]+)", re.sub(r"'[^']*'|\"[^\"]*\"", "", arguments))
+                assert set(used) <= {*known, "--help"}, f"{_name(page)}: {text}"
 
 
 def test_pages_that_source_files_name_exist() -> None:
