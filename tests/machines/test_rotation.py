@@ -29,7 +29,8 @@ pytestmark = [pytest.mark.long, needs_root, pytest.mark.timeout(900)]
 @pytest.fixture(params=["postgres", "mysql"])
 def three(request, tmp_path):
     with ExitStack() as undoing:
-        made = ThreeMachines(undoing, EngineName(request.param))
+        engine, _, encrypted = request.param.partition("-")
+        made = ThreeMachines(undoing, EngineName(engine), encrypted=bool(encrypted))
         undoing.callback(made.keep_logs, tmp_path / "logs")
         made.start()
         made.probe = WriteProbe(made.connect)
@@ -124,7 +125,7 @@ def test_the_ca_is_replaced_without_a_failover(three, tmp_path):
     _until_readers_follow(three, "u")
 
 
-@pytest.mark.parametrize("three", ["postgres"], indirect=True)
+@pytest.mark.parametrize("three", ["postgres-encrypted"], indirect=True)
 def test_a_rotation_waits_for_a_machine_and_survives_kills(three, tmp_path):
     a, _, c = three.hosts
     old = _copy_certificates(three, tmp_path / "old")
@@ -147,6 +148,10 @@ def test_a_rotation_waits_for_a_machine_and_survives_kills(three, tmp_path):
         wait_until(lambda: (it := three.status()) and not it.get("rotation"), "the end", interval_s=1)
     _check_only_new_cas(three, old)
     _until_readers_follow(three, "t")
+    a.must("rotate-passwords")
+    old_password, three.password = three.password, (c.folder / "password").read_text().strip()
+    _until_readers_follow(three, "u")
+    assert not _ask(three, three.sql_address(a.name), password=old_password)
 
 
 def test_passwords_are_replaced_and_older_copies_open(three, tmp_path):
