@@ -39,15 +39,18 @@ def request_software(state: State, cluster: str, software: Software) -> State:
 
 
 def record_release(state: State, volume: VolumeId, release: str) -> State:
-    """Record the release that a writer runs on the volume, and forget those of volumes that have no record any more."""
-    known = {f"{_RELEASE}{id}" for id in state.records}
-    records = {key: it for key, it in state.memos.items() if key in known or not key.startswith(_RELEASE)}
+    """Record the release that a writer runs on the volume."""
     record = ApiRecord(f"{_RELEASE}{volume}", json.dumps(release), 1)
-    return (
-        state
-        if state.memos.get(record.key) == record
-        else replace(state, memos={**records, record.key: record})
-    )
+    if state.memos.get(record.key) == record:
+        return state
+    return prune_releases(replace(state, memos={**state.memos, record.key: record}))
+
+
+def prune_releases(state: State) -> State:
+    """Forget the releases of volumes that have no record any more."""
+    known = {f"{_RELEASE}{id}" for id in state.records}
+    kept = {key: it for key, it in state.memos.items() if key in known or not key.startswith(_RELEASE)}
+    return replace(state, memos=kept)
 
 
 def known_version(state: State, name: str) -> str:

@@ -23,9 +23,9 @@ from volume.limits import MIB
 _DEADLINE_S = 90.0
 """Storage nodes close their unused connections to each other after about a minute."""
 
-_SLACK = {"memory": 12 * MIB, "socket:": 2, "tasks": 2, "volume": 1}
-"""Python frees only whole arenas, processes open connections on demand, and the record with the highest volume ID always
-stays. One leaked socket, task or record for each of the three clones exceeds this."""
+_SLACK = {"memory": 12 * MIB, "socket:": 2, "tasks": 2, "volume": 1, "release": 1}
+"""Python frees only whole arenas, processes open connections on demand, and the records of the highest volume ID always
+stay. One leaked socket, task or record for each of the three clones exceeds this."""
 
 _BOUNDED_ROWS = ("event/", "audit/")
 """These rows are the history of the deployment, and their number has a limit."""
@@ -68,7 +68,7 @@ def _rows(cluster, copy):
     shutil.copy(cluster.folder.data_dir(cluster.spec().control.id) / "metadata.db", copy)
     with closing(sqlite3.connect(copy)) as db:
         keys = [key for (key,) in db.execute("SELECT key FROM record")]
-    return [re.sub(r"^volume/\d+", "volume", key) for key in keys if not key.startswith(_BOUNDED_ROWS)]
+    return [re.sub(r".*(volume|release)/\d+", r"\1", it) for it in keys if not it.startswith(_BOUNDED_ROWS)]
 
 
 def _cgroups(instance_pids):

@@ -28,6 +28,7 @@ from control_plane.state.model import (
     SegmentReport,
     SlotHolder,
 )
+from control_plane.state.software import record_release
 from control_plane.state.state import State
 from control_plane.volumes import restore_rules
 from control_plane.volumes.deletion_rules import (
@@ -196,3 +197,10 @@ def test_ids_that_a_take_over_may_have_lost_are_not_used_again():
     state = rules.create_volume(State(nodes=NODES, machines=machines), "main", 1)
     state = prune_records(leave(state, "m2", lost=True))
     assert rules.create_volume(state, "new", 1).volume("new").id > 100_000
+
+
+def test_the_release_of_a_deleted_volume_is_removed_with_its_record():
+    state = forked(forked(MAIN, "main", "gone"), "main", "kept")
+    for name in ("gone", "kept"):
+        state = record_release(state, state.volume(name).id, "17.10")
+    assert list(prune_records(rules.delete_volume(state, "gone")).memos) == ["sixfold:release/3"]
