@@ -61,8 +61,9 @@ def check_extensions(source: Session, target: Session) -> None:
         {name for (name,) in source.execute("SELECT extname FROM pg_extension")} - available
     ):
         raise CommandFailed(
-            f"the source uses extensions that this cluster lacks: {some_of(missing)}. Add them with `sixfold extensions"
-            " add`, use binaries that have them (`sixfold up --postgres BINDIR`), or drop them at the source"
+            f"the source uses extensions that the new cluster lacks: {some_of(missing)}. Add them to it with"
+            " `sixfold extensions add EXTENSION --cluster NAME`, use binaries that have them (`sixfold up --postgres"
+            " BINDIR`), or drop them at the source"
         )
 
 

@@ -167,6 +167,10 @@ def import_once(world: World) -> None:
         "--from",
         f"{CLIENTS[region.engine].URL_SCHEME}://sixfold@{address}/main",
     )
+    if region.engine == "postgres" and "postgis" in region.succeed("sql", "TABLE pg_extension"):
+        if "extensions add" not in region.execute(*words).stdout:
+            raise Violation("no refusal", "an import did not ask for the source's extension")
+        region.succeed("extensions", "add", "postgis", "--cluster", new)
     world.command(region, *words, done=lambda: "already the name" in region.execute(*words).stdout)
     compare("the imported cluster", region.ledger.main.rows, region.rows(new))
     region.succeed("delete", new)
