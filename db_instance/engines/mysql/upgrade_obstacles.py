@@ -12,7 +12,7 @@ _NAMES_MAX: Final = 10
 _OLD_ACCOUNTS: Final = f"""
 SELECT concat(quote(user), '@', quote(host)) AS name FROM mysql.user
  WHERE plugin = 'mysql_native_password' AND account_locked = 'N'
-   AND NOT (host = '%' AND {ADMIN_MARK} <=> concat(substring_index({ADMIN_MARK}, ' ', 2), ' native ', user))
+   AND (host = '%' AND {ADMIN_MARK} = concat(substring_index({ADMIN_MARK}, ' ', 2), ' native ', user)) IS NOT TRUE
  ORDER BY 1 LIMIT {_NAMES_MAX}
 """
 """The admin is left out if its instance has chosen that method, because the instance will also change it."""
