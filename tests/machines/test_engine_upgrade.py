@@ -4,6 +4,9 @@ import json
 
 import pytest
 
+from cluster.engine import EngineName
+from cluster.software import Software
+from sixfold.engines import fetch
 from tests.harness.plaintext import MARK, places_with_mark
 from tests.harness.waiting import wait_until
 from tests.machines.hosts import connect, hosts, needs_root
@@ -18,6 +21,8 @@ def _series(host):
 
 
 def test_the_new_version_and_its_extensions_reach_every_machine(tmp_path):
+    for series in ("17", "18"):  # the hosts cannot reach conda-forge
+        fetch(EngineName.POSTGRES, Software(series, ("postgis",)))
     key = ("--master-key-file", str(tmp_path / "master.key"))
     with hosts(3, tmp_path / "logs") as (a, b, c):
         password = grow([a, b, c], "--engine-version", "17", "--readers", "1", *key, join_options=key)
