@@ -67,6 +67,9 @@ async def serve(config: Config, fork_server: ForkServer | None, stop: asyncio.Ev
     loops = asyncio.gather(*(loop() for loop in components.loops), audit.run())
     try:
         return await _until_stopped(loops, stop)
+    except Exception:
+        leadership.exit_if_deposed()  # after a freeze, a controller may notice the expired lease first
+        raise
     finally:
         # The other processes keep running, because clients do not need the control plane.
         await cancel_and_wait(loops)

@@ -104,10 +104,15 @@ class Leadership:
     def _watch_lease(self, leading: asyncio.Future[None]) -> None:
         def deposed(_: object) -> None:
             if not leading.cancelled():
-                events.warning("control.deposed")
-                self._on_deposed()
+                self.exit_if_deposed()
 
         leading.add_done_callback(deposed)
+
+    def exit_if_deposed(self) -> None:
+        """Exit if the leader's lease has expired. Call this only after `open` has returned a store."""
+        if self.etcd is not None and not self.etcd.leads():
+            events.warning("control.deposed")
+            self._on_deposed()
 
     async def move_to_etcd(self, metadata: Metadata) -> None:
         """Migrate the metadata, once this machine's etcd has started. Retry after VolumeError or OSError."""

@@ -229,3 +229,19 @@ async def test_a_crash_at_any_step_of_the_migration_leaves_one_authoritative_sto
     _, metadata = await control_plane(tmp_path, "next")
     assert Keyring(tmp_path / "next/backup").access(access.url) == access
     await metadata.close()
+
+
+async def test_a_leader_exits_as_soon_as_anything_finds_its_lease_expired(etcd_member, tmp_path):
+    """After a freeze, a controller can run before the task that holds the lease."""
+    EtcdFiles(tmp_path).mark_authoritative()
+    clock, exits = RealClock(), []
+    address = f"127.0.0.1:{free_ports(1)}"
+    leadership = Leadership(tmp_path / "control", tmp_path, address, clock, lambda: exits.append("deposed"))
+    store = await leadership.open(asyncio.Event())
+    leadership.exit_if_deposed()
+    assert exits == []
+    clock.monotonic = lambda: RealClock().monotonic() + 2 * LONG_LEASE_S
+    leadership.exit_if_deposed()
+    assert exits == ["deposed"]
+    await leadership.close()
+    await store.close()
