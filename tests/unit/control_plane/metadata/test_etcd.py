@@ -231,7 +231,7 @@ async def test_a_crash_at_any_step_of_the_migration_leaves_one_authoritative_sto
     await metadata.close()
 
 
-async def test_a_leader_exits_as_soon_as_anything_finds_its_lease_expired(etcd_member, tmp_path):
+async def test_exit_if_deposed_does_not_wait_for_the_task_that_holds_the_lease(etcd_member, tmp_path):
     """After a freeze, a controller can run before the task that holds the lease."""
     EtcdFiles(tmp_path).mark_authoritative()
     clock, exits = RealClock(), []
