@@ -221,7 +221,7 @@ bench-failover: $(VENV)/dev-ready ## measure readers and failover: make bench-fa
 bench-upgrade: $(VENV)/dev-ready mysql ## measure the downtime of engine upgrades: make bench-upgrade ARGS="--cases 1GB,minor"
 	@$(BIN)/python -m bench.upgrade $(ARGS)
 
-bench-gateway: $(VENV)/dev-ready ## measure the gateway and auto-pause, in 5 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
+bench-gateway: $(VENV)/dev-ready ## measure the gateway and auto-pause, in 7 minutes: make bench-gateway ARGS="--rounds 1 --only cpu"
 	@$(BIN)/python -m bench.gateway $(ARGS)
 
 bench-forks: $(VENV)/dev-ready ## measure clones and backtrack: make bench-forks ARGS="--sizes 10MB --commits 1000 --clones 16"

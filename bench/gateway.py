@@ -22,7 +22,7 @@ from bench.commands import run, start
 from bench.errors import BenchFailed
 from bench.processes import cpu_seconds, until_idle
 from bench.rounds import spread
-from bench.script import parser_of, report, say
+from bench.script import add_wait_option, parser_of, report, say
 from bench.side import HOST, PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
@@ -224,7 +224,8 @@ def pauses(bench: Bench) -> None:
             found.append(time.monotonic() - began_s)
     bench.add("resume, to the first query", found, "s")
     _until_paused(bench)
-    time.sleep(20 * bench.settings.seconds)  # storage nodes compact, and are idle only later
+    say(f"waiting {bench.settings.wait} s until the storage nodes have finished their background work")
+    time.sleep(bench.settings.wait)
     processes, seconds, found = bench.side.pids(), 5, []  # the meter polls every five seconds
     for _ in range(bench.settings.rounds):
         before_s = cpu_seconds(processes)
@@ -269,6 +270,7 @@ def main() -> int:
     parser.add_argument(
         "--seconds", type=int, default=3, help="of each turn of pgbench (default %(default)s)"
     )
+    add_wait_option(parser)
     parser.add_argument("--only", action="append", choices=PARTS)
     settings, table = parser.parse_args(), TextTable(("Measurement", "Median (range)"))
     return report({"gateway": [table]}, settings, partial(measure, settings, table))

@@ -13,7 +13,7 @@ from typing import Final
 
 from bench.processes import ProcessClass, cpu_seconds_by_class, memory_bytes_by_class
 from bench.rounds import spread
-from bench.script import parser_of, positive, report, say
+from bench.script import add_wait_option, parser_of, positive, report, say
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from launcher import pids
@@ -110,9 +110,7 @@ def measure(settings: argparse.Namespace, tables: Sequence[TextTable], folder: P
 def main() -> int:
     parser = parser_of("bench.idle", __doc__)
     parser.add_argument("--clones", type=positive, metavar="N", help="measure N idle clones, and no reader")
-    parser.add_argument(
-        "--wait", type=positive, default=210, help="seconds for background work to end (default %(default)s)"
-    )
+    add_wait_option(parser)
     parser.add_argument("--seconds", type=positive, default=30, help="of each round (default %(default)s)")
     settings = parser.parse_args()
     tables = [

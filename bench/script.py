@@ -62,6 +62,16 @@ def add_comparison_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def add_wait_option(parser: argparse.ArgumentParser) -> None:
+    """Add the option of the scripts that measure a deployment without load.
+
+    Storage nodes flush, compact and compress in bursts with long pauses, so an idle moment does not mark the end.
+    """
+    parser.add_argument(
+        "--wait", type=positive, default=210, help="seconds for background work to end (default %(default)s)"
+    )
+
+
 def positive(text: str) -> int:
     if (number := int(text)) < 1:
         raise argparse.ArgumentTypeError(f"{text} is not a positive number")
