@@ -1,7 +1,9 @@
 """A storage node's RPCs: which callers are acknowledged, confirmed or rejected."""
 
 import asyncio
+import gc
 import random
+import weakref
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -297,6 +299,24 @@ def test_without_its_segment_of_group_0_a_node_confirms_nothing(lost: str) -> No
         await writer.hear_nothing()
 
     _with_served_node(work)
+
+
+def test_a_dropped_segment_is_freed_without_a_garbage_collection() -> None:
+    async def work(wired: ServedNode, writer: Writer) -> None:
+        await writer.tell(pages=(1, 2))
+        await writer.hear()
+        writer.close()
+        await asyncio.sleep(1)  # simulated time, in which the node sees the end of the stream
+        segment = weakref.ref(wired.segment)
+        await wired.node.drop_segment(VOLUME, GROUP, 2)
+        await asyncio.sleep(60)  # the background loops move on
+        assert segment() is None
+
+    gc.disable()
+    try:
+        _with_served_node(work)
+    finally:
+        gc.enable()
 
 
 # Promises and timelines
