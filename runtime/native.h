@@ -9,6 +9,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* With the headers of Python 3.12 these take no reference, which a module that also runs on 3.11 needs. */
+#undef Py_RETURN_NONE
+#undef Py_RETURN_TRUE
+#undef Py_RETURN_FALSE
+#undef Py_RETURN_NOTIMPLEMENTED
+#undef Py_RETURN_RICHCOMPARE
+#pragma GCC poison Py_RETURN_NONE Py_RETURN_TRUE Py_RETURN_FALSE Py_RETURN_NOTIMPLEMENTED Py_RETURN_RICHCOMPARE
+
 #if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
 #error "the C modules need a little-endian machine"
 #endif
