@@ -1,0 +1,104 @@
+"""The data directory and the backup that commit e43732c stored open whole, as their README describes.
+
+Every process was killed after the last commit, so the first start recovers the hot logs and PostgreSQL's WAL.
+"""
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from runtime.addresses import host_and_port
+from tests.harness.own_network import own_network_or_skip
+from tests.harness.postgres_database import Database
+from tests.harness.real_cluster import Cluster
+from tests.harness.stored import unpack
+
+_STORED: Final = Path(__file__).parents[3] / "shared" / "stored"
+_MAJOR_AND_TABLE: Final = "SELECT current_setting('server_version_num')::int / 10000, to_regclass('v')"
+
+pytestmark = [
+    pytest.mark.skipif(not _STORED.is_dir(), reason=f"{_STORED} is missing"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can run as the user who owns the stored files"),
+    pytest.mark.timeout(400),
+]
+
+
+@pytest.fixture(scope="module")
+def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    folder = tmp_path_factory.mktemp("format3")
+    unpack(_STORED / "e43732c.tar.xz", folder)
+    yield folder
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+@pytest.fixture(scope="module")
+def stored(unpacked: Path) -> Iterator[Cluster]:
+    with own_network_or_skip(), ExitStack() as stack:
+        cluster = Cluster(unpacked)
+        (unpacked / "cluster").rename(cluster.folder.path)
+        stack.callback(cluster.down)
+        cluster.must("up", "--detach")
+        yield cluster
+
+
+def _ask(cluster: Cluster, name: str, script: str) -> str:
+    return Database(*host_and_port(cluster.spec().endpoint_of(name))).psql(script)
+
+
+def test_main_has_its_data_and_its_last_commits(stored: Cluster) -> None:
+    check, expected = ((_STORED / name).read_text() for name in ("check.sql", "e43732c-main.txt"))
+    assert _ask(stored, "main", check) == expected
+    assert _ask(stored, "main", "SELECT count(*) FROM last_commits") == "200\n"
+
+
+def test_the_reader_follows(stored: Cluster) -> None:
+    _ask(stored, "main", "CREATE DATABASE written_later")
+    query = "SELECT 1 FROM pg_database WHERE datname = 'written_later' AND pg_is_in_recovery()"
+    stored.until(lambda: all(each["state"] == "ok" for each in stored.status()["instances"]))
+    with stored.instances_of()["db2"]() as reader:
+        stored.until(lambda: reader.execute(query).rowcount == 1)
+
+
+def test_the_snapshot_can_be_restored(stored: Cluster) -> None:
+    stored.must("restore", "monday", "again")
+    assert _ask(stored, "again", "SELECT sum(price) FROM item") == "250012500.00\n"
+
+
+def test_the_prepared_clone_is_masked_before_and_after_a_reset(stored: Cluster) -> None:
+    assert _ask(stored, "masked", "SELECT DISTINCT name FROM item") == "masked\n"
+    stored.must("reset", "masked")
+    assert _ask(stored, "masked", "SELECT DISTINCT name FROM item") == "masked\n"
+
+
+def test_the_upgraded_cluster_is_stopped_and_starts_with_the_new_version(stored: Cluster) -> None:
+    (old,) = (each for each in json.loads(stored.must("clusters", "--json")) if each["name"] == "old")
+    assert old["stopped"]
+    stored.must("start-cluster", "old")
+    assert _ask(stored, "old", _MAJOR_AND_TABLE) == "17|v\n"
+
+
+def test_the_snapshot_before_the_upgrade_runs_the_old_version(stored: Cluster) -> None:
+    stored.must("restore", "before-upgrade", "older")
+    assert _ask(stored, "older", _MAJOR_AND_TABLE) == "16|v\n"
+
+
+def test_the_token_is_listed_until_it_expires(stored: Cluster) -> None:
+    if datetime.now(UTC) >= datetime(2027, 12, 1, tzinfo=UTC):
+        pytest.skip("the stored token expires in December 2027")
+    (token,) = (
+        each for each in json.loads(stored.must("token", "list", "--json")) if each["name"] == "deploy"
+    )
+    assert token["right"] == "operate"
+    assert f"{datetime.fromtimestamp(float(token['ends_s']), UTC):%Y-%m}" == "2027-12"
+
+
+def test_the_backup_can_be_restored(stored: Cluster, unpacked: Path) -> None:
+    stored.must("restore", "--from", str(unpacked / "backup"), "restored")
+    assert _ask(stored, "restored", "SELECT sum(price) FROM item") == "250013500.00\n"
