@@ -9,7 +9,6 @@ The databases take turns. Each turn starts one of them, with its files dropped f
 import argparse
 import os
 import re
-import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -138,7 +137,7 @@ class Databases:
                 yield
             return
         if not keeps_cache:
-            shutil.rmtree(side.folder.data_dir("db1") / "cache", ignore_errors=True)
+            side.delete_local_caches()
         forget_files(side.folder.path)
         try:
             (side.up_secure if self._is_secure else side.up)(0)

@@ -9,9 +9,10 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from threading import Timer
 from types import FrameType
 from typing import IO, Final, NoReturn
 
@@ -28,6 +29,7 @@ def start(
     cwd: Path | None = None,
     user: str | None = None,
     output: int | IO[str] = subprocess.PIPE,
+    errors: int | None = None,
 ) -> "subprocess.Popen[str]":
     """Start a program, as another user if one is named. Raises BenchFailed if that is not possible."""
     try:
@@ -35,7 +37,7 @@ def start(
             words,
             stdin=subprocess.DEVNULL,
             stdout=output,
-            stderr=output,
+            stderr=output if errors is None else errors,
             text=True,
             cwd=cwd,
             user=user,
@@ -66,6 +68,27 @@ def run(
     if process.returncode != 0:
         raise BenchFailed(f"{name}: {failure_line(errors) or f'exit status {process.returncode}'}")
     return out
+
+
+def follow(words: Sequence[str | Path], on_line: Callable[[str], None], timeout_s: float) -> str:
+    """Like `run`, but pass each line to `on_line` as it is printed. The output includes standard error."""
+    name, lines = Path(words[0]).name, []
+    process = start(words, errors=subprocess.STDOUT)
+    timer = Timer(timeout_s, process.kill)
+    timer.start()
+    try:
+        for line in process.stdout or ():
+            lines.append(line)
+            on_line(line)
+        process.communicate()
+    finally:
+        timer.cancel()
+        _end(process)
+    if process.returncode == -signal.SIGKILL:
+        raise BenchFailed(f"{name}: killed, or timed out after {timeout_s:.0f} s")
+    if process.returncode != 0:
+        raise BenchFailed(f"{name}: {failure_line(''.join(lines)) or f'exit status {process.returncode}'}")
+    return "".join(lines)
 
 
 def _end(process: "subprocess.Popen[str]") -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from statistics import median
 
+from bench import summary
 from bench.processes import ProcessClass
 from bench.rounds import PERCENTILES, percentile, spread
 from bench.sample import Sample
@@ -21,7 +22,8 @@ class Comparison:
         details = ("Reader lag p95, ms", "Fast path", "Checkpoints", "Resting side, % of a core (range)")
         self.latencies = TextTable(("Latency", "Database", *latencies, *details))
         self.cpu = TextTable(("CPU per transaction, µs", "Database", "all", *ProcessClass))
-        self.tables = (self.results, self.latencies, self.cpu)
+        self.summary = TextTable(("Summary (range)", "Sixfold", "before", peer))
+        self.tables = (self.results, self.latencies, self.cpu, self.summary)
 
     def add(self, name: str, unit: str, sides: Sequence[Rounds], *, less_is_better: bool = False) -> None:
         """Add a workload's rows. `sides` are the peer, Sixfold, and perhaps another version of Sixfold."""
@@ -38,6 +40,12 @@ class Comparison:
             if rounds[0].cpu_us:
                 self.cpu.add(name, label, *_cpu(rounds))
 
+    def summarize(self, sides: Sequence[Rounds]) -> None:
+        """Add the summary of a workload under sustained load. `sides` are those of `add`."""
+        theirs, *versions = sides
+        for title, *ours, peer in summary.rows([*versions, theirs], theirs):
+            self.summary.add(title, *(*ours, "")[:2], peer)
+
 
 def _latencies(rounds: Rounds) -> list[str]:
     lags = [lag for each in rounds for lag in each.lags_ms]
@@ -52,7 +60,7 @@ def _latencies(rounds: Rounds) -> list[str]:
 
 
 def _cpu(rounds: Rounds) -> list[str]:
-    classes = (_median((each.cpu_us.get(kind) for each in rounds), "z,.0f") for kind in ProcessClass)
+    classes = (_median((each.cpu_us.get(kind) for each in rounds), ",.0f") for kind in ProcessClass)
     return [_median((sum(each.cpu_us.values()) for each in rounds), ",.0f"), *classes]
 
 

@@ -4,7 +4,7 @@ import random
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from threading import Event
 from typing import Final, Protocol
 
@@ -35,6 +35,13 @@ def lag_ms(replication: Replication) -> float:
             raise BenchFailed(f"the reader has not replayed {position} after {LAG_S_MAX:.0f} s")
         time.sleep(max(POLL_S, waited_s / 10))
     return 1000 * (time.monotonic() - began_s)
+
+
+def until_replayed(connections: AbstractContextManager[Replication | None]) -> None:
+    """Wait until the reader, if there is one, has caught up."""
+    with connections as replication:
+        if replication:
+            lag_ms(replication)
 
 
 @contextmanager

@@ -1,35 +1,47 @@
 """Compares Sixfold's MySQL with a plain MySQL that has two semi-synchronous replicas. It needs sysbench.
 
-    make bench-mysql                                           everything, in about 5 minutes
-    make bench-mysql ARGS="--quick --only write-only"          a smoke test
-    make bench-mysql ARGS="--keep /var/tmp/kept --only write"  reuses the filled databases
-    make bench-mysql ARGS="--before ../older"                  also measures another checkout
+    make bench-mysql                                    read-write on a busy database, for five minutes a side
+    make bench-mysql ARGS="--small"                     short rounds on a small database, in about 5 minutes
+    make bench-mysql ARGS="--quick --only write-only"   a smoke test
+    make bench-mysql ARGS="--keep /var/tmp/kept"        reuses the filled databases
+    make bench-mysql ARGS="--before ../older"           also measures another checkout
 
 A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """
 
 import argparse
 import os
-import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench import mysql_waits, sysbench
+from bench import mysql_waits, sustained, sysbench
 from bench.comparison import Comparison
 from bench.errors import BenchFailed
+from bench.failover import Cluster, until
 from bench.mysql_plain import PlainMySql, plain_mysql, settings_of
 from bench.mysql_side import MySqlSide, SixfoldMySql, fetched_server, first_answer
 from bench.rounds import percentile, spread
 from bench.sample import Sample, observe
-from bench.script import add_comparison_options, data_folder, parser_of, positive, report, say
+from bench.script import (
+    add_comparison_options,
+    data_folder,
+    matching,
+    parse_comparison,
+    parser_of,
+    positive,
+    report,
+    say,
+)
 from bench.side import HOST
 from bench.turns import take_turns
 from runtime.addresses import host_and_port
 
 PORT_STEP: Final = 100
+BUSY_THREADS: Final = 16
+BUSY_WORK: Final = f"read-write, {BUSY_THREADS} threads"
 
 
 class Measurements:
@@ -89,10 +101,60 @@ def _sixfolds(settings: argparse.Namespace, folder: Path) -> Iterator[SixfoldMyS
         yield SixfoldMySql(folder / "before", settings.base_port + 2 * PORT_STEP, settings.before.resolve())
 
 
-def measure(settings: argparse.Namespace, tables: Comparison, temporary: Path) -> None:
-    if not (chosen := [name for name in WORKS if re.search(settings.only, name)]):
-        raise BenchFailed(f"--only matches none of these: {'; '.join(WORKS)}")
-    sysbench.check_installed()
+@contextmanager
+def _busy_sixfold(side: SixfoldMySql, scale: int) -> Iterator[MySqlSide]:
+    side.delete_local_caches()  # or a turn would depend on the one before it
+    try:
+        side.up(1, "--set", f"innodb_buffer_pool_size={sustained.third_mib(scale)}M")
+        until(Cluster(side).all_serve)
+        yield side
+    finally:
+        side.down()
+
+
+@contextmanager
+def _plain(settings: argparse.Namespace, folder: Path, options: Sequence[str]) -> Iterator[PlainMySql]:
+    port, starts_again = settings.base_port + PORT_STEP, bool(settings.keep) or settings.sustained
+    with plain_mysql(folder / "mysql", port, fetched_server(), options, keeps_data=starts_again) as plain:
+        yield plain
+        if not plain.waits_for_replicas():
+            raise BenchFailed(
+                "the plain MySQL has committed without its replicas, so the results are invalid"
+            )
+
+
+def _sustained(settings: argparse.Namespace, comparison: Comparison, temporary: Path) -> None:
+    """Fill each database once, and then measure with only one of them running at a time."""
+
+    def turn(side: MySqlSide) -> Sample:
+        load = partial(sysbench.work, side, sysbench.READ_WRITE, BUSY_THREADS, settings.seconds, tables)
+        return sustained.sample(side, load)
+
+    matching(settings.only, [BUSY_WORK])
+    folder = data_folder(settings.keep, temporary, f"sysbench-{settings.scale}")
+    tables = sysbench.tables_at(settings.scale)
+    ours = [partial(_busy_sixfold, side, settings.scale) for side in _sixfolds(settings, folder)]
+    with ours[0]() as side:
+        options = _shared_settings(side)
+        _fill(side, tables)
+    plain = partial(_plain, settings, folder, options)
+    starts: list[Callable[[], AbstractContextManager[MySqlSide]]] = [plain, *ours]
+    for start in (starts[0], *starts[2:]):
+        with start() as side:
+            _fill(side, tables)
+    name = f"{BUSY_WORK}, {settings.seconds} s at scale {settings.scale}"
+    sustained.compare(comparison, name, starts, settings.rounds, turn)
+
+
+def _shared_settings(ours: MySqlSide) -> list[str]:
+    options = settings_of(ours.port)
+    say(f"settings of both: {' '.join(options)}")
+    return options
+
+
+def _short_rounds(settings: argparse.Namespace, tables: Comparison, temporary: Path) -> None:
+    """Measure with all databases running, and one at a time under load."""
+    chosen = matching(settings.only, WORKS)
     folder = data_folder(settings.keep, temporary, "sysbench")
     with ExitStack() as stack:
         say("starting the databases")
@@ -100,29 +162,24 @@ def measure(settings: argparse.Namespace, tables: Comparison, temporary: Path) -
         for each in ours:
             stack.callback(each.down)
             each.up(readers=1)
-        options = settings_of(ours[0].port)
-        say(f"settings of both: {' '.join(options)}")
-        port = settings.base_port + PORT_STEP
-        plain = stack.enter_context(
-            plain_mysql(folder / "mysql", port, fetched_server(), options, keeps_data=bool(settings.keep))
-        )
+        plain = stack.enter_context(_plain(settings, folder, _shared_settings(ours[0])))
         sides: list[MySqlSide] = [plain, *ours]
         for side in sides:
             _prepare(side)
         os.sync()
         for name in chosen:
             WORKS[name](Measurements(settings, tables, plain, ours), name)
-        if not plain.waits_for_replicas():
-            raise BenchFailed(
-                "the plain MySQL has committed without its replicas, so the results are invalid"
-            )
+
+
+def _fill(side: MySqlSide, tables: sysbench.Tables) -> None:
+    if not mysql_waits.is_set_up(side):
+        say(f"filling sysbench's tables: {side.name}")
+        sysbench.fill(side, tables)
+    mysql_waits.set_up(side)
 
 
 def _prepare(side: MySqlSide) -> None:
-    if not mysql_waits.is_set_up(side):
-        say(f"filling sysbench's table: {side.name}")
-        sysbench.fill(side)
-    mysql_waits.set_up(side)
+    _fill(side, sysbench.SMALL)
     mysql_waits.until_caught_up(side)
     host, port = host_and_port(side.reader())
     for server in ((side.port, HOST), (port, host)):
@@ -130,20 +187,25 @@ def _prepare(side: MySqlSide) -> None:
             first_answer(f"SELECT {warm_up}", *server)
 
 
+def measure(settings: argparse.Namespace, comparison: Comparison, temporary: Path) -> None:
+    sysbench.check_installed()
+    (_sustained if settings.sustained else _short_rounds)(settings, comparison, temporary)
+
+
 def main() -> int:
     parser = parser_of("bench.mysql", __doc__)
     add_comparison_options(parser)
-    parser.add_argument("--waits", type=positive, default=3, help="rounds of each wait (default %(default)s)")
+    parser.add_argument("--scale", type=positive, help="of the busy database; the default of 100 is 1.5 GB")
+    parser.add_argument("--waits", type=positive, help="rounds of each wait; implies --small (default 3)")
     parser.add_argument("--quick", action="store_true", help="one round of 2 s")
-    parser.set_defaults(seconds=3, rounds=5)
-    if parser.parse_args().quick:
-        parser.set_defaults(seconds=2, rounds=1, waits=1)
-    settings, comparison = parser.parse_args(), Comparison("MySQL")
+    small, quick = (
+        {"seconds": 3, "rounds": 5, "waits": 3},
+        {"seconds": 2, "rounds": 1, "waits": 1, "scale": 1},
+    )
+    settings, comparison = parse_comparison(parser, None, small, quick), Comparison("MySQL")
+    section = sustained.section_of("mysql-sustained", settings.seconds) if settings.sustained else "mysql"
     return report(
-        {"mysql": comparison.tables},
-        settings,
-        partial(measure, settings, comparison),
-        fetched_server,
+        {section: comparison.tables}, settings, partial(measure, settings, comparison), fetched_server
     )
 
 

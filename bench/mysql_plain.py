@@ -98,6 +98,9 @@ class PlainMySql:
     def commits(self) -> None:
         return None
 
+    def backlog_bytes(self) -> None:
+        return None
+
     def replication(self) -> AbstractContextManager[Replication]:
         return gtid_replication(self)
 

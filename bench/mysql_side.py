@@ -27,7 +27,6 @@ Connection = pymysql.connections.Connection
 class MySqlSide(ObservedDatabase, Protocol):
     """One of the databases that are compared."""
 
-    name: str
     port: int
     """The writer's port, on HOST."""
 
@@ -53,25 +52,39 @@ class SixfoldMySql(SixfoldSide):
         return gtid_replication(self)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class GtidReplication:
     """Connections to a MySQL source and to one of its replicas."""
 
     writer: "Connection[Any]"
-    reader: "Connection[Any]"
+    reader_address: str
+    reader: "Connection[Any] | None" = None
 
     def position(self) -> str:
         return str(ask(self.writer, "SELECT @@gtid_executed")[0][0])
 
     def has_replayed(self, position: str) -> bool:
-        return bool(ask(self.reader, f"SELECT GTID_SUBSET('{position}', @@gtid_executed)")[0][0])
+        """Return True if the reader has replayed the position; False while it restarts, so that the restart counts
+        as lag."""
+        try:
+            if self.reader is None or not self.reader.open:
+                host, port = host_and_port(self.reader_address)
+                self.reader = connect(port, host)
+            return bool(ask(self.reader, f"SELECT GTID_SUBSET('{position}', @@gtid_executed)")[0][0])
+        except pymysql.OperationalError:
+            return False
 
 
 @contextmanager
 def gtid_replication(side: MySqlSide) -> Iterator[GtidReplication]:
-    host, port = host_and_port(side.reader())
-    with connect(side.port) as writer, connect(port, host) as reader:
-        yield GtidReplication(writer, reader)
+    with connect(side.port) as writer:
+        replication = GtidReplication(writer, side.reader())
+        try:
+            replication.has_replayed("")  # connects, unless the reader is restarting
+            yield replication
+        finally:
+            if replication.reader is not None and replication.reader.open:
+                replication.reader.close()
 
 
 def fetched_server() -> Path:

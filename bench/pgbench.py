@@ -9,11 +9,11 @@ from typing import Final
 
 import psycopg
 
-from bench.commands import run
+from bench.commands import follow, run
 from bench.errors import BenchFailed
 from bench.processes import cpu_seconds, until_idle
 from bench.rounds import PERCENTILES, percentile
-from bench.sample import Run
+from bench.sample import INTERVAL_S, Progress, Run
 from bench.side import PROGRAMS, Side, value_of
 
 SCALE: Final = 10
@@ -27,6 +27,7 @@ LATE_S_MAX: Final = 90.0
 
 _TPS: Final = re.compile(r"^tps = ([\d.]+) \(without initial", re.MULTILINE)
 _PROCESSED: Final = re.compile(r"^number of transactions actually processed: (\d+)", re.MULTILINE)
+_PROGRESS: Final = re.compile(r"progress: ([\d.]+) s, ([\d.]+) tps")
 _FAILED: Final = re.compile(r"^number of failed transactions: ([1-9]\d*)", re.MULTILINE)
 
 
@@ -44,6 +45,11 @@ class Workload:
 
 
 TPCB_16: Final = Workload("TPC-B, 16 clients", 16)
+READ_HEAVY: Final = Workload(
+    "read-heavy, 16 clients",
+    16,
+    ("-b", "tpcb-like@1", "-f", f"{Path(__file__).with_name('read_heavy.sql')}@9"),
+)
 WORKLOADS: Final = (
     Workload("TPC-B, 1 client", 1),
     TPCB_16,
@@ -87,10 +93,12 @@ def warm_up(side: Side) -> None:
         )
 
 
-def work(side: Side, workload: Workload, seconds: int) -> Run:
+def work(side: Side, workload: Workload, seconds: int, progress: Progress | None = None) -> Run:
     """Run the workload, and record the latency of every transaction."""
     with tempfile.TemporaryDirectory(prefix="sixfold-pgbench-") as folder:
-        done = _run(side, workload, seconds, options=("--log", f"--log-prefix={folder}/log"))
+        done = _run(
+            side, workload, seconds, options=("--log", f"--log-prefix={folder}/log"), progress=progress
+        )
         logs = (log.read_text() for log in Path(folder).iterdir())
         return done._replace(latencies_ms=latencies_of("".join(logs)))
 
@@ -112,12 +120,23 @@ def measure(side: Side, workload: Workload, seconds: int, inside: Sequence[str] 
 
 
 def _run(
-    side: Side, workload: Workload, seconds: int, inside: Sequence[str] = (), options: Sequence[str] = ()
+    side: Side,
+    workload: Workload,
+    seconds: int,
+    inside: Sequence[str] = (),
+    options: Sequence[str] = (),
+    progress: Progress | None = None,
 ) -> Run:
     """Run pgbench. Raises BenchFailed unless every transaction has succeeded."""
+
+    def on_line(line: str) -> None:
+        if progress and (found := _PROGRESS.match(line)):
+            progress(round(float(found[1])), float(found[2]))
+
     words: list[str | Path] = [PROGRAMS / "pgbench", "-M", "prepared", "-T", str(seconds), *workload.options]
+    words += [f"--progress={INTERVAL_S}"] if progress else []
     words += [*options, "-c", str(workload.clients), "-j", str(min(workload.clients, THREADS_MAX)), side.dsn]
-    text = run([*inside, *words], timeout_s=seconds + LATE_S_MAX)
+    text = follow([*inside, *words], on_line, seconds + LATE_S_MAX)
     if failed := _FAILED.search(text):
         raise BenchFailed(f"pgbench: {failed[1]} transactions failed")
     processed = _PROCESSED.search(text)

@@ -75,6 +75,9 @@ class PostgresSide:
     def commits(self) -> None:
         return None
 
+    def backlog_bytes(self) -> None:
+        return None
+
     def replication(self) -> AbstractContextManager[Replication | None]:
         return wal_replication(self.dsn, self._dsn_of(self._port + 1) if self._standbys else None)
 

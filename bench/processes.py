@@ -71,6 +71,46 @@ def cpu_seconds_by_class(roots: Mapping[int, ProcessClass]) -> dict[ProcessClass
     return dict(found)
 
 
+class CpuMeter:
+    """Counts the CPU time of each class from now on, while processes start and exit.
+
+    The difference of two `cpu_seconds_by_class` is negative for a class whose process has exited: the kernel moves
+    all of its time to the parent, or discards it if the process was killed with its PID namespace, as a reader's
+    engine is. Here, a process keeps what was counted for it, and its parent gets only the rest.
+    """
+
+    def __init__(self, roots: Mapping[int, ProcessClass]) -> None:
+        self._roots = roots
+        self._seen = self._snapshot()
+        self._used_s = dict.fromkeys(ProcessClass, 0.0)
+        self._counted_s: dict[int, float] = defaultdict(float)
+        """For each process, the time of exited descendants that was counted, and that it has yet to inherit."""
+
+    def read(self) -> dict[ProcessClass, float]:
+        """Return the seconds that each class has used so far."""
+        before, self._seen = self._seen, self._snapshot()
+        for pid in before.keys() - self._seen.keys():
+            gone, own_s, _ = before[pid]
+            heir = gone.parent
+            while heir in before and heir not in self._seen:
+                heir = before[heir][0].parent
+            self._counted_s[heir] += own_s + gone.children_s + self._counted_s.pop(pid, 0.0)
+        for pid, (process, own_s, kind) in self._seen.items():
+            earlier, earlier_s, _ = before.get(pid, (process._replace(children_s=0.0), 0.0, kind))
+            inherited_s = process.children_s - earlier.children_s
+            counted_s = min(inherited_s, self._counted_s[pid])
+            self._counted_s[pid] -= counted_s
+            self._used_s[kind] += own_s - earlier_s + inherited_s - counted_s
+        return dict(self._used_s)
+
+    def _snapshot(self) -> dict[int, tuple[_Process, float, ProcessClass]]:
+        return {
+            process.pid: (process, own_ns / 1e9, kind)
+            for process, kind in _trees(self._roots)
+            if (own_ns := process_cpu_ns(process.pid)) is not None
+        }
+
+
 def memory_bytes(roots: Iterable[int]) -> int:
     """Return the proportional set size (PSS) of these processes and their descendants. Shared memory counts once."""
     return sum(memory_bytes_by_class(dict.fromkeys(roots, ProcessClass.OTHERS)).values())

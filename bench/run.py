@@ -1,12 +1,14 @@
 """Compares Sixfold with a PostgreSQL that has six streaming standbys and waits for any four of them.
 
-    make bench                                          short rounds of everything, in about 10 minutes
-    make bench ARGS="--quick --only TPC-B"              a smoke test
-    make bench ARGS="--keep /var/tmp/kept --only TPC-B" reuses the filled databases
-    make bench ARGS="--before ../older"                 also measures another checkout
-    make bench ARGS="--sustained"                       TPC-B for five minutes a side, with checkpoints
-    make bench ARGS="--sustained --secure"              the same with TLS and encryption at rest, as root
-    make bench ARGS="--write"                           records the results in the manual
+    make bench                                     TPC-B on a busy database, for five minutes a side
+    make bench ARGS="--only . --rounds 3"          also the read-heavy workload, and a small local cache
+    make bench ARGS="--seconds 1800"               also compares the last five minutes with the first five
+    make bench ARGS="--secure"                     with TLS and encryption at rest, as root
+    make bench ARGS="--small"                      short rounds on a small database, and COPY, in about 10 minutes
+    make bench ARGS="--quick --only TPC-B"         a smoke test
+    make bench ARGS="--keep /var/tmp/kept"         reuses the filled databases
+    make bench ARGS="--before ../older"            also measures another checkout
+    make bench ARGS="--write"                      records the results in the manual
 
 A ratio above 1 means that Sixfold is better. docs/reference/benchmarks.md describes the method.
 """
@@ -15,7 +17,7 @@ import argparse
 import os
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -24,25 +26,33 @@ from typing import Final
 
 import psycopg
 
-from bench import pgbench, private_network
+from bench import pgbench, private_network, sustained
 from bench.comparison import Comparison
 from bench.errors import BenchFailed
-from bench.lag import lag_ms
+from bench.lag import lag_ms, until_replayed
 from bench.load import SETUP, TABLE, copy_rows
 from bench.postgres import PostgresSide
-from bench.processes import until_idle
-from bench.sample import Run, Sample, observe
-from bench.script import add_comparison_options, data_folder, parser_of, positive, report, say
+from bench.sample import Progress, Run, Sample, observe
+from bench.script import (
+    add_comparison_options,
+    data_folder,
+    matching,
+    parse_comparison,
+    parser_of,
+    positive,
+    report,
+    say,
+)
 from bench.side import value_of
 from bench.sixfold_side import REPOSITORY, SixfoldSide, sixfold_side
-from bench.turns import order, take_turns
+from bench.turns import take_turns
 from db_instance.load_skipping import UNUSED_S
 from sixfold.local.layout import parse_size
+from volume.limits import LOCAL_CACHE_BYTES
 
 POSTGRES_PORT_STEP: Final = 100
 """A Sixfold deployment uses about fifty ports from its base port on."""
 
-SETTLE_AFTER_FILL_S_MAX: Final = 120.0
 _READER_UNUSED_S: Final = UNUSED_S + 1
 """The benchmark's own queries must not keep a reader from skipping the next COPY."""
 
@@ -66,6 +76,23 @@ class Work:
     rounds: int = 1
     less_is_better: bool = False
     needs_tables: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class BusyWork:
+    """One workload on the busy database, which has its own section of the page."""
+
+    section: str
+    workload: pgbench.Workload
+    has_small_cache: bool = False
+    """Whether Sixfold's local cache is a third of the tables."""
+
+
+BUSY_WORKS: Final = {
+    pgbench.TPCB_16.name: BusyWork("sustained", pgbench.TPCB_16),
+    pgbench.READ_HEAVY.name: BusyWork("read-heavy", pgbench.READ_HEAVY),
+    "small local cache, 16 clients": BusyWork("small-cache", pgbench.TPCB_16, has_small_cache=True),
+}
 
 
 def _transactions(
@@ -149,26 +176,38 @@ def _postgres(settings: argparse.Namespace, folder: Path) -> Iterator[Database]:
     if not folder.exists():
         folder.mkdir()
         side.make()
-    starts_again = bool(settings.keep) or (settings.sustained and settings.rounds > 1)
+    starts_again = bool(settings.keep) or settings.sustained
     with side.running([] if settings.sustained else ["checkpoint_timeout=1h"], keeps_data=starts_again):
         yield side
         side.check_standbys()
 
 
 @contextmanager
-def _sixfold(settings: argparse.Namespace, folder: Path, port: int, code: Path) -> Iterator[Database]:
+def _sixfold(
+    settings: argparse.Namespace, folder: Path, port: int, code: Path, cache_mib: int | None
+) -> Iterator[Database]:
     with sixfold_side(folder, port, settings.shared_buffers, code) as side:
-        (side.up_secure if settings.secure else side.up)(settings.readers)
+        if settings.sustained:
+            side.delete_local_caches()  # or a turn would depend on the one before it
+        if cache_mib is None and side.folder.exists() and side.folder.load().local_cache_mib is not None:
+            cache_mib = LOCAL_CACHE_BYTES >> 20  # the deployment has saved the size of an earlier turn
+        options = [] if cache_mib is None else [f"--local-cache={cache_mib}MiB"]
+        (side.up_secure if settings.secure else side.up)(settings.readers, *options)
         yield side
 
 
-def _starts(settings: argparse.Namespace, folder: Path) -> Iterator[Start]:
-    """Yield the functions that start PostgreSQL, Sixfold, and perhaps another version of Sixfold."""
-    yield partial(_postgres, settings, folder / "postgres")
-    yield partial(_sixfold, settings, folder / "sixfold", settings.base_port, REPOSITORY)
+def _starts(settings: argparse.Namespace, folder: Path, cache_mib: int | None = None) -> list[Start]:
+    """Return the functions that start PostgreSQL, Sixfold, and perhaps another version of Sixfold."""
+    starts: list[Start] = [
+        partial(_postgres, settings, folder / "postgres"),
+        partial(_sixfold, settings, folder / "sixfold", settings.base_port, REPOSITORY, cache_mib),
+    ]
     if settings.before:
         port = settings.base_port + 2 * POSTGRES_PORT_STEP
-        yield partial(_sixfold, settings, folder / "before", port, settings.before.resolve())
+        starts.append(
+            partial(_sixfold, settings, folder / "before", port, settings.before.resolve(), cache_mib)
+        )
+    return starts
 
 
 def _prepare(settings: argparse.Namespace, side: Database) -> None:
@@ -188,16 +227,14 @@ def _prepare(settings: argparse.Namespace, side: Database) -> None:
                 lag_ms(replication)
     if settings.sustained or isinstance(side, SixfoldSide):
         _checkpoint(side)
-    with side.replication() as replication:
-        if replication:
-            lag_ms(replication)
+    until_replayed(side.replication())
     os.sync()
 
 
 def _short_rounds(settings: argparse.Namespace, comparison: Comparison, starts: Sequence[Start]) -> None:
     """Measure with all databases running, and one at a time under load."""
-    if not (chosen := [work for work in works(settings) if re.search(settings.only, work.name)]):
-        raise BenchFailed(f"--only matches none of these: {'; '.join(work.name for work in works(settings))}")
+    by_name = {work.name: work for work in works(settings)}
+    chosen = [by_name[name] for name in matching(settings.only, by_name)]
     with ExitStack() as stack:
         say("starting the databases")
         sides = [stack.enter_context(start()) for start in starts]
@@ -225,60 +262,89 @@ def _compare(comparison: Comparison, work: Work, sides: Sequence[Database]) -> b
     return True
 
 
-def _sustained(settings: argparse.Namespace, comparison: Comparison, starts: Sequence[Start]) -> None:
-    """Measure with only one database running at a time."""
-    name = f"{pgbench.TPCB_16.name}, {settings.seconds} s at scale {settings.scale}"
-    samples: list[list[Sample]] = [[] for _ in starts]
-    for at in order(len(starts), settings.rounds):
-        with starts[at]() as side:
+def _busy_turn(settings: argparse.Namespace, workload: pgbench.Workload, side: Database) -> Sample:
+    checkpoints = 0
+
+    def load(progress: Progress) -> Run:
+        nonlocal checkpoints
+        before = _query(side, _CHECKPOINTS)
+        run = pgbench.work(side, workload, settings.seconds, progress)
+        checkpoints = _query(side, _CHECKPOINTS) - before
+        return run
+
+    _prepare(settings, side)
+    found = sustained.sample(side, load)
+    return replace(found, checkpoints=checkpoints)
+
+
+def _sustained(settings: argparse.Namespace, comparisons: Mapping[str, Comparison], folder: Path) -> None:
+    """Fill each database once, and then measure with only one of them running at a time."""
+    chosen = matching(settings.only, BUSY_WORKS)
+    for start in _starts(settings, folder):
+        with start() as side:
             _prepare(settings, side)
-            until_idle(side.pids(), SETTLE_AFTER_FILL_S_MAX, sample_s=1)
-            say(f"{name}: measuring {side.name}")
-            checkpoints = _query(side, _CHECKPOINTS)
-            found = observe(side, [side], partial(pgbench.work, side, pgbench.TPCB_16, settings.seconds))
-            samples[at].append(replace(found, checkpoints=_query(side, _CHECKPOINTS) - checkpoints))
-            say(f"{name}: {side.name}: {found.value:,.0f} tps")
-    comparison.add(name, "tps", samples)
+    for name in chosen:
+        work = BUSY_WORKS[name]
+        sustained.compare(
+            comparisons[_section(settings, work.section)],
+            f"{name}, {settings.seconds} s at scale {settings.scale}",
+            _starts(settings, folder, sustained.third_mib(settings.scale) if work.has_small_cache else None),
+            settings.rounds,
+            partial(_busy_turn, settings, work.workload),
+        )
 
 
-def measure(settings: argparse.Namespace, comparison: Comparison, temporary: Path) -> None:
+def _section(settings: argparse.Namespace, name: str) -> str:
+    name += "-secure" if settings.secure else ""
+    return sustained.section_of(name, settings.seconds) if settings.sustained else name
+
+
+def sections(settings: argparse.Namespace) -> list[str]:
+    """Return the sections of the page that this run fills."""
+    busy = [work.section for name, work in BUSY_WORKS.items() if re.search(settings.only, name)]
+    return [_section(settings, name) for name in (busy if settings.sustained else ["commits"])]
+
+
+def measure(settings: argparse.Namespace, comparisons: Mapping[str, Comparison], temporary: Path) -> None:
     if settings.secure:
         private_network.enter()
     name = f"pgbench-{settings.scale}{'-secure' if settings.secure else ''}"
-    starts = list(_starts(settings, data_folder(settings.keep, temporary, name)))
-    (_sustained if settings.sustained else _short_rounds)(settings, comparison, starts)
+    folder = data_folder(settings.keep, temporary, name)
+    if settings.sustained:
+        _sustained(settings, comparisons, folder)
+    else:
+        _short_rounds(settings, comparisons[_section(settings, "commits")], _starts(settings, folder))
 
 
 def parse_settings(words: Sequence[str] | None = None) -> argparse.Namespace:
     parser = parser_of("bench.run", __doc__)
     add_comparison_options(parser)
     parser.add_argument(
-        "--sustained", action="store_true", help="TPC-B, 16 clients: 1 round of 300 s at scale 100"
-    )
-    parser.add_argument(
         "--secure", action="store_true", help="TLS on both sides, and Sixfold's encryption at rest"
     )
-    parser.add_argument("--scale", type=positive, help=f"of pgbench's tables (default {pgbench.SCALE})")
-    parser.add_argument("--size", type=parse_size, default="1GB", help="of the COPY (default %(default)s)")
-    parser.add_argument("--copies", type=positive, default=2, help="rounds of the COPY (default %(default)s)")
+    parser.add_argument("--scale", type=positive, help="of pgbench's tables (default 100; 10 with --small)")
+    parser.add_argument("--size", type=parse_size, help="of the COPY; implies --small (default 1GB)")
+    parser.add_argument("--copies", type=positive, help="rounds of the COPY; implies --small (default 2)")
     parser.add_argument("--readers", type=int, default=1, help="of Sixfold (default %(default)s)")
-    parser.add_argument("--shared-buffers", default="512MB", help="of each server (default %(default)s)")
+    parser.add_argument(
+        "--shared-buffers", help="of each server (default: a third of the tables; 512MB with --small)"
+    )
     parser.add_argument("--quick", action="store_true", help="one round of 2 s, and a COPY of 50 MB")
-    parser.set_defaults(seconds=3, rounds=5, scale=pgbench.SCALE)
-    modes = parser.parse_args(words)
-    if modes.sustained and modes.only:
-        parser.error("--sustained has only one workload, so --only does not apply")
-    if modes.sustained:
-        parser.set_defaults(seconds=300, rounds=1, scale=100)
-    if modes.quick:
-        parser.set_defaults(seconds=2, rounds=1, scale=pgbench.SCALE, copies=1, size=50 << 20)
-    return parser.parse_args(words)
+    small = {"seconds": 3, "rounds": 5, "scale": pgbench.SCALE, "copies": 2, "size": 1 << 30}
+    quick = {"seconds": 2, "rounds": 1, "scale": pgbench.SCALE, "copies": 1, "size": 50 << 20}
+    settings = parse_comparison(parser, words, small, quick)
+    if settings.sustained:
+        settings.only = settings.only or pgbench.TPCB_16.name
+    if not settings.shared_buffers:
+        settings.shared_buffers = "512MB" if settings.small else f"{sustained.third_mib(settings.scale)}MB"
+    return settings
 
 
 def main() -> int:
-    settings, comparison = parse_settings(), Comparison("PostgreSQL")
-    section = ("sustained" if settings.sustained else "commits") + ("-secure" if settings.secure else "")
-    return report({section: comparison.tables}, settings, partial(measure, settings, comparison))
+    settings = parse_settings()
+    comparisons = {section: Comparison("PostgreSQL") for section in sections(settings)}
+    tables = {section: comparison.tables for section, comparison in comparisons.items()}
+    return report(tables, settings, partial(measure, settings, comparisons))
 
 
 if __name__ == "__main__":

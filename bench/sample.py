@@ -7,10 +7,14 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from bench.lag import Replication, probing
-from bench.processes import ProcessClass, cpu_seconds, cpu_seconds_by_class, until_idle
+from bench.processes import CpuMeter, ProcessClass, cpu_seconds, until_idle
 from bench.turns import RunningDatabase
 
 CATCH_UP_S_MAX: Final = 10.0
+INTERVAL_S: Final = 10
+
+Progress = Callable[[int, float], None]
+"""Takes the end of an interval, in seconds since the load began, and its transactions per second."""
 
 
 class Commits(NamedTuple):
@@ -23,12 +27,21 @@ class Commits(NamedTuple):
 class ObservedDatabase(RunningDatabase, Protocol):
     """A running database whose processes, commits and replication can be observed."""
 
+    name: str
+
     def classes(self) -> dict[int, ProcessClass]:
         """Return the class of each of `pids`."""
         ...
 
     def commits(self) -> Commits | None:
         """Return the commit counters; None if the database does not count commits on a fast path."""
+        ...
+
+    def backlog_bytes(self) -> float | None:
+        """Return the size of the live layers on the storage node that has the most; None without storage nodes.
+
+        They are the newest images and the deltas that no image covers, so they grow while compaction is behind.
+        """
         ...
 
     def replication(self) -> AbstractContextManager[Replication | None]:
@@ -45,6 +58,14 @@ class Run(NamedTuple):
     """One for each of `rounds.PERCENTILES`."""
 
 
+class Interval(NamedTuple):
+    """INTERVAL_S of a run."""
+
+    end_s: int
+    tps: float
+    backlog_bytes: float | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Sample:
     """What one database did in one turn."""
@@ -58,6 +79,7 @@ class Sample:
     resting_cores: float | None = None
     """The cores that the other databases used during this turn."""
     checkpoints: int | None = None
+    intervals: Sequence[Interval] = ()
 
 
 def observe(
@@ -66,26 +88,29 @@ def observe(
     load: Callable[[], Run],
     *,
     probes_lag: bool = True,
+    meter: CpuMeter | None = None,
 ) -> Sample:
-    """Run `load` against `side`. `sides` are all databases that are running."""
+    """Run `load` against `side`. `sides` are all databases that are running. `load` may read `meter`."""
     classes, resting = side.classes(), [pid for each in sides if each is not side for pid in each.pids()]
     with ExitStack() as stack:
         replication = stack.enter_context(side.replication()) if probes_lag else None
-        commits, cpu_s = side.commits(), cpu_seconds_by_class(classes)
+        meter = meter or CpuMeter(classes)
+        commits, cpu_s = side.commits(), meter.read()
         resting_s, began_s = cpu_seconds(resting), time.monotonic()
         lags_ms = stack.enter_context(probing(replication)) if replication else []
         run = load()
         resting_cores = (cpu_seconds(resting) - resting_s) / (time.monotonic() - began_s)
     until_idle(list(classes), CATCH_UP_S_MAX, sample_s=0.2)  # lagging copies still work for this run
     cpu_us = {
-        kind: 1e6 * (seconds - cpu_s.get(kind, 0.0)) / run.transactions
-        for kind, seconds in cpu_seconds_by_class(classes).items()
+        kind: 1e6 * (seconds - cpu_s[kind]) / run.transactions
+        for kind, seconds in meter.read().items()
+        if seconds
     }
-    share = _fast_path_share(commits, side.commits())
+    share = fast_path_share(commits, side.commits())
     return Sample(run.tps, cpu_us, run.latencies_ms, lags_ms, share, resting_cores if resting else None)
 
 
-def _fast_path_share(before: Commits | None, after: Commits | None) -> float | None:
+def fast_path_share(before: Commits | None, after: Commits | None) -> float | None:
     if before is None or after is None or after.total <= before.total:
         return None
     return (after.fast_path - before.fast_path) / (after.total - before.total)

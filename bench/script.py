@@ -4,6 +4,7 @@ The report goes to standard output, and progress goes to standard error.
 """
 
 import argparse
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -50,9 +51,14 @@ def parser_of(program: str, about: str | None) -> argparse.ArgumentParser:
 
 def add_comparison_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of the scripts that compare Sixfold with a peer."""
-    parser.add_argument("--only", metavar="REGEX", default="", help="run only workloads whose name matches")
-    parser.add_argument("--seconds", type=positive, help="of each turn (default 3)")
-    parser.add_argument("--rounds", type=positive, help="of each workload (default 5)")
+    database = parser.add_mutually_exclusive_group()
+    database.add_argument(
+        "--sustained", action="store_true", help="a busy database, three times its buffers (the default)"
+    )
+    database.add_argument("--small", action="store_true", help="a database that fits in its buffers")
+    parser.add_argument("--only", metavar="REGEX", default="", help="run the workloads whose name matches")
+    parser.add_argument("--seconds", type=positive, help="of each turn (default 300; 3 with --small)")
+    parser.add_argument("--rounds", type=positive, help="of each workload (default 1; 5 with --small)")
     parser.add_argument("--before", type=Path, metavar="FOLDER", help="also measure this checkout of Sixfold")
     parser.add_argument(
         "--keep",
@@ -60,6 +66,36 @@ def add_comparison_options(parser: argparse.ArgumentParser) -> None:
         metavar="FOLDER",
         help="keep the filled databases there, and reuse them next time",
     )
+
+
+def parse_comparison(
+    parser: argparse.ArgumentParser,
+    words: Sequence[str] | None,
+    small: Mapping[str, int],
+    quick: Mapping[str, int],
+) -> argparse.Namespace:
+    """Parse the options of a comparison, with the defaults of the chosen database.
+
+    `small` has the defaults of the small database, and `quick` those of --quick. --quick, and an option that only
+    the small database has, select it unless --sustained is given.
+    """
+    given, busy = parser.parse_args(words), {"seconds": 300, "rounds": 1, "scale": 100}
+    implied = given.quick or any(getattr(given, name) for name in small.keys() - busy.keys())
+    is_small = given.small or (implied and not given.sustained)
+    parser.set_defaults(small=is_small, sustained=not is_small, **(small if is_small else busy))
+    if given.quick:
+        parser.set_defaults(**quick)
+    return parser.parse_args(words)
+
+
+def matching(only: str, names: Iterable[str]) -> list[str]:
+    """Return the workloads that --only selects. Raises BenchFailed if there are none."""
+    known = list(names)
+    if not (chosen := [name for name in known if re.search(only, name)]):
+        raise BenchFailed(
+            f"--only matches none of these: {'; '.join(known)}. The busy and the --small database have different workloads."
+        )
+    return chosen
 
 
 def add_wait_option(parser: argparse.ArgumentParser) -> None:

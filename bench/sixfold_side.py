@@ -1,6 +1,7 @@
 """A Sixfold deployment that a benchmark controls through the command line, as a user would."""
 
 import json
+import shutil
 import sys
 import time
 import urllib.request
@@ -49,10 +50,10 @@ class SixfoldSide:
     def up(self, readers: int = 0, *options: str) -> None:
         self.command("up", "--detach", f"--readers={readers}", *self._options, *options)
 
-    def up_secure(self, readers: int) -> None:
+    def up_secure(self, readers: int, *options: str) -> None:
         """Start with TLS and encryption at rest, in the private network. Clients connect to the writer itself."""
         key, passfile = (self.folder.path.with_suffix(each) for each in (".key", ".pgpass"))
-        self.up(readers, "--listen", private_network.ADDRESS, "--master-key-file", str(key))
+        self.up(readers, "--listen", private_network.ADDRESS, "--master-key-file", str(key), *options)
         passfile.touch(0o600)
         passfile.write_text(f"*:*:*:*:{self.folder.password_file.read_text().strip()}\n")
         self.dsn = make_conninfo(self.dsn, passfile=str(passfile), sslmode="require")
@@ -64,8 +65,14 @@ class SixfoldSide:
         return run([*python, "-m", "sixfold", *words, "--dir", str(self.folder.path)], cwd=self._code)
 
     def down(self) -> None:
+        vars(self).pop("_instances", None)  # another instance may be the writer after the next start
         if self.folder.exists():
             self.command("down")
+
+    def delete_local_caches(self) -> None:
+        """Delete the local cache of each instance. The deployment must be stopped."""
+        for each in self.folder.load().instances if self.folder.exists() else ():
+            shutil.rmtree(self.folder.data_dir(each.id) / "cache", ignore_errors=True)
 
     def connect(self, database: str | None = None) -> "psycopg.Connection[Any]":
         """Return a connection, as soon as the database accepts one and runs a statement on it."""
@@ -85,8 +92,13 @@ class SixfoldSide:
         return [alive.pid for id in ids if (alive := pids.find(self.folder, id)) is not None]
 
     def log_bytes(self) -> float:
-        nodes = [process for process in self.folder.load().processes if process.role == "storage"]
-        return mean(_metrics(node.metrics).get("sixfold_log_bytes_total", 0.0) for node in nodes)
+        return mean(self._of_nodes("sixfold_log_bytes_total"))
+
+    def backlog_bytes(self) -> float:
+        return max(self._of_nodes("sixfold_live_bytes"))
+
+    def _of_nodes(self, metric: str) -> list[float]:
+        return [_metrics(node.metrics).get(metric, 0.0) for node in self.folder.load().of_role("storage")]
 
     @cached_property
     def _instances(self) -> dict[str, ProcessSpec]:

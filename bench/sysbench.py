@@ -4,24 +4,41 @@ import re
 import shutil
 from bisect import bisect_left
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
-from bench.commands import run
+from bench.commands import follow, run
 from bench.errors import BenchFailed
 from bench.mysql_side import MySqlSide
 from bench.rounds import PERCENTILES
-from bench.sample import Run
+from bench.sample import INTERVAL_S, Progress, Run
 from bench.side import HOST
 from cluster.engine import Login
 
 WRITE_ONLY: Final = "oltp_write_only"
 POINT_SELECT: Final = "oltp_point_select"
-ROWS: Final = 100_000
-"""About 25 MB."""
+READ_WRITE: Final = "oltp_read_write"
+FILL_S_MAX: Final = 3600.0
 LATE_S_MAX: Final = 90.0
 
 _TRANSACTIONS: Final = re.compile(r"^\s*transactions:\s+([1-9]\d*)\s+\(([\d.]+) per sec", re.MULTILINE)
 _BUCKET: Final = re.compile(r"^\s*([\d.]+) \|\**\s+(\d+)$", re.MULTILINE)
+_PROGRESS: Final = re.compile(r"\[ (\d+)s \] thds: \d+ tps: ([\d.]+)")
+
+
+class Tables(NamedTuple):
+    """The number of sysbench's tables, and the rows of each."""
+
+    number: int
+    rows: int
+
+
+SMALL: Final = Tables(1, 100_000)
+"""About 25 MB."""
+
+
+def tables_at(scale: int) -> Tables:
+    """Return tables that are about as large as pgbench's at this scale."""
+    return Tables(4, 16_000 * scale)
 
 
 def check_installed() -> None:
@@ -29,7 +46,7 @@ def check_installed() -> None:
         raise BenchFailed("sysbench is missing: install it (Debian: apt-get install sysbench)")
 
 
-def _words(side: MySqlSide, workload: str) -> list[str]:
+def _words(side: MySqlSide, workload: str, tables: Tables) -> list[str]:
     where = [f"--mysql-host={HOST}", f"--mysql-port={side.port}"]
     login = [f"--mysql-user={Login().user}", f"--mysql-db={Login().database}"]
     return [
@@ -38,19 +55,32 @@ def _words(side: MySqlSide, workload: str) -> list[str]:
         "--db-driver=mysql",
         *where,
         *login,
-        f"--table-size={ROWS}",
+        f"--tables={tables.number}",
+        f"--table-size={tables.rows}",
         "--rand-type=uniform",
     ]
 
 
-def fill(side: MySqlSide) -> None:
+def fill(side: MySqlSide, tables: Tables = SMALL) -> None:
     for command in ("cleanup", "prepare"):
-        run([*_words(side, WRITE_ONLY), command])
+        run([*_words(side, WRITE_ONLY, tables), f"--threads={tables.number}", command], timeout_s=FILL_S_MAX)
 
 
-def work(side: MySqlSide, workload: str, threads: int, seconds: int) -> Run:
-    words = [*_words(side, workload), f"--threads={threads}", f"--time={seconds}", "--histogram", "run"]
-    text = run(words, timeout_s=seconds + LATE_S_MAX)
+def work(
+    side: MySqlSide,
+    workload: str,
+    threads: int,
+    seconds: int,
+    tables: Tables = SMALL,
+    progress: Progress | None = None,
+) -> Run:
+    def on_line(line: str) -> None:
+        if progress and (found := _PROGRESS.match(line)):
+            progress(int(found[1]), float(found[2]))
+
+    words = [*_words(side, workload, tables), f"--threads={threads}", f"--time={seconds}", "--histogram"]
+    words += [f"--report-interval={INTERVAL_S}"] if progress else []
+    text = follow([*words, "run"], on_line, seconds + LATE_S_MAX)
     if (found := _TRANSACTIONS.search(text)) is None:
         raise BenchFailed("sysbench: no transaction completed")
     return Run(int(found[1]), float(found[2]), latencies_of(text))

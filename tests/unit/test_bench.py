@@ -4,21 +4,24 @@ import os
 import shutil
 import subprocess
 import sys
+from statistics import mean
 
 import pytest
 
 from bench import pgbench, script, sysbench
+from bench.commands import follow
 from bench.comparison import Comparison
 from bench.errors import BenchFailed
 from bench.lag import lag_ms
 from bench.machine import check_idle
-from bench.page import command_of
-from bench.processes import ProcessClass, cpu_seconds_by_class
+from bench.page import PAGE, command_of, with_section
+from bench.processes import CpuMeter, ProcessClass, cpu_seconds_by_class
 from bench.rounds import percentile, spread
-from bench.run import parse_settings
-from bench.sample import Commits, Run, Sample, observe
+from bench.run import parse_settings, sections
+from bench.sample import Commits, Interval, Run, Sample, observe
 from bench.tables import TextTable
 from bench.turns import order
+from runtime.processor_time import children_of
 
 
 def test_a_figure_shows_its_range():
@@ -124,6 +127,77 @@ def test_cpu_time_is_attributed_by_the_process_tree(tmp_path):
     assert all(as_writer.values())
 
 
+@pytest.mark.parametrize("parent", ["wait", "ignore"])
+def test_a_process_that_exits_keeps_its_cpu_time(parent):
+    """The kernel adds the time of a child to a parent that waits for it, and discards it otherwise."""
+    child = """
+import time
+while time.process_time() < 0.3: pass
+print(flush=True); input()
+while time.process_time() < 0.4: pass
+print(flush=True); input()"""
+    instance = """
+import signal, subprocess, sys
+if sys.argv[1] == "ignore": signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+subprocess.run([sys.executable, "-c", sys.argv[2]])
+print(flush=True); input()"""
+    words = [sys.executable, "-c", instance, parent, child]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as root:
+        root.stdout.readline()
+        (pid,) = children_of(str(root.pid))
+        meter = CpuMeter({root.pid: ProcessClass.READER_INSTANCE, int(pid): ProcessClass.READER_ENGINE})
+        readings = []
+        for _ in range(2):
+            root.stdin.write(b"\n")
+            root.stdout.readline()
+            readings.append(meter.read())
+        root.stdin.write(b"\n")
+    alive, exited = (each[ProcessClass.READER_ENGINE] for each in readings)
+    assert 0 < alive == exited
+    assert 0 <= readings[1][ProcessClass.READER_INSTANCE] < 0.3
+
+
+def _summary(ours, theirs):
+    """Return the summary of one round, from the throughput of each interval."""
+    comparison = Comparison("peer")
+    sides = []
+    for rates, has_nodes in ((theirs, False), (ours, True)):
+        intervals = [
+            Interval(10 * at, tps, at * 2e6 if has_nodes else None) for at, tps in enumerate(rates, 1)
+        ]
+        sides.append(
+            [Sample(mean(rates), latencies_ms=(1, 2, 3), lags_ms=range(1, 101), intervals=intervals)]
+        )
+    comparison.summarize(sides)
+    return {title: (ours, theirs) for title, ours, _before, theirs in comparison.summary.rows}
+
+
+def test_the_summary_ignores_the_first_20_s_for_the_worst_interval():
+    assert _summary([10, 20, 110, 460], [100, 100, 50, 150]) == {
+        "throughput, ratio to the peer": ("1.50", "1.00"),
+        "latency p99, ms": ("3.0", "3.0"),
+        "worst 10 s after the first 20, ratio to the peer's mean": ("1.10", "0.50"),
+        "reader lag p95, ms": ("95.0", "95.0"),
+    }
+
+
+def test_the_summary_of_a_long_run_compares_its_last_five_minutes_with_the_first():
+    rows = _summary([200] * 30 + [1] * 10 + [150] * 30, [100] * 70)
+    assert rows["last five minutes, ratio to the first five"] == ("0.75", "1.00")
+    assert rows["live layers in the first five minutes, MB"] == ("31", "")
+    assert rows["live layers in the last five minutes, MB"] == ("111", "")
+
+
+def test_a_followed_program_reports_each_line_and_its_failure():
+    lines = []
+    assert follow(["sh", "-c", "echo one; echo two >&2"], lines.append, 60) == "one\ntwo\n"
+    assert lines == ["one\n", "two\n"]
+    with pytest.raises(BenchFailed, match="sh: error: no table"):
+        follow(["sh", "-c", "echo error: no table; echo done; exit 1"], lines.append, 60)
+    with pytest.raises(BenchFailed, match="timed out"):
+        follow(["sleep", "600"], lines.append, 0.01)
+
+
 def test_a_busy_machine_is_refused():
     check_idle(0.05)
     with pytest.raises(BenchFailed, match=r"busy.*0\.50 cores.*--allow-busy"):
@@ -133,15 +207,33 @@ def test_a_busy_machine_is_refused():
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
-        ("", (3, 5, 10)),
-        ("--sustained", (300, 1, 100)),
-        ("--sustained --seconds 60", (60, 1, 100)),
-        ("--quick --rounds 2", (2, 2, 10)),
+        ("", (300, 1, 100, "512MB")),
+        ("--sustained --seconds 60 --scale 25", (60, 1, 25, "128MB")),
+        ("--small", (3, 5, 10, "512MB")),
+        ("--size 200MB", (3, 5, 10, "512MB")),
+        ("--quick --rounds 2", (2, 2, 10, "512MB")),
+        ("--quick --sustained --shared-buffers 1GB", (2, 1, 10, "1GB")),
     ],
 )
 def test_options_override_the_defaults_of_a_mode(words, expected):
     settings = parse_settings(words.split())
-    assert (settings.seconds, settings.rounds, settings.scale) == expected
+    assert (settings.seconds, settings.rounds, settings.scale, settings.shared_buffers) == expected
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("", ["sustained"]),
+        ("--only .", ["sustained", "read-heavy", "small-cache"]),
+        ("--secure", ["sustained-secure"]),
+        ("--seconds 1800", ["sustained-long"]),
+        ("--small --only TPC-B", ["commits"]),
+    ],
+)
+def test_each_workload_has_its_own_section_of_the_page(words, expected):
+    assert sections(parse_settings(words.split())) == expected
+    for name in expected:
+        with_section(PAGE.read_text(), name, "")
 
 
 PAGE_TEXT = "prose\n<!-- bench: idle -->\nold\n<!-- end -->\n<!-- bench: idle-2 -->\nother\n<!-- end -->\n"

@@ -1,0 +1,60 @@
+"""The figures by which a run under sustained load is judged. Pure."""
+
+from collections.abc import Callable, Iterator, Sequence
+from statistics import mean
+from typing import Final
+
+from bench.rounds import PERCENTILES, percentile, spread
+from bench.sample import INTERVAL_S, Interval, Sample
+
+WARM_UP_S: Final = 20
+WINDOW_S: Final = 300
+LONG_S: Final = 2 * WINDOW_S
+"""A run of this length has a first and a last window to compare."""
+
+
+def rows(sides: Sequence[Sequence[Sample]], theirs: Sequence[Sample]) -> Iterator[tuple[str, ...]]:
+    """Yield a title and a cell for each side, for each figure that the run can give. `theirs` are the peer's rounds."""
+
+    def cell(figure: _Figure, digits: int, rounds: Sequence[Sample]) -> str:
+        values = [value for pair in zip(rounds, theirs, strict=True) if (value := figure(*pair)) is not None]
+        return spread(values, digits) if values else ""
+
+    for title, digits, figure in _FIGURES:
+        if any(cells := [cell(figure, digits, rounds) for rounds in sides]):
+            yield (title, *cells)
+
+
+def _worst_interval(sample: Sample, peer: Sample) -> float | None:
+    return min((each.tps / peer.value for each in sample.intervals if each.end_s > WARM_UP_S), default=None)
+
+
+def _windows(sample: Sample) -> tuple[Sequence[Interval], Sequence[Interval]]:
+    """Return the intervals of the first and the last window; none unless the run is long."""
+    count, intervals = WINDOW_S // INTERVAL_S, sample.intervals
+    # A load generator may exit before it reports its last interval.
+    return (intervals[:count], intervals[-count:]) if len(intervals) >= 2 * count - 1 else ((), ())
+
+
+def _last_to_first(sample: Sample, _peer: Sample) -> float | None:
+    first, last = (sum(each.tps for each in window) for window in _windows(sample))
+    return last / first if first else None
+
+
+def _backlog_mb(intervals: Sequence[Interval]) -> float | None:
+    known = [each.backlog_bytes for each in intervals if each.backlog_bytes is not None]
+    return mean(known) / 1e6 if known else None
+
+
+_Figure = Callable[[Sample, Sample], float | None]
+"""Takes a side's sample, and the peer's of the same round."""
+
+_FIGURES: Final[Sequence[tuple[str, int, _Figure]]] = (
+    ("throughput, ratio to the peer", 2, lambda it, peer: it.value / peer.value),
+    ("latency p99, ms", 1, lambda it, _: it.latencies_ms[PERCENTILES.index(99)]),
+    (f"worst {INTERVAL_S} s after the first {WARM_UP_S}, ratio to the peer's mean", 2, _worst_interval),
+    ("last five minutes, ratio to the first five", 2, _last_to_first),
+    ("live layers in the first five minutes, MB", 0, lambda it, _: _backlog_mb(_windows(it)[0])),
+    ("live layers in the last five minutes, MB", 0, lambda it, _: _backlog_mb(_windows(it)[1])),
+    ("reader lag p95, ms", 1, lambda it, _: percentile(it.lags_ms, 95) if it.lags_ms else None),
+)
