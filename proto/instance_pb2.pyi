@@ -1105,6 +1105,7 @@ class StatusReply(_message.Message):
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     EXTENSIONS_FIELD_NUMBER: _builtins.int
     WITHOUT_EFFECT_FIELD_NUMBER: _builtins.int
+    EXCESS_DELTAS_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     role: _builtins.str
     """"writer", "reader", or "" before the first assignment"""
@@ -1164,6 +1165,8 @@ class StatusReply(_message.Message):
     """of those: on the CPU"""
     engine_version: _builtins.str
     """the release of the engine's most recent run, such as "17.10" """
+    excess_deltas: _builtins.int
+    """of a writer: above 0, it throttles writes to tables, because compaction is this far behind"""
     @_builtins.property
     def node(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeSeen]: ...
     @_builtins.property
@@ -1264,10 +1267,11 @@ class StatusReply(_message.Message):
         engine_version: _builtins.str = ...,
         extensions: _abc.Iterable[_builtins.str] | None = ...,
         without_effect: _abc.Iterable[_builtins.str] | None = ...,
+        excess_deltas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "counts", b"counts", "importing", b"importing", "local_cache", b"local_cache", "login", b"login", "member", b"member", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes", "without_effect", b"without_effect"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_with", b"busy_with", "cache_bytes", b"cache_bytes", "capacity", b"capacity", "connections", b"connections", "counts", b"counts", "cpus", b"cpus", "db_load", b"db_load", "db_load_cpu", b"db_load_cpu", "disabled", b"disabled", "engine_version", b"engine_version", "epoch", b"epoch", "excess_deltas", b"excess_deltas", "extensions", b"extensions", "failure", b"failure", "fell_behind", b"fell_behind", "follows", b"follows", "importing", b"importing", "instance", b"instance", "is_large", b"is_large", "is_staging", b"is_staging", "lacks_fast_path", b"lacks_fast_path", "lag_bytes", b"lag_bytes", "lag_ms", b"lag_ms", "local_cache", b"local_cache", "login", b"login", "member", b"member", "needs_restart", b"needs_restart", "node", b"node", "options_problem", b"options_problem", "options_version", b"options_version", "private_bytes", b"private_bytes", "restarts", b"restarts", "role", b"role", "serves", b"serves", "sql_address", b"sql_address", "stale_indexes", b"stale_indexes", "stands_by", b"stands_by", "state", b"state", "term", b"term", "timeline", b"timeline", "upgrade", b"upgrade", "upgrade_progress", b"upgrade_progress", "used_bytes", b"used_bytes", "used_up_to", b"used_up_to", "vdl", b"vdl", "version", b"version", "wal_bytes", b"wal_bytes", "without_effect", b"without_effect"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -141,10 +141,13 @@ class AppendReply(_message.Message):
     NEWER_FIELD_NUMBER: _builtins.int
     BEAT_FIELD_NUMBER: _builtins.int
     LACKS_ROOM_FIELD_NUMBER: _builtins.int
+    EXCESS_DELTAS_FIELD_NUMBER: _builtins.int
     beat: _builtins.int
     """the request's heartbeat"""
     lacks_room: _builtins.bool
     """the disk is nearly full: the remaining space is for changes of existing data"""
+    excess_deltas: _builtins.int
+    """with `beat`: by how many deltas compaction is behind, although it works at full speed"""
     @_builtins.property
     def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -168,10 +171,11 @@ class AppendReply(_message.Message):
         newer: _abc.Iterable[Global___Membership] | None = ...,
         beat: _builtins.int = ...,
         lacks_room: _builtins.bool = ...,
+        excess_deltas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["beat", b"beat", "failed_group", b"failed_group", "group", b"group", "lacks_room", b"lacks_room", "newer", b"newer", "scl", b"scl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["beat", b"beat", "excess_deltas", b"excess_deltas", "failed_group", b"failed_group", "group", b"group", "lacks_room", b"lacks_room", "newer", b"newer", "scl", b"scl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,4 +1,5 @@
 /* Pages, and the fields of a redo record (volume/redo_record.py). */
+#pragma once
 #include "native.h"
 
 enum { PAGE_BYTES = 4096 }; /* volume/limits.py */

@@ -6,6 +6,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from runtime.metrics import memory_metrics
+from storage_node.compactor import backlog_of
 from storage_node.node import StorageNode
 
 
@@ -51,10 +52,14 @@ class _NodeCollector:
             "Bytes in layers that reads of the present search",
             labels=["volume", "segment"],
         )
+        backlog = GaugeMetricFamily(
+            "sixfold_compaction_backlog", "Delta layers that wait for an image", labels=["volume", "segment"]
+        )
         for segment in host.segments.values():
             labels = [str(segment.volume), str(segment.id)]
             scl.add_metric(labels, segment.chain.durable_scl)
             vdl.add_metric(labels, segment.chain.known_vdl)
+            backlog.add_metric(labels, backlog_of(segment))
             size.add_metric(labels, segment.layers.size_bytes)
             history_bytes = segment.layers.history_bytes(segment.chain.timeline)
             history.add_metric(labels, history_bytes)
@@ -62,7 +67,7 @@ class _NodeCollector:
             for kind in ("delta", "image"):
                 count = sum(info.kind == kind for info in segment.layers.layers)
                 layers.add_metric([*labels, kind], count)
-        yield from (scl, vdl, layers, size, live, history)
+        yield from (scl, vdl, layers, size, live, history, backlog)
 
 
 def registry_of(node: StorageNode) -> CollectorRegistry:

@@ -1,19 +1,9 @@
 /* Encodes the pages of a commit as log frames. writing/commit_framing.py names the Python fallback, which produces the
  * same bytes. */
 #include "frames.h"
-#include "records.h"
+#include "packing.h"
 
-enum { PACKED_BYTES_MAX = PAGE_BYTES + 64, RECORD_BYTES_MAX = RECORD_HEADER + COMMIT_STAMP_BYTES + PACKED_BYTES_MAX };
-
-/* The streaming interface of the lz4 library that the Python fallback uses */
-static struct {
-    void *stream;
-    void (*reset)(void *stream);
-    int (*load_dictionary)(void *stream, const u8 *dictionary, int size);
-    int (*compress)(void *stream, const u8 *from, u8 *to, int size, int capacity, int acceleration);
-} lz4;
-
-static const u8 ZERO_PAGE[PAGE_BYTES];
+enum { RECORD_BYTES_MAX = RECORD_HEADER + COMMIT_STAMP_BYTES + PACKED_BYTES_MAX(PAGE_BYTES) };
 
 /* A changed page. Its LSN is the commit's first LSN plus its index. */
 typedef struct {
@@ -62,13 +52,6 @@ static bool find_changes(Commit *commit, PyObject *pages, PyObject *versions, Py
     return true;
 }
 
-/* Compresses a page, or its change from `before`. PACKED_BYTES_MAX is enough for any page, so this cannot fail. */
-static u32 pack(const u8 *before, const u8 *after, u8 *to) {
-    lz4.reset(lz4.stream);
-    if (before) lz4.load_dictionary(lz4.stream, before, PAGE_BYTES);
-    return (u32)lz4.compress(lz4.stream, after, to, PAGE_BYTES, PACKED_BYTES_MAX, 1);
-}
-
 /* Encodes one redo record, and returns its size. */
 static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u64 page_base, u8 *record) {
     const Change *change = &commit->changes[index];
@@ -79,9 +62,9 @@ static size_t put_record(const Commit *commit, Py_ssize_t index, u64 prev_lsn, u
     }
     u8 *packed = record + RECORD_HEADER + stamp_size;
     if (change->before && crc % commit->whole_one_in && memcmp(change->after, ZERO_PAGE, PAGE_BYTES))
-        size = pack(change->before, change->after, packed);
+        size = compress(change->after, PAGE_BYTES, change->before, packed);
     if (!size || size > commit->large_change_bytes) {
-        size = pack(NULL, change->after, packed);
+        size = compress(change->after, PAGE_BYTES, NULL, packed);
         flags |= FLAG_WHOLE_PAGE;
     }
     u8 *to = put64(put64(put64(record, commit->first_lsn + (u64)index), prev_lsn), change->page_prev_lsn);
@@ -158,17 +141,6 @@ static PyObject *frame_pages(PyObject *Py_UNUSED(module), PyObject *args) {
     Py_XDECREF(commit.frames);
     Py_XDECREF(changed);
     return result;
-}
-
-static PyObject *bind_lz4(PyObject *Py_UNUSED(module), PyObject *args) {
-    const char *path;
-    if (!PyArg_ParseTuple(args, "y", &path)) return NULL;
-    void *(*create)(void) = function_of(path, "LZ4_createStream");
-    lz4.reset = function_of(path, "LZ4_resetStream");
-    lz4.load_dictionary = function_of(path, "LZ4_loadDict");
-    lz4.compress = function_of(path, "LZ4_compress_fast_continue");
-    lz4.stream = create && lz4.reset && lz4.load_dictionary && lz4.compress ? create() : NULL;
-    return PyBool_FromLong(lz4.stream != NULL);
 }
 
 static PyMethodDef functions[] = {

@@ -111,6 +111,12 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
     report = instance.report
     if report.fell_behind:
         yield Text(f"{instance.id} had to restart: {report.fell_behind}", style="dim")
+    if report.excess_deltas:
+        yield Text(
+            f"{instance.id} slows down writes to tables: compaction on the storage nodes is {report.excess_deltas}"
+            " delta layers behind. Give the nodes more CPU or faster disks, or reduce the load.",
+            style="yellow",
+        )
     if waiting := ", ".join(report.needs_restart):
         yield Text(f"{instance.id} needs a restart to apply {waiting}.", style="dim")
     if report.options_problem:

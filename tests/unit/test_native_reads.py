@@ -13,12 +13,14 @@ from google.protobuf.message import DecodeError
 
 from proto import storage_pb2 as pb
 from runtime.rpc.storage_messages import pages_message, pages_of
-from storage_node.layers import delta_writing, layer_file, native_search
+from storage_node.layers import delta_writing, image_writing, layer_file, native_search
+from storage_node.layers.compaction import Plan
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, PAGES_FORMAT, LayerReader
 from storage_node.layers.layer_map import LayerMap
 from storage_node.segment.page_changes import changes_up_to
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
+from tests.unit.storage_node.images import image_of
 from tests.unit.storage_node.log_model import GroupLog
 from volume import page_parts
 from volume.errors import CorruptPage, VolumeError
@@ -244,6 +246,52 @@ def test_the_search_survives_an_invalid_index(seed: int) -> None:
         with suppress(CorruptPage):
             if reply := read.natively(confused):
                 native.unpack_reply(reply, read.pages)
+
+
+def _image_bytes(segment: Segment, wanted: Plan) -> tuple[bytes, int, int]:
+    with image_of(segment.layers, wanted, segment.log.timeline) as writer:
+        return writer.file.read(0, writer.file.size), writer.pages, writer.emptied
+
+
+@pytest.mark.parametrize("portion", [8, 256])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_ways_of_packing_an_image_give_the_same_file(
+    seed: int, portion: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(image_writing, "READ_PAGES_MAX", portion)
+    segment, pack, results = Segment(seed), native_search.pack_blocks, []
+    seen = tuple(segment.layers.seen_at(segment.log.lsn, segment.log.timeline))
+    end = max(info.lsn_to for info in seen) + 1000
+    plans = [Plan("images", seen[:count], start, end) for count in (1, len(seen)) for start in (0, 1)]
+    if images := tuple(info for info in seen if info.kind == "image"):
+        plans.append(Plan("merge", images, 0, end))
+    for wanted in plans:
+        monkeypatch.setattr(
+            native_search, "pack_blocks", lambda *given: results.append(pack(*given)) or results[-1]
+        )
+        in_c = _image_bytes(segment, wanted)
+        monkeypatch.setattr(native_search, "pack_blocks", None)
+        assert in_c == _image_bytes(segment, wanted)
+    assert results and None not in results
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_flipped_bit_in_a_layer_never_reaches_an_image(seed: int) -> None:
+    segment = Segment(seed)
+
+    def flipping(reader: LayerReader) -> SimpleNamespace:
+        return _with_handle(reader, read=lambda at, size: flipped(reader.file.read(at, size), segment.rng))
+
+    def packed(read: Read, change: Callable[[LayerReader], object]) -> object:
+        layers = [change(reader).search_handle for reader in segment.readers_at(read.lsn)]
+        timeline = segment.log.timeline
+        return native_search.pack_natively(
+            (32, False, False), read.pages, layers, read.lsn, timeline, read._singly
+        )
+
+    results = [(packed(read, flipping), packed(read, lambda reader: reader)) for read in segment.reads(30)]
+    assert all(found in (None, sound) for found, sound in results)
+    assert any(found is None for found, _ in results)
 
 
 def test_the_handles_follow_the_lsn_and_new_layers() -> None:

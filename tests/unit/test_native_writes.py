@@ -10,6 +10,11 @@ import pytest
 from proto.storage_pb2 import AppendRequest
 from runtime.rpc import log_messages
 from storage_node import bulk_file, native_log
+from storage_node.layers import delta_writing
+from storage_node.layers.layer_map import LayerMap
+from storage_node.segment.memory_table import MemoryTable
+from tests.simulation.sim_disk import SimDisk
+from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.log_model import GroupLog, cut, frame_of
 from volume import frame
 from volume.ids import WIDE_FIRST
@@ -145,6 +150,37 @@ def test_frames_get_the_same_index_or_none(seed):
             assert index._replace(commit=index.commit.lsn) == expected._replace(commit=expected.commit.lsn)
 
 
+def _delta_file(write):
+    layers = LayerMap(SimDisk(random.Random(1)), "segment")
+    run(write(layers))
+    (info,) = layers.layers
+    file = layers.reader(info.name).file
+    return info, file.read(0, file.size)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_frames_give_the_same_delta_layer_or_none(seed):
+    rng = random.Random(seed)
+    frames = _frames(rng)
+    memory = MemoryTable(frames)
+    in_c = _delta_file(
+        lambda layers: layers.write_sorted(*native_log.sort_frames(frames), 0, memory.last_lsn)
+    )
+    timeline = GroupLog().timeline
+    assert in_c == _delta_file(
+        lambda layers: layers.write_delta(memory.by_page, 0, memory.last_lsn, timeline)
+    )
+    for _ in range(100):
+        native_log.sort_frames([*frames, _damaged(rng, rng.choice(frames))])  # the sanitizers check this
+
+
+def test_a_long_chain_is_left_to_python(monkeypatch):
+    monkeypatch.setattr(delta_writing, "_LONG_CHAIN", 3)
+    log = GroupLog()
+    frames = [frame_of([log.write(1)]) for _ in range(3)]
+    assert native_log.sort_frames(frames[:2]) and native_log.sort_frames(frames) is None
+
+
 def test_nothing_leaks():
     frames = _frames(random.Random(1))
     message = log_messages.encode_log(7, 1, 0, frames)
@@ -154,6 +190,7 @@ def test_nothing_leaks():
             native_log.read_log(message), native_log.read_log(message[:-1] + b"?")
             native_log.index_frames(frames, [0, *len(frames) * [16]])
             native_log.index_frames([*frames, b"short"], [16, *len(frames) * [16]])
+            native_log.sort_frames(frames), native_log.sort_frames([*frames, b"short"])
             Writer().commit({1: bytes(4096), 1000: bytes(4096)})
             with suppress(KeyError):
                 Writer().commit({1: bytes(4096), 1 << 23: bytes(4096)})

@@ -1,8 +1,11 @@
-"""Throttles bulk writes while a storage node is briefly slow.
+"""Throttles bulk writes while a storage node is briefly slow, and while compaction does not keep up.
 
 If a node's send queue overflows, the node must fetch the missed log from its peers, which costs more than a short wait.
 Bulk writes therefore wait for slow nodes between batches, but average at least 20 MiB/s. Unused waiting time
 accumulates as credit, because a node that is writing a layer accepts no log for a while.
+
+If no write quorum of nodes keeps up with compaction, each batch also waits in proportion to their backlog. The engine's
+writes to tables then wait for room, so the load settles at what the nodes can compact. Commits of the engine's log do not wait.
 """
 
 import asyncio
@@ -11,12 +14,16 @@ from typing import Final
 
 from runtime.clock import Clock
 from volume.limits import MIB
+from volume.quorum import COPIES, WRITE_QUORUM
 from volume_client.writing.node_client import NodeClient
 
 _SLOW_QUEUE_BYTES: Final = 6 * MIB
 _BYTES_PER_S_MIN: Final = 20 * MIB
 _CREDIT_S_MAX: Final = 1.0
 _POLL_S: Final = 0.005
+
+_DELAY_S_PER_DELTA: Final = 0.004
+_DELAY_S_MAX: Final = 1.0
 
 
 class BulkThrottle:
@@ -28,11 +35,19 @@ class BulkThrottle:
         self._credit_s = _CREDIT_S_MAX
         self._bytes_before = 0
 
+    @property
+    def excess_deltas(self) -> int:
+        """By how many deltas compaction is behind on the worst node that a write quorum cannot do without."""
+        behind = sorted((node.excess_deltas for node in self._nodes.values() if node.connected), reverse=True)
+        return next(iter(behind[COPIES - WRITE_QUORUM :]), 0)
+
     async def throttle(self, bytes_written: int) -> None:
         """Wait for slow nodes, for at most the accumulated credit. Call this between the batches of a bulk write.
 
         `bytes_written` is the total log that the volume has written so far.
         """
+        if excess := self.excess_deltas:
+            await asyncio.sleep(min(excess * _DELAY_S_PER_DELTA, _DELAY_S_MAX))
         earned_s = (bytes_written - self._bytes_before) / _BYTES_PER_S_MIN
         self._bytes_before = bytes_written
         self._credit_s = min(self._credit_s + earned_s, _CREDIT_S_MAX)

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from storage_node.layers.compaction import Plan, write_image
+from storage_node.layers.compaction import Plan
+from storage_node.layers.image_writing import write_image
 from storage_node.layers.layer_file import BLOCKS_FORMAT, KIND_IMAGE, LayerWriter
 from storage_node.layers.layer_map import LayerMap
 from volume.timeline import Timeline

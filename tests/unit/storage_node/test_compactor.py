@@ -2,7 +2,7 @@
 
 import pytest
 
-from storage_node.compactor import sleep_after
+from storage_node.compaction_pace import sleep_after
 from storage_node.node import StorageNode
 from tests.simulation.sim_disk import SimDisk
 from tests.unit.storage_node.log_model import GroupLog
@@ -11,22 +11,24 @@ from tests.unit.storage_node.single_node import append_pages, with_node
 
 
 @pytest.mark.parametrize(
-    ("why", "log_came", "pages_read", "is_behind", "rest_ms"),
+    ("why", "log_came", "pages_read", "backlog", "rest_ms"),
     [
-        ("a tenth of a core when nobody asks for anything", False, 0, False, 9),
-        ("longest while only log arrives", True, 0, False, 150),
-        ("thirty milliseconds for a few reads, which its result speeds up", True, 2, False, 30),
-        ("longer during a scan", False, 256, False, 50),
-        ("whether log comes or not", True, 256, False, 50),
-        ("not at all when it falls behind", True, 2, True, 0),
-        ("half the time for a scan when it falls behind", True, 256, True, 1),
+        ("a tenth of a core when nobody asks for anything", False, 0, 0, 9),
+        ("longest while only log arrives", True, 0, 31, 150),
+        ("thirty milliseconds for a few reads, which its result speeds up", True, 2, 0, 30),
+        ("longer during a scan", False, 256, 0, 50),
+        ("whether log comes or not", True, 256, 0, 50),
+        ("a hundredth of a core under sustained load", True, 0, 32, 99),
+        ("more as the backlog grows", True, 0, 80, 24),
+        ("not at all when it falls behind", True, 2, 192, 0),
+        ("half the time for a scan when it falls behind", True, 256, 99_000, 1),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_compaction_sleeps_after_a_millisecond_of_work(
-    why: str, log_came: bool, pages_read: int, is_behind: bool, rest_ms: int
+    why: str, log_came: bool, pages_read: int, backlog: int, rest_ms: int
 ) -> None:
-    rest_s = sleep_after(0.001, log_came=log_came, pages_read=pages_read, is_behind=is_behind)
+    rest_s = sleep_after(0.001, log_came=log_came, pages_read=pages_read, backlog=backlog)
     assert rest_s == pytest.approx(rest_ms / 1000)
 
 

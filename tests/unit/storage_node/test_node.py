@@ -15,7 +15,6 @@ from storage_node.layers.compaction import Plan
 from storage_node.layers.coverage import NEWEST
 from storage_node.node import StorageNode
 from storage_node.segment.condition import SegmentHealth
-from storage_node.segment_store import SegmentStore
 from tests.simulation.sim_disk import SimDisk
 from tests.simulation.virtual_loop import run
 from tests.unit.storage_node.images import image_of
@@ -443,7 +442,7 @@ def test_compaction_ends_when_the_layers_of_a_peer_take_the_place_of_its_own(
             await segment.flush()
         assert segment.next_compaction() is not None
 
-        async def take_over(segment: SegmentStore) -> None:
+        async def take_over() -> None:
             assert await layer_changes.adopt(segment, {}, replace(reach_of(segment), complete=Lsn(99)))
 
         monkeypatch.setattr(node.compactor, "_sleep", take_over)
@@ -463,7 +462,7 @@ def test_an_image_that_cannot_be_finished_leaves_no_file(how: str, monkeypatch: 
             await segment.flush()
         layers = disk.list("segments/7-0")
 
-        async def meanwhile(segment: SegmentStore) -> None:
+        async def meanwhile() -> None:
             assert disk.list("segments/7-0") != layers
             disk.faults.full = how == "full"
             if how == "damaged":

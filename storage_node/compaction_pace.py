@@ -1,0 +1,55 @@
+"""Decides how much of a core compaction gets. Pure.
+
+Without a backlog it gives way to commits and reads. Under sustained load its share grows with the backlog, so it settles
+at the rate at which deltas arrive. Beyond the whole core, the node asks its writers to slow down.
+"""
+
+from typing import Final
+
+STEADY_DELTAS: Final = 32
+"""Under sustained load, a step begins when this many deltas wait."""
+
+_STEADY_SHARE: Final = 0.01
+_DOUBLING_DELTAS: Final = 24
+"""The share of a core with that backlog, which doubles for each of this many further deltas."""
+
+OVERLOAD_DELTAS: Final = 192
+"""With this backlog, compaction has the whole core."""
+
+assert _STEADY_SHARE * 2 ** ((OVERLOAD_DELTAS - STEADY_DELTAS) / _DOUBLING_DELTAS) >= 1
+
+PAUSE_S: Final = 0.03
+"""The sleep after a slice while pages are read: compaction uses a thirtieth of a core. Six nodes may share one machine."""
+
+_COMMIT_PAUSE_S: Final = 0.15
+"""The sleep while only log arrives. A commit waits for four nodes, so a slice on any of them delays it."""
+
+_READS_FACTOR: Final = 50
+_QUIET_FACTOR: Final = 9
+"""Even on an idle node, compaction uses only a tenth of a core, because other processes on the machine may be busy."""
+
+_MANY_PAGES: Final = 32
+"""If more pages than this were read since the last slice, a client is waiting for a scan or for a recovery."""
+
+
+def sleep_after(worked_s: float, *, log_came: bool, pages_read: int, backlog: int) -> float:
+    """Return how long compaction sleeps after working for `worked_s`, given what the node has served meanwhile.
+
+    `backlog` is the largest number of waiting deltas of a segment that still receives more.
+    """
+    sleep_s = _giving_way_s(worked_s, log_came, pages_read)
+    if backlog < STEADY_DELTAS:
+        return sleep_s
+    share = _STEADY_SHARE * 2 ** ((min(backlog, OVERLOAD_DELTAS) - STEADY_DELTAS) / _DOUBLING_DELTAS)
+    share = min(share, 0.5 if pages_read > _MANY_PAGES else 1.0)
+    return min(sleep_s, worked_s / share - worked_s)
+
+
+def _giving_way_s(worked_s: float, log_came: bool, pages_read: int) -> float:
+    if pages_read > _MANY_PAGES:
+        return max(PAUSE_S, _READS_FACTOR * worked_s)
+    if pages_read:
+        return PAUSE_S
+    if log_came:
+        return _COMMIT_PAUSE_S
+    return min(PAUSE_S, _QUIET_FACTOR * worked_s)

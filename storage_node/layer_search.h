@@ -1,0 +1,324 @@
+/* Searches layers for the blobs of some pages, as PageSearch does.
+ *
+ * This code handles the common case: pages whose blobs are entirely visible or not at all, and whose records are short and
+ * do not overlap. It leaves the other pages to Python. Files are read through LayerReader, so encryption works as it does there.
+ *
+ * A function that returns false has either set an exception, or found corruption, which the Python fallback will report.
+ */
+#include "page_reply.h"
+
+enum { ENTRY_CRC = 4, ENTRY_OFFSET = 8, ENTRY_LSN = 16, ENTRY_SIZE = 24, ENTRY_MASK = 28, ENTRY_BYTES = 32 }; /* layer_file.py */
+enum { BLOBS_UNKNOWN, BLOBS_RECORDS, BLOBS_IMAGES, BLOBS_BLOCKS };
+enum { CHANGES_MAX = 32 * READ_PAGES_MAX };
+
+typedef enum { WANTED, COMPLETE, UNUSUAL } State;
+
+typedef struct Changes {
+    Input records;
+    struct Changes *newer;
+} Changes;
+
+typedef struct {
+    State state;
+    bool is_in_block;
+    u64 lsn;       /* of the last change */
+    u64 first_lsn; /* of the oldest record in `oldest` */
+    Changes *oldest;
+    u64 records_size;
+    Input image;
+    u32 image_crc;
+} Page;
+
+typedef struct {
+    u32 page, crc, size, mask;
+    u64 offset, lsn;
+    Input blob;
+} Entry;
+
+/* LayerReader.search_handle */
+typedef struct {
+    int blobs;
+    PyObject *holes, *index_block, *note_hole, *read;
+    Input sparse;
+} Layer;
+
+typedef struct {
+    u64 read_lsn, records_bytes_max, gap_bytes, read_bytes, hole_pages;
+    Input annulled;
+    Pages asked, wanted; /* `wanted`: the pages that are not complete yet */
+    Page pages[READ_PAGES_MAX];
+    Changes changes[CHANGES_MAX], spare[READ_PAGES_MAX];
+    Entry blocks[READ_PAGES_MAX]; /* newest first; each has completed a page */
+    int change_count, block_count;
+    PyObject *kept; /* the objects that own the blobs */
+} Search;
+
+static void list_wanted(Search *search) {
+    search->wanted.count = 0;
+    for (int i = 0; i < search->asked.count; i++)
+        if (search->pages[i].state == WANTED) search->wanted.numbers[search->wanted.count++] = search->asked.numbers[i];
+}
+
+static Page *wanted_page(Search *search, u64 number) {
+    int index = index_of(&search->asked, number);
+    return index >= 0 && search->pages[index].state == WANTED ? &search->pages[index] : NULL;
+}
+
+/* Collecting a page's records and base image from blobs */
+
+static bool all_count(const Search *search, u64 first, u64 last) {
+    Input annulled = search->annulled;
+    for (const u8 *range; (range = take(&annulled, 16));)
+        if (last > get64(range) && first <= get64(range + 8)) return false;
+    return last <= search->read_lsn;
+}
+
+/* Adds records that are older than those already collected for the page. */
+static void add_changes(Search *search, Page *page, Input records, u64 last_lsn) {
+    page->records_size += records.left;
+    if (records.left < RECORD_HEADER || (page->oldest && last_lsn >= page->first_lsn) ||
+        page->records_size > search->records_bytes_max || search->change_count == CHANGES_MAX) {
+        page->state = UNUSUAL;
+        return;
+    }
+    if (!page->oldest) page->lsn = last_lsn;
+    search->changes[search->change_count] = (Changes){records, page->oldest};
+    page->oldest = &search->changes[search->change_count++];
+    page->first_lsn = get64(records.at);
+    if (!get64(records.at + RECORD_PAGE_PREV) || records.at[RECORD_FLAGS] & FLAG_WHOLE_PAGE) page->state = COMPLETE;
+}
+
+/* Completes the page with its base version, which is an image or is in a block. */
+static void add_base(Page *page, u64 lsn) {
+    page->state = page->oldest && page->first_lsn <= lsn ? UNUSUAL : COMPLETE;
+    if (!page->oldest) page->lsn = lsn;
+}
+
+static bool take_records(Search *search, Page *page, const Entry *entry) {
+    Input records = entry->blob;
+    if (records.left < RECORD_HEADER) return false;
+    u64 first = get64(records.at), first_size = RECORD_HEADER + (u64)get32(records.at + RECORD_SIZE);
+    /* If the last record comes first, it is a full-page image, and older records follow it. */
+    bool has_older = first == entry->lsn && first_size < records.left;
+    if (has_older) records.left = first_size;
+    if (all_count(search, first, entry->lsn)) add_changes(search, page, records, entry->lsn);
+    else if (has_older || (first != entry->lsn && first <= search->read_lsn)) page->state = UNUSUAL;
+    return true;
+}
+
+static bool take_block(Search *search, const Entry *entry) {
+    bool is_used = false;
+    if (entry->blob.left < BLOCK_HEADER || get32(entry->blob.at) != entry->page) return false;
+    for (int place = 0; place < BLOCK_PAGES; place++) {
+        Page *page = entry->mask >> place & 1 ? wanted_page(search, (u64)entry->page + (u64)place) : NULL;
+        if (!page) continue;
+        add_base(page, get64(entry->blob.at + BLOCK_LSNS + 8 * place));
+        page->is_in_block = is_used = true;
+    }
+    if (is_used) search->blocks[search->block_count++] = *entry;
+    return true;
+}
+
+static bool take_blob(Search *search, const Layer *layer, const Entry *entry) {
+    if (extend_checksum(0, entry->blob.at, entry->blob.left) != entry->crc) return false;
+    if (layer->blobs == BLOBS_BLOCKS) return take_block(search, entry);
+    Page *page = wanted_page(search, entry->page);
+    if (!page) return false;
+    if (layer->blobs == BLOBS_RECORDS) return take_records(search, page, entry);
+    page->image = entry->blob;
+    page->image_crc = entry->crc;
+    add_base(page, entry->lsn);
+    return true;
+}
+
+/* Reads the blobs of the entries. Blobs that are close together share one read. */
+static bool read_blobs(Search *search, const Layer *layer, Entry *entries, int count) {
+    for (int at = 0, after; at < count; at = after) {
+        u64 start = entries[at].offset, end = start;
+        if (start > INT64_MAX / 2) return false;
+        for (after = at; after < count && entries[after].offset - end <= search->gap_bytes && end - start < search->read_bytes; after++)
+            end = entries[after].offset + entries[after].size;
+        PyObject *bytes = PyObject_CallFunction(layer->read, "KK", start, end - start);
+        Input data;
+        if (!append_new(search->kept, bytes) || !open_input(bytes, &data) || data.left != end - start || after == at) return false;
+        for (Entry *entry = entries + at; entry < entries + after; entry++) {
+            entry->blob = (Input){data.at + (entry->offset - start), entry->size};
+            if (!take_blob(search, layer, entry)) return false;
+        }
+    }
+    return true;
+}
+
+/* The index of a layer */
+
+/* Counts the items whose key is at most `key`. The keys are the first 4 or 8 bytes of each item, and ascend. */
+static size_t count_up_to(Input items, size_t item_bytes, u64 key) {
+    size_t low = 0, high = items.left / item_bytes;
+    while (low < high) {
+        size_t middle = (low + high) / 2;
+        const u8 *item = items.at + middle * item_bytes;
+        if ((item_bytes == 8 ? get64(item) : get32(item)) <= key) low = middle + 1;
+        else high = middle;
+    }
+    return low;
+}
+
+/* Returns the page number under which the index lists a page's blob. */
+static u32 key_of(int blobs, u32 page) {
+    return blobs == BLOBS_BLOCKS ? page - (page - 1) % BLOCK_PAGES : page;
+}
+
+/* The same as LayerReader.may_have. Returns -1 with an exception set. */
+static int may_have(PyObject *holes, u32 first, u32 last) {
+    Py_buffer buffer;
+    if (PyObject_GetBuffer(holes, &buffer, PyBUF_SIMPLE) < 0) return -1;
+    Input ends = {buffer.buf, (size_t)buffer.len};
+    size_t at = count_up_to(ends, 8, first);
+    bool found = !(at & 1) || at >= ends.left / 8 || last >= get64(ends.at + 8 * at);
+    PyBuffer_Release(&buffer);
+    return found;
+}
+
+/* Adds the entry for a wanted page to `found`, if block `number` of the index has one. Otherwise records the hole. */
+static bool find_entry(Search *search, const Layer *layer, Input entries, size_t number, u32 page, Entry *found, int *count) {
+    u32 key = key_of(layer->blobs, page);
+    size_t place = count_up_to(entries, ENTRY_BYTES, key);
+    if (!place) return false;
+    const u8 *at = entries.at + (place - 1) * ENTRY_BYTES;
+    if (get32(at) == key) {
+        Entry entry = {key, get32(at + ENTRY_CRC), get32(at + ENTRY_SIZE), get32(at + ENTRY_MASK), get64(at + ENTRY_OFFSET), get64(at + ENTRY_LSN), {NULL, 0}};
+        bool has_page = layer->blobs != BLOBS_BLOCKS || entry.mask >> (page - key) & 1;
+        if (has_page && !(*count && found[*count - 1].page == key)) found[(*count)++] = entry;
+        return true;
+    }
+    bool is_last = place == entries.left / ENTRY_BYTES;
+    if (is_last && number + 1 == layer->sparse.left / 4) return true;
+    u32 first = get32(at) + 1, after = get32(is_last ? layer->sparse.at + 4 * (number + 1) : at + ENTRY_BYTES);
+    if (after - first < search->hole_pages) return true;
+    int is_new = may_have(layer->holes, first, first);
+    if (is_new <= 0) return is_new == 0;
+    PyObject *result = PyObject_CallFunction(layer->note_hole, "II", first, after);
+    Py_XDECREF(result);
+    return result != NULL;
+}
+
+static bool find_entries(Search *search, const Layer *layer, Entry *found, int *count) {
+    const Pages *wanted = &search->wanted;
+    for (int i = 0; i < wanted->count;) {
+        size_t after = count_up_to(layer->sparse, 4, key_of(layer->blobs, wanted->numbers[i]));
+        u64 end = after < layer->sparse.left / 4 ? get32(layer->sparse.at + 4 * after) : 1ULL << 32;
+        if (!after) {
+            i++;
+            continue;
+        }
+        PyObject *bytes = PyObject_CallFunction(layer->index_block, "n", (Py_ssize_t)after - 1);
+        Input entries = {NULL, 0};
+        bool is_ok = bytes && open_input(bytes, &entries);
+        do is_ok = is_ok && find_entry(search, layer, entries, after - 1, wanted->numbers[i], found, count);
+        while (++i < wanted->count && key_of(layer->blobs, wanted->numbers[i]) < end);
+        Py_XDECREF(bytes);
+        if (!is_ok) return false;
+    }
+    return true;
+}
+
+static bool look_in(Search *search, PyObject *handle) {
+    Layer layer = {.holes = PyTuple_GetItem(handle, 0)};
+    const Pages *wanted = &search->wanted;
+    /* Most layers have none of the pages. This test is enough for all kinds of blobs, and comes before any other work. */
+    int is_near = layer.holes ? may_have(layer.holes, key_of(BLOBS_BLOCKS, wanted->numbers[0]), wanted->numbers[wanted->count - 1]) : -1;
+    if (is_near <= 0) return is_near == 0;
+    PyObject *sparse;
+    if (!PyArg_ParseTuple(handle, "OiSOOO", &layer.holes, &layer.blobs, &sparse, &layer.index_block, &layer.note_hole, &layer.read) ||
+        !open_input(sparse, &layer.sparse) || layer.blobs == BLOBS_UNKNOWN)
+        return false;
+    Entry entries[READ_PAGES_MAX];
+    int count = 0;
+    if (!find_entries(search, &layer, entries, &count) || !read_blobs(search, &layer, entries, count)) return false;
+    if (count) list_wanted(search);
+    return true;
+}
+
+static bool look_in_all(Search *search, PyObject *handles) {
+    bool is_ok = PyIter_Check(handles);
+    for (PyObject *handle; is_ok && search->wanted.count && (handle = PyIter_Next(handles)); Py_DECREF(handle))
+        is_ok = look_in(search, handle);
+    return is_ok && !PyErr_Occurred();
+}
+
+/* Results that come from Python */
+
+/* Adds the changes that are in memory. `newer` maps pages to PageChanges. */
+static bool begin_with(Search *search, PyObject *newer) {
+    PyObject *number, *changes, *bytes;
+    for (Py_ssize_t at = 0; PyDict_Next(newer, &at, &number, &changes);) {
+        u64 first_lsn, last_lsn;
+        int is_self_contained;
+        Input records;
+        if (!PyArg_ParseTuple(changes, "KKpS", &first_lsn, &last_lsn, &is_self_contained, &bytes) || !open_input(bytes, &records)) return false;
+        Page *page = wanted_page(search, PyLong_AsUnsignedLongLong(number));
+        if (!page || PyList_Append(search->kept, bytes) < 0) return false;
+        add_changes(search, page, records, last_lsn);
+    }
+    return true;
+}
+
+/* Completes the pages in `known`, which maps them to PageParts. */
+static bool complete_with(Search *search, PyObject *known) {
+    PyObject *number, *parts, *image, *records;
+    Changes *spare = search->spare;
+    for (Py_ssize_t at = 0; PyDict_Next(known, &at, &number, &parts);) {
+        int index = index_of(&search->asked, PyLong_AsUnsignedLongLong(number));
+        if (index < 0) return false;
+        Page *page = &search->pages[index];
+        *page = (Page){.state = COMPLETE, .oldest = &spare[index]};
+        spare[index].newer = NULL;
+        if (!PyArg_ParseTuple(parts, "KSIS", &page->lsn, &image, &page->image_crc, &records) || PyList_Append(search->kept, parts) < 0 ||
+            !open_input(image, &page->image) || !open_input(records, &spare[index].records))
+            return false;
+        page->records_size = spare[index].records.left;
+    }
+    return true;
+}
+
+static bool complete_unusual(Search *search, PyObject *read_singly) {
+    PyObject *numbers = PyList_New(0);
+    bool is_ok = numbers != NULL;
+    for (int i = 0; is_ok && i < search->asked.count; i++)
+        if (search->pages[i].state == UNUSUAL) is_ok = append_new(numbers, PyLong_FromUnsignedLong(search->asked.numbers[i]));
+    if (is_ok && PyList_Size(numbers)) {
+        PyObject *known = PyObject_CallFunctionObjArgs(read_singly, numbers, NULL);
+        is_ok = known && PyDict_Check(known) && PyDict_Size(known) == PyList_Size(numbers) && complete_with(search, known);
+        Py_XDECREF(known);
+    }
+    Py_XDECREF(numbers);
+    return is_ok;
+}
+
+/* Searching */
+
+typedef PyObject *(*Encode)(const Search *search, PyObject *target);
+
+static PyObject *search_and_encode(Search *search, PyObject *args, Encode encode) {
+    PyObject *target, *pages, *known, *newer, *layers, *annulled, *read_singly;
+    if (!PyArg_ParseTuple(args, "OO!O!O!OKS(KKKK)O", &target, &PyList_Type, &pages, &PyDict_Type, &known, &PyDict_Type, &newer,
+                          &layers, &search->read_lsn, &annulled, &search->records_bytes_max, &search->gap_bytes, &search->read_bytes,
+                          &search->hole_pages, &read_singly) ||
+        !open_input(annulled, &search->annulled) || !parse_pages(pages, &search->asked))
+        return NULL;
+    memset(search->pages, 0, (size_t)search->asked.count * sizeof(Page));
+    search->change_count = search->block_count = 0;
+    if (!complete_with(search, known) || !begin_with(search, newer)) return NULL;
+    list_wanted(search);
+    return look_in_all(search, layers) && complete_unusual(search, read_singly) ? encode(search, target) : NULL;
+}
+
+/* Returns what `encode` makes of the pages, or None to leave them to Python. The first argument is passed on to `encode`. */
+static PyObject *with_pages_found(PyObject *args, Encode encode) {
+    Search *search = PyMem_Malloc(sizeof *search);
+    if (!search) return PyErr_NoMemory();
+    PyObject *result = (search->kept = PyList_New(0)) ? search_and_encode(search, args, encode) : NULL;
+    Py_XDECREF(search->kept);
+    PyMem_Free(search);
+    return result || PyErr_Occurred() ? result : Py_NewRef(Py_None);
+}

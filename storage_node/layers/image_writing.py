@@ -1,0 +1,123 @@
+"""Writes the image layer of a compaction step: with _image_blocks.c, or else in Python, with the same bytes."""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import Final, cast
+
+from storage_node.layers.compaction import Plan
+from storage_node.layers.layer_file import BLOCKS_FORMAT, LayerWriter
+from storage_node.layers.layer_map import LayerMap
+from storage_node.layers.native_search import pack_natively
+from storage_node.layers.page_search import PageSearch
+from volume.ids import LSN_ZERO, PageNumber
+from volume.limits import READ_PAGES_MAX
+from volume.packed_pages import PackedPages
+from volume.page import PACKED_ZEROS, ZERO_PAGE
+from volume.page_block import BLOCK_PAGES, PageVersion, block_header, block_of, masks_of, pack_block
+from volume.page_parts import PageParts, as_image
+from volume.timeline import Timeline
+
+_BLOCKS_PER_STEP: Final = 8
+"""Python packs this many blocks at a time. C packs READ_PAGES_MAX pages in about the same time."""
+
+_RANGE_PAGES: Final = 4096
+"""The inputs' pages are merged in ranges of this size, which is a multiple of a block."""
+
+
+def write_image(writer: LayerWriter, layers: LayerMap, wanted: Plan, timeline: Timeline) -> Iterator[None]:
+    """Write the layer of an "images" or "merge" plan. Yield after every few pages, so that the caller can throttle."""
+    among = wanted.inputs if wanted.kind == "merge" else None
+    lsn, write = wanted.lsn_to, _write_blocks if writer.format == BLOCKS_FORMAT else _write_pages
+
+    def read_singly(pages: list[PageNumber]) -> Mapping[PageNumber, PageParts]:
+        return layers.search(pages, lsn, timeline, among=among).packed_singly(pages).singles
+
+    def write_natively(pages: list[PageNumber]) -> bool:
+        seen = layers.seen_at(lsn, timeline) if among is None else among
+        handles = (layers.reader(info.name).search_handle for info in seen)
+        target = writer.size, _omits_empty(wanted), bool(writer.pages)
+        if blocks := pack_natively(target, pages, handles, lsn, timeline, read_singly):
+            writer.add_indexed(blocks)
+        return blocks is not None
+
+    for pages in _merged([layers.reader(info.name).page_lists() for info in wanted.inputs]):
+        for many in _portions(pages, READ_PAGES_MAX):
+            if writer.format == BLOCKS_FORMAT and write_natively(many):
+                yield
+                continue
+            for few in _portions(many, _BLOCKS_PER_STEP * BLOCK_PAGES):
+                write(writer, few, layers.search(few, lsn, timeline, among=among), wanted)
+                yield
+    writer.finish()
+    writer.commit = max(layers.deltas.last_commit(info, timeline) for info in wanted.inputs)
+
+
+def _merged(inputs: list[Iterator[Sequence[int]]]) -> Iterator[list[PageNumber]]:
+    """Yield the union of the inputs' ascending pages, some whole blocks at a time."""
+    heads = {each: next(each) for each in inputs}
+    while heads:
+        end = block_of(PageNumber(min(head[0] for head in heads.values()))) + _RANGE_PAGES
+        found = set[int]()
+        for each, head in list(heads.items()):
+            while head and head[-1] < end:
+                found.update(head)
+                head = next(each, ())
+            at = bisect_left(head, end)
+            found.update(head[:at])
+            heads[each] = head[at:]
+            if not head:
+                del heads[each]
+        yield cast(list[PageNumber], sorted(found))
+
+
+def _portions(pages: list[PageNumber], size: int) -> Iterator[list[PageNumber]]:
+    """Split ascending pages between blocks, into portions of at most this size."""
+    at = 0
+    while at < len(pages):
+        end = len(pages) if at + size >= len(pages) else bisect_left(pages, block_of(pages[at + size]))
+        yield pages[at:end]
+        at = end
+
+
+def _write_pages(writer: LayerWriter, pages: list[PageNumber], found: PageSearch, wanted: Plan) -> None:
+    for page in pages:
+        parts = as_image(page, found.parts(page))
+        if parts.image and not (parts.image == PACKED_ZEROS and _omits_empty(wanted) and writer.pages):
+            writer.add(page, parts.lsn, parts.image)
+
+
+def _write_blocks(writer: LayerWriter, pages: list[PageNumber], found: PageSearch, wanted: Plan) -> None:
+    packed = found.packed()
+    unchanged = _unchanged_blocks(packed, pages)
+    others = [page for page in pages if block_of(page) not in unchanged]
+    contents = dict(zip(others, packed.unpack(others), strict=True)) if others else {}
+    for first, block in groupby(pages, block_of):
+        if first in unchanged:
+            writer.add_block(unchanged[first])
+            continue
+        kept: dict[PageNumber, PageVersion] = {}
+        for page in block:
+            lsn, content = contents[page]
+            if lsn and not (content == ZERO_PAGE and _omits_empty(wanted) and (writer.pages or kept)):
+                kept[page] = lsn, content
+        if kept:
+            writer.add_block(pack_block(kept))
+
+
+def _unchanged_blocks(packed: PackedPages, pages: list[PageNumber]) -> dict[PageNumber, bytes]:
+    """Return the blocks that can be copied unchanged, by first page: those with exactly the wanted
+    pages, all current and none empty."""
+    masks, changed = masks_of(pages), masks_of(packed.singles)
+    newest = {head.first: (head, block) for block in packed.blocks for head in [block_header(block)]}
+    return {
+        first: block
+        for first, (head, block) in newest.items()
+        if head.mask == masks[first] and first not in changed and not head.emptied
+    }
+
+
+def _omits_empty(wanted: Plan) -> bool:
+    """Return whether the image may omit empty pages, because no older layer can have them.
+    A layer still needs at least one page."""
+    return wanted.lsn_from == LSN_ZERO
