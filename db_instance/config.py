@@ -140,7 +140,7 @@ def _parser() -> argparse.ArgumentParser:
         "--local-cache-mib",
         type=int,
         default=LOCAL_CACHE_BYTES // MIB,
-        help="disk space in --dir for pages that were read; 0 turns the cache off (default %(default)s)",
+        help="disk space in --dir for pages that were read or written; 0 turns the cache off (default %(default)s)",
     )
     parser.add_argument(
         "--password-file",

@@ -5,7 +5,7 @@ Names and attributes stay in memory. All content goes to LocalPages, encrypted w
 mount.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from db_instance.files.file_names import FileNames
@@ -36,12 +36,12 @@ class MemoryStore(TransientStore):
     def read_directly(self, run: range, done: Callable[[bytes], None], *, keep: bool) -> bool:
         return False
 
-    def prefetch(self, runs: Sequence[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
+    def prefetch(self, runs: Iterable[range], *, keep: bool, then: Callable[[], None] | None = None) -> None:
         """Everything is in memory."""
         if then is not None:
             then()
 
-    def commit(self, pages: Mapping[PageNumber, bytes]) -> Lsn:
+    def commit(self, pages: Mapping[PageNumber, bytes], keep: Collection[PageNumber] = ()) -> Lsn:
         self._pages.update(pages.items())
         self.vdl = Lsn(self.vdl + 1)
         return self.vdl

@@ -255,6 +255,7 @@ class InstanceService:
             reply.timeline = role.activity.history
             reply.vdl = volume.vdl
             reply.cache_bytes = volume.cache_bytes
+            reply.excess_deltas = volume.excess_deltas
             if role.files is not None:
                 use = role.files.tree.space.use()
                 reply.used_bytes = use.pages * PAGE_SIZE_BYTES

@@ -2,6 +2,7 @@
  *
  * A function that returns false or NULL may have set an exception. The fast path then stops and raises it.
  */
+#pragma once
 #include "frames.h"
 
 #include <errno.h>

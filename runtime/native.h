@@ -44,6 +44,10 @@ static inline void *function_of(const char *path, const char *name) {
     return library ? dlsym(library, name) : NULL;
 }
 
+/* Returns XXH3 from the Python package xxhash, or NULL. The first function exists only on x86-64, where it selects the widest
+ * SIMD instructions of the CPU. */
+static inline void *xxh3_in(const char *path) { return function_of(path, "XXH3_64bits_dispatch") ?: function_of(path, "XXH3_64bits"); }
+
 /* CRC-32C, as volume/page.py computes it */
 
 #if defined(__x86_64__)

@@ -62,6 +62,10 @@ class Extents:
         for block, page, count in self._extents:
             yield block, Run(page, count)
 
+    def lend(self) -> list[Extent]:
+        """Return the extents, for a fast path that only reads them."""
+        return self._extents
+
     def find(self, block: int) -> tuple[PageNumber, int]:
         """Return the page of a block, and for how many blocks the pages are contiguous. For a hole, return NO_PAGE
         and its length."""

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from itertools import chain
 
 from db_instance.files.file import RegularFile
+from db_instance.files.file_names import Purpose
 from db_instance.files.free_space import FreeSpace
 from db_instance.files.inode import Inode
 from db_instance.files.inodes import Inodes, NextCommit
@@ -22,7 +23,17 @@ from volume.ids import LSN_ZERO, Lsn, PageNumber
 class Sync:
     """One sync in progress: the sequence of commits that makes a file, or only metadata, durable."""
 
-    __slots__ = ("_commit", "_earlier", "_file", "_inode", "_inodes", "_space", "_taken", "_times")
+    __slots__ = (
+        "_commit",
+        "_earlier",
+        "_file",
+        "_inode",
+        "_inodes",
+        "_space",
+        "_taken",
+        "_times",
+        "table_pages",
+    )
 
     def __init__(
         self,
@@ -45,6 +56,8 @@ class Sync:
         self._inode = inode
         self._file = inode.content if inode is not None and isinstance(inode.content, RegularFile) else None
         self._commit: NextCommit | None = None
+        self.table_pages: list[PageNumber] = []
+        """Those of the pages that `take` has returned last which are blocks of tables."""
 
     @property
     def lsn(self) -> Lsn:
@@ -54,6 +67,7 @@ class Sync:
     def take(self) -> dict[PageNumber, bytes] | None:
         """Return the pages of the next commit, at most about 1 MiB; None if everything is committed."""
         assert self._commit is None, "the pages taken before were not committed"
+        self.table_pages = []
         commit = self._inodes.take_waiting() or self._inodes.collect(self._take_data())
         if not commit.pages:
             return None
@@ -91,6 +105,8 @@ class Sync:
 
     def _take_portion(self, inode: Inode, file: RegularFile) -> dict[PageNumber, bytes]:
         data = file.take()
+        if inode.purpose is Purpose.TABLE:
+            self.table_pages += data
         if file.body.changed:
             data.update(file.body.store(self._space))
             self._inodes.change(inode)

@@ -35,7 +35,7 @@ from db_instance.software import Installation, Installations
 from db_instance.start_pages import StartPages
 from db_instance.tasks import until_first_ends
 from db_instance.usage_counters import UsageCounters
-from db_instance.volume_files import PageStore
+from db_instance.volume_files import PageStore, VolumeFiles
 from runtime.addresses import host_and_port
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
@@ -84,6 +84,7 @@ class InstanceRole(ABC):
         self.start_pages: Final = StartPages(context.config.dir)
         self.engine: Engine | None = None
         """The most recent run of the engine."""
+        self.files: VolumeFiles | None = None
         self._phase = phase
         self._asking = asyncio.Lock()
         self._asked_s = 0.0

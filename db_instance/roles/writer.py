@@ -25,7 +25,6 @@ from db_instance.software import record
 from db_instance.space_reclamation import empty_free_pages
 from db_instance.tasks import start, until_first_ends
 from db_instance.upgrading import snapshot_before
-from db_instance.volume_files import VolumeFiles
 from runtime.uninterrupted import uninterruptible_exit_stack
 from volume.errors import VolumeBusy, VolumeError
 from volume.limits import LEASE_S
@@ -64,7 +63,6 @@ class Writer(InstanceRole):
         super().__init__(context, assignment, "opening: waiting for the control plane")
         self.volume_name = context.config.volume
         self.volume: Volume | None = None
-        self.files: VolumeFiles | None = None
         self.upgrade: EngineUpgrade | None = None
         """Set while the engine upgrades the data."""
         self.region: Final = RegionReplication(assignment.database.region_state, context.clock)

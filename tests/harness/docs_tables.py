@@ -34,6 +34,7 @@ from tests.harness.docs_commands import command_reference
 from tests.harness.docs_environment import environment_reference
 from volume import frame, limits, timeline
 from volume_client.local import index
+from volume_client.local.cache import FREE_BYTES_MIN
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PLACE: Final = re.compile(r"(<!-- make docs: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -125,7 +126,7 @@ def limit_rows() -> Rows:
     )
     yield (
         "local overlay of a reader",
-        _size(reader.PRIVATE_BYTES_MAX),
+        f"{_size(reader.PRIVATE_BYTES_MAX)}; a quarter of that if the disk has less than {_size(FREE_BYTES_MIN)} free",
         "the reader restarts, and its clients must reconnect",
     )
     yield (

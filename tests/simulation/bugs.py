@@ -403,7 +403,7 @@ def changed_pages_without_deltas() -> None:
 def local_cache_ignores_commits() -> None:
     from volume_client.local.cache import LocalCache
 
-    LocalCache.forget = lambda self, pages: None  # type: ignore[method-assign]
+    LocalCache.forget = lambda self, pages: ()  # type: ignore[method-assign]
 
 
 def local_cache_trusts_its_disk() -> None:
@@ -492,9 +492,9 @@ def pages_emptied_that_a_file_has_again() -> None:
 
 def empty_pages_missing_in_newer_images() -> None:
     """A reader finds the page's earlier content in an older image."""
-    import storage_node.layers.compaction as compaction
+    import storage_node.layers.image_writing as image_writing
 
-    compaction._omits_empty = lambda wanted: True
+    image_writing._omits_empty = lambda wanted: True
 
 
 def commit_leaves_a_run_current() -> None:
@@ -520,10 +520,10 @@ def a_step_skips_the_oldest_delta() -> None:
 
 def changed_block_copied() -> None:
     """Compaction overlooks the records above a block."""
-    import storage_node.layers.compaction as compaction
+    import storage_node.layers.image_writing as image_writing
 
-    unchanged = compaction._unchanged_blocks
-    compaction._unchanged_blocks = lambda packed, pages: unchanged(packed._replace(singles={}), pages)
+    unchanged = image_writing._unchanged_blocks
+    image_writing._unchanged_blocks = lambda packed, pages: unchanged(packed._replace(singles={}), pages)
 
 
 def hole_of_a_layer_too_long() -> None:
@@ -597,6 +597,65 @@ def booking_forgets_the_page_cache() -> None:
     FastLog.book = lambda self, grant, report: book(self, grant, report._replace(pages=[]))  # type: ignore[method-assign]
 
 
+def written_through_before_it_is_durable() -> None:
+    from volume_client.volume import Volume
+
+    commit = Volume.commit
+
+    def commit_and_keep(self: Any, pages: Any, keep: Any = ()) -> Any:
+        lsn = commit(self, pages)
+        if self.runs.local:
+            self.runs.local.keep_committed({page: it for page in keep if (it := self._cache.get(page))})
+        return lsn
+
+    Volume.commit = commit_and_keep  # type: ignore[method-assign]
+
+
+def written_through_with_the_old_content() -> None:
+    """A rewritten page returns to the local cache as it was before the commit."""
+    from volume_client.volume import Volume
+
+    commit = Volume.commit
+
+    def commit_and_keep(self: Any, pages: Any, keep: Any = ()) -> Any:
+        old = {page: it for page in keep if (it := self._cache.get(page))}
+        lsn = commit(self, pages)
+        if local := self.runs.local:
+            self.when_durable(lsn, lambda: local.keep_committed(old))
+        return lsn
+
+    Volume.commit = commit_and_keep  # type: ignore[method-assign]
+
+
+def local_cache_admits_what_a_commit_has_overtaken() -> None:
+    from volume_client.local.cache import LocalCache
+
+    keep = LocalCache.keep
+    LocalCache.keep = lambda self, pages, versions, changed: keep(self, pages, versions, ())  # type: ignore[method-assign]
+
+
+def change_logged_against_an_unverified_page() -> None:
+    from volume_client.local.index import CacheIndex
+
+    CacheIndex.lsn_of = lambda self, page, data: self._lsns[page % self.slots]  # type: ignore[method-assign]
+
+
+def fast_path_lets_the_log_overtake_a_table() -> None:
+    from db_instance.fast_tables import FastTables
+
+    grant = FastTables.grant
+    FastTables.grant = lambda self, ino: (it := grant(self, ino)) and it._replace(precedes_log=False)  # type: ignore[method-assign]
+
+
+def fast_path_reads_past_the_write_buffer() -> None:
+    from tests.simulation.table_twin import TableTwin
+
+    find = TableTwin._find
+    TableTwin._find = lambda self, grant, block: find(  # type: ignore[method-assign]
+        self, grant._replace(file=grant.file._replace(written={})), block
+    )
+
+
 BUGS: Final[tuple[Callable[[], None], ...]] = (
     quorum_of_three,
     acknowledged_before_the_sync,
@@ -653,6 +712,12 @@ BUGS: Final[tuple[Callable[[], None], ...]] = (
     three_acknowledgements_counted_as_four,
     late_acknowledgement_triggers_no_hedge,
     booking_forgets_the_page_cache,
+    written_through_before_it_is_durable,
+    written_through_with_the_old_content,
+    local_cache_admits_what_a_commit_has_overtaken,
+    change_logged_against_an_unverified_page,
+    fast_path_lets_the_log_overtake_a_table,
+    fast_path_reads_past_the_write_buffer,
 )
 
 

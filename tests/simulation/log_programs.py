@@ -11,6 +11,7 @@ Every file holds a sequence of records without zeros, so a crash must leave a pr
 - If a write to one of MySQL's files survives, so do all earlier writes to the files before it
   (`FileNames.order`).
 
+Some transactions also rewrite a table (table_program.py).
 Transactions come in bursts, because the writer's fast path opens only shortly after a commit.
 """
 
@@ -24,8 +25,10 @@ from db_instance.engines.mysql import file_names as mysql
 from db_instance.engines.postgres import file_names as postgres
 from db_instance.files.file_names import FileNames
 from db_instance.files.pages import PAGE
+from tests.simulation import table_program
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.sim_mount import SimMount
+from tests.simulation.table_program import TableModel, TableProgram
 from volume.errors import VolumeError
 
 _IDLE_S: Final = 4.0
@@ -78,8 +81,11 @@ class Log:
 class LogModel:
     """The model of what one writer's programs have written, and what was acknowledged to them."""
 
-    def __init__(self, engine: Engine, found: list[bytes] | None = None) -> None:
+    def __init__(
+        self, engine: Engine, found: list[bytes] | None = None, table: TableModel | None = None
+    ) -> None:
         self.engine = engine
+        self.table = table or TableModel(engine.file_names)
         self.logs = [Log(each, len(each), len(each)) for each in found or [b""] * len(engine.layouts)]
         self._successor_saw: list[bytes] | None = None
 
@@ -88,9 +94,10 @@ class LogModel:
 
         Raises AssertionError if a crash must not leave that.
         """
-        self._successor_saw = found
-        self._verify(found)
-        return LogModel(self.engine, found)
+        *logs, table = found
+        self._successor_saw = logs
+        self._verify(logs)
+        return LogModel(self.engine, logs, self.table.for_next_writer(table))
 
     def synced(self, log: Log, position: int) -> None:
         log.durable = max(log.durable, position)
@@ -100,6 +107,7 @@ class LogModel:
     def all_synced(self) -> None:
         for log in self.logs:
             self.synced(log, log.done)
+        self.table.synced(self.table.done)
 
     def _verify(self, found: list[bytes]) -> None:
         for layout, log, data in zip(self.engine.layouts, self.logs, found, strict=True):
@@ -120,6 +128,7 @@ class LogPrograms:
         self.model = model
         self._mount = mount
         self._rng = rng
+        self._table = TableProgram(mount, model.table, rng)
         self._closed = False
         self._wake = asyncio.Event()
         self._files: dict[int, tuple[int, int]] = {}
@@ -141,6 +150,8 @@ class LogPrograms:
                 self._wake.clear()
                 for _ in range(self._rng.randint(3, 12)):
                     await transaction()
+                    if self._rng.random() < 0.5:
+                        await self._table.step()
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._wake.wait(), self._rng.expovariate(1 / _IDLE_S))
 
@@ -198,7 +209,7 @@ class LogPrograms:
 
 
 async def read_back(files: OpenFiles, engine: Engine) -> list[bytes]:
-    """Read the logs as a new writer finds them."""
+    """Read the logs, and then the rewritten table, as a new writer finds them."""
     found = []
     for layout in engine.layouts:
         data, number = b"", 0
@@ -207,4 +218,4 @@ async def read_back(files: OpenFiles, engine: Engine) -> list[bytes]:
             data = data.ljust(number * layout.file_bytes, b"\0") + await files.read(ino, 0, layout.file_bytes)
             number += 1
         found.append(data.rstrip(b"\0") if layout.is_sparse else data)
-    return found
+    return [*found, await table_program.read_back(files)]

@@ -29,6 +29,7 @@ import storage_node.layers.compaction
 import storage_node.layers.compressed_file
 import storage_node.layers.coverage
 import storage_node.layers.delta_writing
+import storage_node.layers.image_writing
 import storage_node.layers.layer_file
 import storage_node.layers.native_search
 import storage_node.leases
@@ -110,8 +111,8 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
     },
     storage_node.fast_append: {"BULK_FRAME_BYTES": 1_500, "_RUN_BYTES_MAX": 3_000},
     storage_node.hot_log: {"_FILE_BYTES": 30_000},
+    storage_node.layers.image_writing: {"_BLOCKS_PER_STEP": 1, "_RANGE_PAGES": 16},
     storage_node.layers.compaction: {
-        "_BLOCKS_PER_STEP": 1,
         "_STEP_DELTAS": 3,
         "_STEP_PAGES": 200,
         "_SLOW_DELTAS": 5,
@@ -126,7 +127,7 @@ _SMALL: Final[dict[Any, dict[str, Any]]] = {
         "_GAP_BYTES": 300,
         "_READ_BYTES": 2_000,
     },
-    storage_node.layers.native_search: {"find_pages": None},
+    storage_node.layers.native_search: {"find_pages": None, "pack_blocks": None},
     storage_node.native_log: {"native": None},
     storage_node.segment.chain: {"WAITING_BYTES_MAX": 20_000},
     storage_node.segment.hot_pages: {"_PAGES_MAX": 4},

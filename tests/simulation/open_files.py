@@ -19,6 +19,7 @@ _ROOT: Final = 1
 _FILE: Final = 0o100600
 _FOLDER: Final = 0o040700
 _PIECE_BYTES: Final = 512
+_FILL_BYTES: Final = 32 * 1024
 
 
 class OpenFiles:
@@ -108,6 +109,7 @@ class OpenFiles:
         if (data := files.read_now(inode, offset, size)) is not None:
             return b"".join(data)
         files.prefetch(inode, offset + size, size, keep=True)
+        files.fill_local_cache(inode, offset - offset % _FILL_BYTES, _FILL_BYTES)
         found = asyncio.Queue[bytes | None]()
         files.begin_read(
             inode, offset, size, lambda data: found.put_nowait(data and b"".join(data)), keep=True

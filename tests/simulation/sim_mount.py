@@ -1,4 +1,4 @@
-"""Serves the requests of log_programs.py: on the writer's fast path with the twin, or else on the general path.
+"""Serves the requests of log_programs.py: on the writer's fast paths with the twins, or else on the general path.
 
 This is the simulation's counterpart of db_instance/mount/server.py and native_commit.py. Its callers run outside the
 instance's event loop (`Process.outside`), as programs do.
@@ -14,15 +14,21 @@ from functools import partial
 from typing import Any, Final
 
 from db_instance.fast_commit import CommitGrant, FastCommit
+from db_instance.fast_tables import FastTables
 from db_instance.files import PagesMissing, VolumeTooSmall
+from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
 from runtime.clock import Clock
+from runtime.fast_path import PageFile
 from tests.simulation.commit_twin import CommitTwin, Outcome, fuse_request
 from tests.simulation.open_files import OpenFiles
 from tests.simulation.process import Process
 from tests.simulation.sim_transport import LentStream
+from tests.simulation.table_twin import TableTwin
 from volume.ids import Lsn
+from volume_client.local.cache import LocalCache
+from volume_client.local.index import hash_pages
 from volume_client.writing import send_queue
 
 _ENDS: Final = 0.03
@@ -32,6 +38,11 @@ _SPLITS: Final = 0.05
 _PIECE_BYTES: Final = 512
 _REQUEST_S: Final = 0.0002
 _HEDGE_SLACK_S: Final = 0.001
+
+
+def _hash_in(local: LocalCache, page: int) -> bytes:
+    cache = local.lend()
+    return protocol.NUMBER.pack(cache.hashes[page % cache.slots])
 
 
 class SimMount:
@@ -61,6 +72,8 @@ class SimMount:
         self._counts = counts
         self._check_durable = check_durable
         self._fast = FastCommit(self._tree, self._volume.fast_log) if has_fast_path else None
+        self._fast_tables = FastTables(self._volume_files)
+        self._tables = TableTwin(self._fast_tables.grant, self._book_tables, self._load, self._answer)
         self._loop = asyncio.get_running_loop()
         self._uniques = itertools.count(1)
         self._answers: dict[int, asyncio.Future[bytes | Lsn]] = {}
@@ -116,7 +129,11 @@ class SimMount:
         unique = next(self._uniques)
         self._request = fuse_request(operation, unique, ino, body)
         answer = self._answers[unique] = self._loop.create_future()
-        if not (self._offer() or (self._begin_run(operation, ino, body) and self._offer())):
+        if not (
+            self._offer()
+            or self._offer_to_tables()
+            or (self._begin_run(operation, ino, body) and self._offer())
+        ):
             del self._answers[unique]
             return await self._process.spawn(general)
         if isinstance(found := await answer, bytes):
@@ -124,7 +141,30 @@ class SimMount:
         await self._process.spawn(partial(self._volume.durable, found))
         return self._check_durable(found)
 
+    def check_local_cache(self) -> None:
+        """Check that the local cache lists each page that is also in memory with its newest version, which is durable."""
+        if (local := self._volume.runs.local) is not None:
+            for page, (lsn, data) in self._volume.runs.cache.singles.items():
+                if local.has(range(page, page + 1)):
+                    assert hash_pages(data) == _hash_in(local, page), (
+                        f"the local cache has an old page {page}"
+                    )
+                    assert lsn <= self._volume.vdl, f"the local cache has page {page} before it is durable"
+
     # Runs
+
+    def _offer_to_tables(self) -> bool:
+        """Serve the request in a run of the fast path of tables."""
+        is_served = self._fast is not None and self._tables.serve(self._request) != Outcome.REFUSED
+        self._tables.book()
+        return is_served
+
+    def _book_tables(self, written: list, reads: int, writes: int, cached_pages: int) -> None:
+        self._fast_tables.book(written, reads, writes, cached_pages)
+        self._counts.update(fast_table_writes=writes, fast_cached_pages=cached_pages)
+
+    def _load(self, file: PageFile, slot: int) -> bytes | None:
+        return self._volume.runs.local._files.read_now(slot * PAGE, PAGE) or None
 
     def _begin_run(self, operation: int, ino: int, body: bytes) -> bool:
         if self._fast is None or operation == Operation.READ or not self._tree.is_log(ino):
@@ -179,12 +219,15 @@ class SimMount:
     def _answer(self, message: bytes) -> None:
         payload = message[ANSWER_HEADER_BYTES:]
         (unique,) = protocol.NUMBER.unpack_from(message, 8)
-        if unique == self._twin.waiting_sync:
+        if self._twin is not None and unique == self._twin.waiting_sync:
             self._check_durable(self._twin.last_lsn)
         self._answers.pop(unique).set_result(payload)
 
     def _serve_other(self) -> Outcome:
-        """Write to a file that is not a log, if that needs no waiting."""
+        """Serve a table on its fast path, or else write to a file that is not a log, if that needs no waiting."""
+        if (outcome := self._tables.serve(self._request)) != Outcome.REFUSED:
+            return outcome
+        self._tables.book()
         header = protocol.decode_header(self._request)
         if (
             header.operation != Operation.WRITE
@@ -201,6 +244,7 @@ class SimMount:
 
     def _finish(self) -> None:
         twin, self._twin = self._twin, None
+        self._tables.book()
         log, windows = twin.report()
         self._fast.book(self._grant, log, windows)
         self._counts["fast_commits"] += len(log.frame_sizes)

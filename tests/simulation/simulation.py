@@ -76,6 +76,8 @@ class Outcome:
     fast_appends: int
     """Syncs on the storage nodes' fast path."""
     fast_commits: int
+    fast_table_writes: int
+    fast_cached_pages: int
     preallocations: int
     hedges: int
     bulk_files: int
@@ -167,7 +169,11 @@ async def _run_seed(seed: int, trace: Trace, seconds: float) -> Outcome:
         world.faults_during_copies,
         sum(trace.logged[f"info:{reason}.done"] for reason in ("repair", "move")),
         trace.logged["info:repair.cancelled"],
-        *(world.counts[kind] for kind in ("fast_appends", "fast_commits", "preallocations", "hedges")),
+        *(
+            world.counts[kind]
+            for kind in ("fast_appends", "fast_commits", "fast_table_writes", "fast_cached_pages")
+        ),
+        *(world.counts[kind] for kind in ("preallocations", "hedges")),
         len(world.watch.bulk_files),
         sum(map(bool, volume.read_point().group_ends.values())),
     )

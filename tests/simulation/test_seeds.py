@@ -51,6 +51,8 @@ _FAULTS_MIN: Final = {
     "grew": 3,
     "fast_appends": 1000,
     "fast_commits": 100,
+    "fast_table_writes": 100,
+    "fast_cached_pages": 10,
     "preallocations": 10,
     "hedges": 100,
     "bulk_files": 100,

@@ -149,7 +149,7 @@ class World:
         self.logs = LogModel(POSTGRES if seed % 2 else MYSQL)
         self.has_fast_paths = has_fast_paths(seed)
         self.counts = Counter[str]()
-        """The counters of the fast paths: fast_appends, fast_commits, preallocations and hedges."""
+        """The counters of the fast paths, by their names in Outcome."""
         self.bank.on_acknowledged = self._check_durable
         spares = self.rng.choice([0, 1, 2])
         self.zones = ZONES | {

@@ -22,8 +22,12 @@ from volume_client.writing.thrifty_quorum import HEDGE_S, ThriftyQuorum
 
 events = get_logger("volume_client.writing.fast_log")
 
-QUICK_COMMIT_S: Final = 0.004
-"""A run blocks the event loop for at most this long for a commit. With slower commits, the fast path would gain nothing."""
+_BLOCKING_S: Final = 0.004
+"""A run blocks the event loop for at most this long for a commit."""
+
+QUICK_COMMIT_S: Final = 0.008
+"""With slower commits, most runs would leave them to the general path. A busy machine needs half of this, mostly to wait
+for a CPU, and would need more on the general path."""
 
 
 class LogEnd(NamedTuple):
@@ -85,7 +89,7 @@ class FastLog:
         quorum: ThriftyQuorum,
         cache: PageCache,
         lifetime: Lifetime,
-        on_committed: Callable[[Iterable[PageNumber]], None],
+        on_committed: Callable[[Iterable[PageNumber]], object],
     ) -> None:
         self.version_of = cache.get
         self._opened = opened
@@ -127,7 +131,7 @@ class FastLog:
             min(len(frontier.groups) * layout.pages_per_group, STAMP_PAGES_MAX),
             page_base(group, layout.pages_per_group),
         )
-        return LogGrant(end, clients, streams, HEDGE_S, QUICK_COMMIT_S)
+        return LogGrant(end, clients, streams, HEDGE_S, _BLOCKING_S)
 
     def book(self, grant: LogGrant, report: LogReport) -> None:
         group = grant.end.group

@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from db_instance.fast_commit import CommitGrant, KnownPage, Window
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
+from db_instance.mount.native_tables import TableCalls
 from db_instance.mount.protocol import Operation
 from runtime.rpc.log_messages import encode_ack, read_log
 from runtime.rpc.stream_format import HEAD
@@ -199,7 +200,13 @@ class _Machine:
 
 def _in_c(case: Case, machine: _Machine) -> Any:
     grant = case.grant
-    device = machine.device.channel.fd, machine.buffer, len(case.requests[0]), machine.serve_other
+    device = (
+        machine.device.channel.fd,
+        machine.buffer,
+        len(case.requests[0]),
+        machine.serve_other,
+        TableCalls(),
+    )
     windows = [(*window, each) for window, each in zip(grant.windows, case.attributes, strict=True)]
     return run_commits(
         *(machine.loop.state, device, tuple(node.channel for node in machine.nodes), grant.log.end),

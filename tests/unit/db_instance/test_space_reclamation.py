@@ -10,8 +10,9 @@ import pytest
 
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT, tree
+from db_instance.local_pages import LocalPages
 from db_instance.space_reclamation import empty_free_pages
-from db_instance.volume_files import LocalPages, VolumeFiles
+from db_instance.volume_files import VolumeFiles
 from storage_node.layers.coverage import NEWEST
 from tests.simulation.sim_clock import SimClock
 from tests.unit.volume_client.volume_world import VOLUME, World, in_world

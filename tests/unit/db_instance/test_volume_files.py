@@ -9,7 +9,8 @@ import pytest
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.local_overlay import LocalOverlay
-from db_instance.volume_files import LocalPages, VolumeFiles
+from db_instance.local_pages import LocalPages
+from db_instance.volume_files import VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock
 from tests.unit.db_instance.snapshot_in_memory import ViewInMemory
@@ -17,6 +18,7 @@ from tests.unit.volume_client.volume_world import World, in_world, page
 from volume.errors import StaleEpoch
 from volume.ids import Lsn
 from volume_client.local.cache import LocalCache
+from volume_client.versions import Versions
 from volume_client.view import ReadSnapshot
 
 
@@ -73,7 +75,7 @@ def test_a_read_that_waits_sees_a_write_that_overtakes_it(
         await files.call(files.tree.read, ino, 0, 1)
         (run,) = files.tree.runs_of(ino, 0, 4 * len(old))
         if is_cached:
-            local.keep(run[1:], 3 * old, ())
+            local.keep(run[1:], Versions([0] * 3, 3 * old), ())
             await asyncio.sleep(1)
             assert local.has(run)
         found = asyncio.Queue[object]()

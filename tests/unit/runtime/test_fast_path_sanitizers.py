@@ -15,6 +15,7 @@ _MODULES: Final = (
     "storage_node/_fast_append",
     "db_instance/_fast_commit",
     "storage_node/_page_search",
+    "storage_node/_image_blocks",
     "storage_node/_bulk_log",
     "volume_client/_pages",
     "volume_client/_framing",
@@ -22,6 +23,7 @@ _MODULES: Final = (
 _TESTS: Final = (
     "tests/unit/storage_node/test_append_twin.py",
     "tests/unit/db_instance/test_commit_twin.py",
+    "tests/unit/db_instance/test_table_twin.py",
     "tests/unit/test_native_reads.py",
     "tests/unit/test_native_writes.py",
 )

@@ -9,8 +9,9 @@ import pytest
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
 from db_instance.files.file_names import Purpose
+from db_instance.local_pages import LocalPages
 from db_instance.scratch import MemoryStore
-from db_instance.volume_files import LocalPages, VolumeFiles
+from db_instance.volume_files import VolumeFiles
 from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_clock import SimClock
 
@@ -25,7 +26,7 @@ class Store(MemoryStore):
         super().__init__()
         self.commits_of = Counter()
 
-    def commit(self, pages):
+    def commit(self, pages, keep=()):
         self.commits_of.update(pages.keys())
         return super().commit(pages)
 

@@ -1,0 +1,196 @@
+/* Answers a READ with pages of local files. If the local cache's disk must be waited for, a thread does that, so that no
+ * commit waits behind it. mount/native_tables.py takes back the reads that fail or take too long.
+ */
+#pragma once
+#include "fuse_messages.h"
+
+#include <pthread.h>
+#include <signal.h>
+#include <stddef.h>
+#include <sys/uio.h>
+
+enum { READ_PAGES_MAX = 16, SLOT_BYTES_MAX = PAGE + 64, READ_THREADS = 8, WAITING_READS_MAX = 256 };
+
+static u64 (*xxh3)(const void *data, size_t size);
+
+/* fast_path.PageFile */
+typedef struct {
+    int fd;
+    u64 slot_bytes;
+    PyObject *decrypt; /* borrowed; None without encryption at rest */
+} PageFile;
+
+static int parse_page_file(PyObject *tuple, void *into) {
+    PageFile *file = into;
+    if (!PyArg_Parse(tuple, "(iKO)", &file->fd, &file->slot_bytes, &file->decrypt)) return 0;
+    bool fits = file->decrypt == Py_None ? file->slot_bytes == PAGE : file->slot_bytes <= SLOT_BYTES_MAX;
+    return fits || PyErr_Format(PyExc_ValueError, "a slot of %llu bytes holds no page", file->slot_bytes);
+}
+
+/* The caller need not have the GIL. The general path reports any error. */
+static bool decrypt_page(PageFile file, u64 slot, const u8 *stored, u8 *to) {
+    PyGILState_STATE gil = PyGILState_Ensure();
+    PyObject *page = PyObject_CallFunction(file.decrypt, "y#K", stored, (Py_ssize_t)file.slot_bytes, slot);
+    bool is_page = page && PyBytes_Check(page) && PyBytes_Size(page) == PAGE;
+    if (is_page) memcpy(to, PyBytes_AsString(page), PAGE);
+    Py_XDECREF(page);
+    PyErr_Clear();
+    PyGILState_Release(gil);
+    return is_page;
+}
+
+typedef enum { LOADED, WOULD_WAIT, FAILED } Load;
+
+/* Reads the pages of adjacent slots. `flags` is 0 or RWF_NOWAIT. */
+static Load load_slots(PageFile file, u64 slot, int count, u8 *to, int flags) {
+    u8 stored[READ_PAGES_MAX * SLOT_BYTES_MAX];
+    struct iovec part = {file.decrypt == Py_None ? to : stored, (size_t)count * file.slot_bytes};
+    if (preadv2(file.fd, &part, 1, (off_t)(slot * file.slot_bytes), flags) != (ssize_t)part.iov_len) return flags ? WOULD_WAIT : FAILED;
+    for (int i = 0; file.decrypt != Py_None && i < count; i++)
+        if (!decrypt_page(file, slot + (u64)i, stored + (u64)i * file.slot_bytes, to + i * PAGE)) return FAILED;
+    return LOADED;
+}
+
+/* A READ, of which some pages come from the local cache. */
+typedef struct Read {
+    struct Read *next;
+    enum { QUEUED, READING, RETURNED, TAKEN_BACK } state;
+    long long began_us;
+    int device, returns; /* `returns` is an eventfd that announces a failed read */
+    bool has_request;    /* else the read only brings its pages into the kernel's page cache */
+    u8 request[REQUEST_DATA];
+    PageFile cache;
+    int count;
+    struct { bool is_cached; u64 slot, hash; } pages[READ_PAGES_MAX];
+    u8 message[ANSWER_HEADER + READ_PAGES_MAX * PAGE];
+} Read;
+
+/* Reads and verifies the pages that come from the local cache. */
+static Load load_cached(Read *read, int flags) {
+    for (int at = 0, end; at < read->count; at = end) {
+        end = at + 1;
+        if (!read->pages[at].is_cached) continue;
+        while (end < read->count && read->pages[end].is_cached && read->pages[end].slot == read->pages[end - 1].slot + 1) end++;
+        Load loaded = load_slots(read->cache, read->pages[at].slot, end - at, read->message + ANSWER_HEADER + at * PAGE, flags);
+        if (loaded != LOADED) return loaded;
+        for (int i = at; i < end; i++)
+            if (xxh3(read->message + ANSWER_HEADER + i * PAGE, PAGE) != read->pages[i].hash) return FAILED;
+    }
+    return LOADED;
+}
+
+static void answer_read(Read *read) {
+    answer_with(read->device, read->message, get64(read->request + REQUEST_UNIQUE), (size_t)read->count * PAGE);
+}
+
+/* The reads that wait for the disk, oldest first. A thread uses a read's descriptors only while it holds the lock and the
+ * read is in this list. */
+static struct {
+    pthread_mutex_t lock;
+    pthread_cond_t has_work;
+    Read *first;
+    int count, threads;
+} waiting = {.lock = PTHREAD_MUTEX_INITIALIZER, .has_work = PTHREAD_COND_INITIALIZER};
+
+/* Returns the link that points to this read; for NULL, the end of the list. */
+static Read **link_to(Read *read) {
+    Read **link = &waiting.first;
+    while (*link != read) link = &(*link)->next;
+    return link;
+}
+
+static void unlist(Read *read) {
+    *link_to(read) = read->next;
+    waiting.count--;
+}
+
+static Read *next_queued(void) {
+    for (;; pthread_cond_wait(&waiting.has_work, &waiting.lock))
+        for (Read *read = waiting.first; read; read = read->next)
+            if (read->state == QUEUED) return read;
+}
+
+static void *serve_waiting_reads(void *unused) {
+    pthread_mutex_lock(&waiting.lock);
+    for (;;) {
+        Read *read = next_queued();
+        read->state = READING;
+        pthread_mutex_unlock(&waiting.lock);
+        bool is_done = load_cached(read, 0) == LOADED || !read->has_request;
+        pthread_mutex_lock(&waiting.lock);
+        if (read->state == READING && !is_done) {
+            read->state = RETURNED;
+            while (write(read->returns, &(u64){1}, 8) < 0 && errno == EINTR) {}
+            continue;
+        }
+        if (read->state == READING && read->has_request) answer_read(read);
+        if (read->state == READING) unlist(read);
+        free(read);
+    }
+    return unused;
+}
+
+static bool start_thread(void) {
+    sigset_t all, before;
+    pthread_t thread;
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &before);
+    bool has_started = !pthread_create(&thread, NULL, serve_waiting_reads, NULL);
+    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    return has_started && !pthread_detach(thread);
+}
+
+/* A thread may outlive its mount, so the functions that decrypt for threads are never freed. Each cache has one. */
+static bool keep_for_good(PyObject *function) {
+    static PyObject *kept;
+    return (kept || (kept = PySet_New(NULL))) && PySet_Add(kept, function) == 0;
+}
+
+/* Passes a copy of the read to a thread. Returns false if too many wait already. */
+static bool read_later(const Read *read) {
+    Read *copy = keep_for_good(read->cache.decrypt) ? malloc(sizeof *copy) : NULL;
+    if (!copy) return false;
+    memcpy(copy, read, offsetof(Read, message) + ANSWER_HEADER + (size_t)read->count * PAGE);
+    copy->next = NULL, copy->state = QUEUED, copy->began_us = now_us();
+    pthread_mutex_lock(&waiting.lock);
+    if (waiting.count >= waiting.threads && waiting.threads < READ_THREADS) waiting.threads += start_thread();
+    bool is_taken = waiting.threads && waiting.count < WAITING_READS_MAX;
+    if (is_taken) *link_to(NULL) = copy, waiting.count++;
+    pthread_mutex_unlock(&waiting.lock);
+    if (is_taken) pthread_cond_signal(&waiting.has_work);
+    else free(copy);
+    return is_taken;
+}
+
+/* Takes back the device's reads that have failed, or have waited for at least this many seconds. No thread answers them
+ * afterwards. Returns their requests, whether any was too slow, and whether others still wait. */
+static PyObject *take_back_reads(PyObject *Py_UNUSED(module), PyObject *args) {
+    int device;
+    double timeout_s;
+    if (!PyArg_ParseTuple(args, "id", &device, &timeout_s)) return NULL;
+    u8 requests[WAITING_READS_MAX * REQUEST_DATA], *end = requests;
+    bool has_timed_out = false, others_wait = false;
+    long long overdue_us = now_us() - (long long)(1e6 * timeout_s);
+    pthread_mutex_lock(&waiting.lock);
+    for (Read *read = waiting.first, *next; read; read = next) {
+        next = read->next;
+        if (read->device != device) continue;
+        if (read->state != RETURNED && read->began_us > overdue_us) {
+            others_wait = true;
+            continue;
+        }
+        has_timed_out |= read->state != RETURNED;
+        if (read->has_request) end = (u8 *)memcpy(end, read->request, REQUEST_DATA) + REQUEST_DATA;
+        unlist(read);
+        if (read->state == READING) read->state = TAKEN_BACK; /* its thread frees it */
+        else free(read);
+    }
+    pthread_mutex_unlock(&waiting.lock);
+    return Py_BuildValue("(y#NN)", requests, end - requests, PyBool_FromLong(has_timed_out), PyBool_FromLong(others_wait));
+}
+
+static PyObject *bind_xxhash(PyObject *Py_UNUSED(module), PyObject *args) {
+    const char *path;
+    if (!PyArg_ParseTuple(args, "y", &path)) return NULL;
+    return PyBool_FromLong((xxh3 = xxh3_in(path)) != NULL);
+}

@@ -1,0 +1,89 @@
+"""A program that rewrites and reads single blocks of a table, as an engine does whose buffers are too small for it.
+
+A block's content follows from its number and its version, and differs little between versions. The guarantees:
+
+- A read returns the newest version, wherever its pages come from.
+- After a crash each block is whole, and at least as new as it was before the last sync.
+"""
+
+import random
+from typing import Final
+
+from db_instance.files.file_names import FileNames
+from db_instance.files.pages import PAGE
+from tests.simulation.open_files import OpenFiles
+from tests.simulation.sim_mount import SimMount
+
+_PATH: Final = "base/rewritten.ibd"
+"""Both engines take this for a table."""
+
+_BYTES: Final = 48 * PAGE
+
+
+class TableModel:
+    """The version of each block that one writer's program has written, and the one that was acknowledged as durable."""
+
+    def __init__(self, file_names: FileNames, versions: list[int] | None = None) -> None:
+        self.file_names = file_names
+        self.written = versions or [0] * (_BYTES // file_names.block_bytes)
+        self.done, self.durable = list(self.written), list(self.written)
+        """`done` has the versions whose writes have returned."""
+        self._successor_saw: list[int] | None = None
+
+    def content(self, block: int, version: int) -> bytes:
+        """Version 0 is a hole."""
+        pages = range(self.file_names.block_bytes // PAGE)
+        parts = (b"%8d" % version + b"%d.%d " % (block, page) * 40 for page in pages)
+        return b"".join((part if version else b"").ljust(PAGE, b"\0") for part in parts)
+
+    def synced(self, versions: list[int]) -> None:
+        self.durable = list(map(max, self.durable, versions))
+        self._verify()
+
+    def for_next_writer(self, data: bytes) -> "TableModel":
+        """Return the model for the next writer, based on what it finds. Raises AssertionError if a crash must not leave that."""
+        size, data = self.file_names.block_bytes, data.ljust(_BYTES, b"\0")
+        blocks = [data[at : at + size] for at in range(0, _BYTES, size)]
+        self._successor_saw = [int(each[:8].strip(b"\0") or 0) for each in blocks]
+        for block, version in enumerate(self._successor_saw):
+            assert blocks[block] == self.content(block, version), f"block {block} of {_PATH} is torn"
+        self._verify()
+        return TableModel(self.file_names, list(self._successor_saw))
+
+    def _verify(self) -> None:
+        for block, version in enumerate(self._successor_saw or ()):
+            expected = range(self.durable[block], self.written[block] + 1)
+            assert version in expected, (
+                f"block {block} of {_PATH} has version {version}, not one of {expected}"
+            )
+
+
+class TableProgram:
+    """The program of one writer."""
+
+    def __init__(self, mount: SimMount, model: TableModel, rng: random.Random) -> None:
+        self.model = model
+        self._mount = mount
+        self._rng = rng
+        self._ino = 0
+
+    async def step(self) -> None:
+        model, mount, size = self.model, self._mount, self.model.file_names.block_bytes
+        self._ino = self._ino or await mount.open(_PATH, _BYTES)
+        block = self._rng.randrange(len(model.written))
+        found = await mount.read(self._ino, block * size, size)
+        assert found == model.content(block, model.done[block]), (
+            f"block {block} of {_PATH} reads {found[:8]!r} instead of version {model.done[block]}"
+        )
+        if self._rng.random() < 0.7:
+            model.written[block] += 1
+            await mount.write(self._ino, block * size, model.content(block, model.written[block]))
+            model.done[block] = model.written[block]
+        if self._rng.random() < 0.25:
+            await mount.sync(self._ino)
+            model.synced(model.done)
+        mount.check_local_cache()
+
+
+async def read_back(files: OpenFiles) -> bytes:
+    return await files.read(await files.find(_PATH), 0, _BYTES) if await files.exists(_PATH) else b""

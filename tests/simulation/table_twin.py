@@ -1,0 +1,139 @@
+"""The Python twin of db_instance/table_io.h: the fast path of tables, without I/O and without threads."""
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from db_instance.fast_tables import TableGrant
+from db_instance.files.pages import PAGE
+from db_instance.mount import protocol
+from db_instance.mount.protocol import HEADER_BYTES, Operation
+from runtime.fast_path import PageFile
+from tests.simulation.commit_twin import Outcome
+from volume.page import ZERO_PAGE
+
+_DATA_AT: Final = HEADER_BYTES + protocol.READ.size
+_READ_PAGES_MAX: Final = 16
+_TABLES_MAX: Final = 8
+
+
+def _page_of(grant: TableGrant, block: int) -> int:
+    extents = grant.file.extents
+    if at := bisect_right(extents, block, key=lambda extent: extent[0]):
+        first, page, count = extents[at - 1]
+        return page + block - first if block < first + count else 0
+    return 0
+
+
+def _cached_slot(grant: TableGrant, page: int) -> int | None:
+    _, slots, tags, _, used = grant.places.cache
+    if not slots or page % slots >= len(tags) or tags[page % slots] != page // slots + 1:
+        return None
+    used[page % slots] = 1
+    return page % slots
+
+
+class TableTwin:
+    """Serves requests for tables until `book` is called."""
+
+    def __init__(
+        self,
+        grant: Callable[[int], TableGrant | None],
+        book: Callable[[list, int, int, int], None],
+        load: Callable[[PageFile, int], bytes | None],
+        answer: Callable[[bytes], None],
+    ) -> None:
+        """`load` returns the page in a slot of a local file, or None if it cannot."""
+        self._grant, self._book, self._load, self._send_answer = grant, book, load, answer
+        self._grants: dict[int, TableGrant | None] = {}
+        self._written: dict[int, tuple[int, list[int]]] = {}
+        self._totals = Counter[str]()
+
+    def book(self) -> None:
+        totals = self._totals
+        if totals["reads"] or totals["writes"]:
+            written = [(ino, *self._written[ino]) for ino in self._grants if ino in self._written]
+            self._book(written, totals["reads"], totals["writes"], totals["cached_pages"])
+        self._grants, self._written, self._totals = {}, {}, Counter()
+
+    def serve(self, request: bytes) -> Outcome:
+        if len(request) < _DATA_AT:
+            return Outcome.REFUSED
+        header, data = protocol.decode_header(request), request[_DATA_AT:]
+        _, offset, size = protocol.READ.unpack_from(request, HEADER_BYTES)
+        is_read = header.operation == Operation.READ
+        fits = (
+            size <= _READ_PAGES_MAX * PAGE
+            if is_read
+            else header.operation == Operation.WRITE and size == len(data)
+        )
+        if not fits or not size or offset % PAGE or size % PAGE:
+            return Outcome.REFUSED
+        if (grant := self._grant_of(header.node)) is None or offset + size > grant.file.size:
+            return Outcome.REFUSED
+        blocks = range(offset // PAGE, (offset + size) // PAGE)
+        if is_read:
+            return self._read(grant, header.unique, blocks)
+        if not grant.write_alignment or offset % grant.write_alignment or size % grant.write_alignment:
+            return Outcome.REFUSED
+        return self._write(grant, header, blocks, data)
+
+    def _grant_of(self, ino: int) -> TableGrant | None:
+        if ino not in self._grants:
+            if len(self._grants) == _TABLES_MAX:
+                self.book()
+            self._grants[ino] = self._grant(ino)
+        return self._grants[ino]
+
+    def _read(self, grant: TableGrant, unique: int, blocks: range) -> Outcome:
+        found = []
+        for block in blocks:
+            if (place := self._find(grant, block)) is None:
+                return Outcome.REFUSED
+            found.append(place)
+        cache = grant.places.cache
+        slots = {at: slot for at, slot in enumerate(found) if isinstance(slot, int)}
+        for at, slot in slots.items():
+            found[at] = self._load(cache.file, slot)
+            if found[at] is None or xxh3_64_intdigest(found[at]) != cache.hashes[slot]:
+                return Outcome.REFUSED
+        self._answer(unique, b"".join(found))
+        self._totals.update(reads=1, cached_pages=len(slots))
+        return Outcome.DONE
+
+    def _find(self, grant: TableGrant, block: int) -> bytes | int | None:
+        """Return a block's content, or its slot in the local cache."""
+        places = grant.places
+        if content := grant.file.written.get(block) or grant.file.frozen.get(block):
+            return content
+        if not (page := _page_of(grant, block)):
+            return ZERO_PAGE
+        if page in places.overlay:
+            return self._load(places.overlay_file, places.overlay[page])
+        return places.memory[page].data if page in places.memory else _cached_slot(grant, page)
+
+    def _write(self, grant: TableGrant, header: protocol.Header, blocks: range, data: bytes) -> Outcome:
+        holes = [block for block in blocks if not _page_of(grant, block)]
+        if self._totals["added"] >= grant.blocks_max or (
+            holes and self._totals["holes"] + len(holes) > grant.holes_max
+        ):
+            return Outcome.REFUSED
+        added = sum(block not in grant.file.written for block in blocks)
+        grant.file.written.update(
+            (block, data[at * PAGE : (at + 1) * PAGE]) for at, block in enumerate(blocks)
+        )
+        added_before, holes_before = self._written.get(header.node, (0, []))
+        self._written[header.node] = added_before + added, holes_before + holes
+        self._totals.update(writes=1, added=added, holes=len(holes))
+        self._answer(header.unique, protocol.WRITTEN.pack(len(data)))
+        for block in blocks if grant.needs_old_content and len(blocks) <= _READ_PAGES_MAX else ():
+            page = _page_of(grant, block)
+            if not page or page in grant.places.memory or _cached_slot(grant, page) is None:
+                break
+        return Outcome.DONE_AND_STOP if grant.precedes_log else Outcome.DONE
+
+    def _answer(self, unique: int, payload: bytes) -> None:
+        self._send_answer(protocol.answer_header(unique, len(payload)) + payload)

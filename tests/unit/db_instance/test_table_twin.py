@@ -1,0 +1,279 @@
+"""table_io.h matches its twin: the same answers, the same changes of what was lent, and the same reports."""
+
+import os
+import random
+import select
+import socket
+import tempfile
+import threading
+from array import array
+from collections import Counter
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+from xxhash import xxh3_64_intdigest
+
+from db_instance.fast_tables import TableGrant
+from db_instance.files.extents import Extent
+from db_instance.files.file import LentFile
+from db_instance.files.pages import PAGE
+from db_instance.mount import protocol
+from db_instance.mount.native_tables import TableCalls, native
+from db_instance.mount.protocol import Operation
+from runtime.fast_path import NO_PAGE_FILE, PageFile
+from tests.harness.lent_sockets import EventLoop, Link, Wire, any_number, damaged, leaked_bytes
+from tests.simulation.commit_twin import Outcome, fuse_request
+from tests.simulation.table_twin import TableTwin
+from volume_client.places import NO_CACHE, LentCache, PagePlaces
+from volume_client.versions import Version
+
+pytestmark = pytest.mark.skipif(native is None, reason="no C extensions")
+
+_BLOCKS = 24
+_SLOTS = 100
+_TAG = b"sealed"
+
+
+def _page(rng):
+    return rng.randbytes(8) * (PAGE // 8)
+
+
+def _unseal(stored, slot):
+    return stored[len(_TAG) :] if stored.startswith(_TAG) else None
+
+
+def _page_file(stack, pages, decrypt=None):
+    file = stack.enter_context(tempfile.TemporaryFile(dir="/var/tmp"))  # noqa: SIM115
+    prefix = _TAG if decrypt else b""
+    os.write(file.fileno(), b"".join(prefix + page for page in pages))
+    return PageFile(file.fileno(), len(prefix) + PAGE, decrypt)
+
+
+def _load(file, slot):
+    stored = os.pread(file.fd, file.slot_bytes, slot * file.slot_bytes)
+    return file.decrypt(stored, slot) if file.decrypt else stored
+
+
+def _read(unique, ino, offset, size):
+    return fuse_request(Operation.READ, unique, ino, protocol.READ.pack(0, offset, size))
+
+
+class _Machine:
+    """A device with requests, some files, and the places of their pages."""
+
+    def __init__(self, stack, seed):
+        rng = self._rng = random.Random(seed)
+        self.base, decrypt = rng.choice([0, 2**35]), rng.choice([None, _unseal])
+        pages = range(self.base + 1, self.base + 1 + _SLOTS)
+        cached = [_page(rng) for _ in range(_SLOTS)]
+        tags, hashes = array("I", [0]) * _SLOTS, array("Q", map(xxh3_64_intdigest, cached))
+        for page in pages:
+            tags[page % _SLOTS] = page // _SLOTS + 1 + (rng.random() < 0.02)
+            hashes[page % _SLOTS] ^= rng.random() < 0.01
+        cache = LentCache(_page_file(stack, cached, decrypt), _SLOTS, tags, hashes, bytearray(_SLOTS))
+        self.places = PagePlaces(
+            {page: Version(1, _page(rng)) for page in rng.sample(pages, 20)},
+            {page: slot for slot, page in enumerate(rng.sample(pages, 10))},
+            _page_file(stack, [_page(rng) for _ in range(10)], decrypt),
+            cache if rng.random() < 0.9 else NO_CACHE,
+        )
+        self.grants = {ino: self._grant() for ino in range(1, 1 + rng.choice([1, 2, 12]))}
+        first, *others = [self._request(unique) for unique in range(1, rng.randint(2, 20))]
+        self.size, self.buffer = len(first), bytearray(first.ljust(20 * PAGE, b"\xee"))
+        self.device = Wire(stack, Link(), print)
+        self.device.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
+        self.loop, self.calls, self.answers = EventLoop(stack, [self.device]), [], []
+        for request in others:
+            self.device.feed(request)
+        self.device.far.shutdown(socket.SHUT_WR)
+
+    def _grant(self):
+        rng = self._rng
+        starts = [start for start in range(0, _BLOCKS, 3) if rng.random() < 0.9]
+        extents = [
+            Extent(start, self.base + rng.randint(1, _SLOTS - 2), rng.choice([2, 3, 3])) for start in starts
+        ]
+        written, frozen = ({block: _page(rng) for block in rng.sample(range(_BLOCKS), 3)} for _ in range(2))
+        return TableGrant(
+            LentFile(_BLOCKS * PAGE - rng.choice([0, 0, 1]), extents, written, frozen),
+            *(
+                rng.choice([0, PAGE, *[2 * PAGE] * 20]),
+                rng.choice([0, 4, *[99] * 20]),
+                rng.choice([0, 2, 99, 99]),
+            ),
+            *(rng.random() < 0.3, rng.random() < 0.5, self.places),
+        )
+
+    def _request(self, unique):
+        rng = self._rng
+        ino = rng.choice(list(self.grants)) if rng.random() < 0.99 else 99
+        offset, size = 2 * PAGE * rng.randrange(_BLOCKS // 2 - 1), rng.choice([2, 2, 2, 4]) * PAGE
+        if rng.random() < 0.03:
+            offset = rng.choice(
+                [offset + 1, offset + PAGE, _BLOCKS * PAGE, 2**64 - PAGE, any_number(rng, 64)]
+            )
+        if rng.random() < 0.5:
+            request = _read(
+                unique, ino, offset, size if rng.random() < 0.97 else rng.choice([0, 1, 17 * PAGE])
+            )
+        else:
+            body = protocol.READ.pack(0, offset, size) + rng.randbytes(8) * (size // 8)
+            request = fuse_request(Operation.WRITE, unique, ino, body)
+        return damaged(rng, request) or b"\0" if rng.random() < 0.03 else request
+
+    def grant(self, ino):
+        self.calls.append(("grant", ino))
+        return self.grants.get(ino)
+
+    def book(self, written, reads, writes, cached_pages, waits=0):
+        assert not waits
+        self.calls.append(("book", written, reads, writes, cached_pages))
+
+
+def _in_c(machine):
+    calls = TableCalls(machine.device.near.fileno(), -1, machine.grant, machine.book)
+    return native.run_tables(machine.loop.state, calls, machine.buffer, machine.size)
+
+
+def _in_twin(machine):
+    twin, size = TableTwin(machine.grant, machine.book, _load, machine.device.near.send), machine.size
+    while size and twin.serve(bytes(machine.buffer[:size])) != Outcome.REFUSED:
+        size = machine.device.near.recv_into(machine.buffer)
+    twin.book()
+    return size
+
+
+def _observe(seed, run):
+    with ExitStack() as stack:
+        machine = _Machine(stack, seed)
+        unserved = run(machine)
+        assert machine.loop.hears_all()
+        written = [grant.file.written for grant in machine.grants.values()]
+        return unserved, machine.calls, machine.device.sent(), written, machine.places.cache.used
+
+
+@pytest.fixture
+def reads_without_waiting():
+    with ExitStack() as stack:
+        try:
+            os.preadv(_page_file(stack, [bytes(PAGE)]).fd, [bytearray(1)], 0, os.RWF_NOWAIT)
+        except OSError:
+            pytest.skip("the file system of /var/tmp leaves every read to a thread")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.usefixtures("reads_without_waiting")
+@pytest.mark.parametrize("seeds", [400, pytest.param(10_000, marks=pytest.mark.long)])
+def test_c_and_twin_agree(seeds):
+    met = Counter()
+    for seed in range(seeds):
+        seen = unserved, calls, _, _, _ = _observe(seed, _in_c)
+        assert seen == _observe(seed, _in_twin), f"seed {seed}"
+        reports = [call[1:] for call in calls if call[0] == "book"]
+        met.update(
+            served_all=not unserved,
+            refused=bool(unserved),
+            many_files=len(reports) > 1,
+            cached=any(cached for *_, cached in reports),
+            holes=any(holes for written, *_ in reports for _, _, holes in written),
+        )
+    assert min(met.values()) >= seeds // 200, met
+
+
+@pytest.mark.usefixtures("reads_without_waiting")
+def test_no_memory_leaks():
+    assert leaked_bytes(partial(_observe, run=_in_c), range(60)) < 500
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"extents": [(0, "page", 9)]}, {"extents": [5]}, {"extents": ()}, {"written": None}, {"size": None}],
+)
+def test_a_grant_of_other_types_is_an_error(changes):
+    with ExitStack() as stack:
+        cold = _ColdCache(stack)
+        cold.grant = cold.grant._replace(file=cold.grant.file._replace(**changes))
+        with pytest.raises((TypeError, SystemError)):
+            cold.read()
+        assert not cold.device.sent()
+
+
+class _ColdCache:
+    """One block whose page is in a local cache that must wait for its disk."""
+
+    def __init__(self, stack, decrypt=None, *, is_corrupt=False):
+        self.content = _page(random.Random(1))
+        file = _page_file(stack, [bytes(PAGE), self.content], decrypt)
+        os.fsync(file.fd)
+        os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        hashes = array("Q", [0, xxh3_64_intdigest(self.content) ^ is_corrupt])
+        places = PagePlaces(
+            {}, {}, NO_PAGE_FILE, LentCache(file, 2, array("I", [0, 1]), hashes, bytearray(2))
+        )
+        self.grant = TableGrant(LentFile(PAGE, [Extent(0, 1, 1)], {}, {}), 0, 0, 0, False, False, places)
+        self.device, self.returns = Wire(stack, Link(), print), os.eventfd(0)
+        stack.callback(os.close, self.returns)
+        stack.callback(self.take_back, 0.0)
+        self.loop, self.request = EventLoop(stack, [self.device]), _read(7, 1, 0, PAGE)
+
+    def read(self):
+        reports = []
+        calls = (
+            self.device.near.fileno(),
+            self.returns,
+            lambda ino: self.grant,
+            lambda *report: reports.append(report),
+        )
+        unserved = native.run_tables(
+            self.loop.state._replace(idle_ms=0), calls, bytearray(self.request), len(self.request)
+        )
+        if unserved or not reports[0][-1]:
+            pytest.skip("the disk has answered without a wait")
+
+    def take_back(self, timeout_s):
+        return native.take_back_reads(self.device.near.fileno(), timeout_s)
+
+
+@pytest.mark.parametrize("decrypt", [None, _unseal])
+def test_a_thread_answers_a_read_that_waits_for_the_disk(decrypt):
+    with ExitStack() as stack:
+        cold = _ColdCache(stack, decrypt)
+        cold.read()
+        select.select([cold.device.far], [], [], 60)
+        assert cold.device.sent() == [protocol.answer_header(7, PAGE) + cold.content]
+        assert cold.take_back(0.0) == (b"", False, False)
+
+
+def test_a_thread_returns_a_read_of_a_corrupt_page():
+    with ExitStack() as stack:
+        cold = _ColdCache(stack, is_corrupt=True)
+        cold.read()
+        select.select([cold.returns], [], [], 60)
+        assert cold.take_back(600.0) == (cold.request, False, False)
+        assert not cold.device.sent()
+
+
+def test_a_read_that_hangs_is_taken_back_and_never_answered():
+    hangs, may_continue, has_continued = threading.Event(), threading.Event(), threading.Event()
+
+    def hang(stored, slot):
+        if threading.current_thread() is not threading.main_thread():
+            hangs.set()
+            may_continue.wait()
+            has_continued.set()
+        return _unseal(stored, slot)
+
+    with ExitStack() as stack:
+        stack.callback(may_continue.set)
+        cold = _ColdCache(stack, hang)
+        cold.read()
+        assert hangs.wait(60)
+        assert cold.take_back(600.0) == (b"", False, True)
+        assert cold.take_back(0.0) == (cold.request, True, False)
+        may_continue.set()
+        assert has_continued.wait(60)
+        later = _ColdCache(stack)
+        later.read()
+        assert select.select([later.device.far], [], [], 60)[0]
+        assert not cold.device.sent()

@@ -1,0 +1,34 @@
+"""Where a fast path finds the newest committed content of pages without asking storage (db_instance/fast_tables.py)."""
+
+from collections.abc import Mapping, MutableSequence
+from typing import Final, NamedTuple
+
+from runtime.fast_path import NO_PAGE_FILE, PageFile
+from volume.ids import PageNumber
+from volume_client.versions import Version
+
+
+class LentCache(NamedTuple):
+    """The local cache's file and the arrays of its index (local/index.py). A fast path changes only `used`."""
+
+    file: PageFile
+    slots: int
+    tags: MutableSequence[int]
+    hashes: MutableSequence[int]
+    used: bytearray
+
+
+NO_CACHE: Final = LentCache(NO_PAGE_FILE, 0, bytearray(), bytearray(), bytearray())
+
+
+class PagePlaces(NamedTuple):
+    """The places of pages. The overlay comes first, then memory, then the local cache. The mappings are dictionaries."""
+
+    memory: Mapping[PageNumber, Version]
+    overlay: Mapping[PageNumber, int]
+    """For a reader: the slot of each changed page in `overlay_file`."""
+    overlay_file: PageFile
+    cache: LentCache
+
+
+NO_PLACES: Final = PagePlaces({}, {}, NO_PAGE_FILE, NO_CACHE)
