@@ -18,7 +18,7 @@ _OUTPUTS: Final = {EngineName.POSTGRES: "build/chaos", EngineName.MYSQL: "build/
 
 def main() -> int:
     options = read_options(argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__), FAULTS)
-    make = partial(Cluster, replace_after_s=REPLACE_AFTER_S, engine=options.engine)
+    make = partial(Cluster, replace_after_s=REPLACE_AFTER_S, engine=options.engine, small_buffers=True)
     return run_chaos(make, FAULTS, ALONE, options, _OUTPUTS)
 
 

@@ -1,7 +1,7 @@
 """`python -m tests.cluster.kill_loop --rounds 50`: kill -9 in mid-load, again and again.
 
-There is one cluster, and a line for each round. In a round clients transfer money and build indexes, processes are killed, the cluster
-serves again, and everything is compared with what the clients were told; readers must be equal to the writer. The engine's
+There is one cluster, and a line for each round. In a round clients transfer money, build indexes and rewrite a table
+that is larger than the buffers. Then processes are killed, the cluster serves again, and everything is compared with what the clients were told; readers must be equal to the writer. The engine's
 own checker looks at every table and index: MySQL's after each round, PostgreSQL's now and then and after the last round.
 """
 
@@ -18,6 +18,7 @@ from typing import Final
 
 from launcher import pids
 from tests.harness.dialects import DIALECTS, add_engine_option, add_version_option
+from tests.harness.large_table import LargeTable
 from tests.harness.ledger import Ledger, Verdict, run_clients
 from tests.harness.real_cluster import Cluster
 from tests.harness.schema_builder import SchemaBuilder
@@ -86,7 +87,8 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="sixfold-kill-loop-"))
     cluster = Cluster(folder, _DEADLINE_S, found.engine, found.engine_version)
     try:
-        cluster.up("--readers", str(dialect.READERS if found.readers is None else found.readers))
+        readers = dialect.READERS if found.readers is None else found.readers
+        cluster.up("--readers", str(readers), "--set", dialect.LEAST_MEMORY)
         status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
     finally:
         cluster.down()
@@ -99,14 +101,18 @@ def main() -> int:
 def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Random) -> int:
     ledger = Ledger(cluster.connect)
     ledger.set_up()
-    builder, pool = SchemaBuilder(), ThreadPoolExecutor(1)
+    builder, large, pool = SchemaBuilder(), LargeTable(), ThreadPoolExecutor(2)
+    with cluster.connect() as connection:
+        large.set_up(connection)
     started = time.monotonic()
     lost = half = ghosts = damaged = unequal = 0
     for number in range(1, rounds + 1):
         began, kind = time.monotonic(), kinds[number % len(kinds)]
         building = pool.submit(builder.until_cut_off, cluster.connect, random.Random(rng.random()))
+        rewriting = pool.submit(large.until_cut_off, cluster.connect, random.Random(rng.random()))
         verdict = run_round(cluster, ledger, rng, kind)
         building.result(_DEADLINE_S)
+        rewriting.result(_DEADLINE_S)
         lost, half, ghosts = lost + len(verdict.lost), half + len(verdict.half), ghosts + len(verdict.ghosts)
         print(
             f"round {number}, {kind}: {verdict.rows} rows, lost={len(verdict.lost)} half={len(verdict.half)}"
@@ -117,6 +123,7 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
             print(f"  {verdict}")
         with cluster.connect() as connection:
             damaged += _count("builder", builder.wrong_tables(connection))
+            damaged += _count("large table", large.wrong_rows(connection))
         unequal += _count("readers", cluster.unequal_readers())
         if cluster.dialect.CHECK_IS_QUICK or number % _ROUNDS_WITHOUT_CHECK == 0 or number == rounds:
             damaged += _count(cluster.dialect.CHECKER, cluster.damage())

@@ -17,6 +17,7 @@ CHECK_IS_QUICK: Final = False
 READERS: Final = 0
 """The default number of readers in a stress test."""
 LITTLE_MEMORY: Final = "shared_buffers=32MB"
+LEAST_MEMORY: Final = "shared_buffers=2MB"
 BEGIN_SERIALIZABLE: Final = ("BEGIN ISOLATION LEVEL SERIALIZABLE",)
 OR_UPDATE: Final = "ON CONFLICT (id) DO UPDATE SET"
 """After an INSERT. `excluded` names the new row."""

@@ -44,9 +44,20 @@ class Cluster(Processes):
     TARGET = "chaos"
 
     def __init__(
-        self, prefix: str, undoing: ExitStack, replace_after_s: float, engine: EngineName, version: str = ""
+        self,
+        prefix: str,
+        undoing: ExitStack,
+        replace_after_s: float,
+        engine: EngineName,
+        version: str = "",
+        *,
+        small_buffers: bool = False,
     ) -> None:
-        """`replace_after_s`: a storage node that is silent for so long is taken to be gone."""
+        """`replace_after_s`: a storage node that is silent for so long is taken to be gone.
+
+        `small_buffers`: the database is larger than the engine's buffers and the instance's memory for pages.
+        """
+        self._small_buffers = small_buffers
         self._replace_after_s = replace_after_s
         self._version = version
         super().__init__(prefix, undoing, engine, ZONES, INSTANCES, COPY)
@@ -65,6 +76,7 @@ class Cluster(Processes):
             words += ["--volume", COPY if name == COPY else MAIN_VOLUME]
             words += ["--control", self.at(CONTROL, CONTROL_PORT), "--sql", self.at(name, SQL_PORT)]
             words += ["--password-file", str(self.password_file), "--engine", self.engine]
+            words += ["--set", self.dialect.LEAST_MEMORY, "--cache-mib", "2"] if self._small_buffers else []
         else:
             words = [
                 "control_plane",
