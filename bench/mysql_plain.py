@@ -98,7 +98,7 @@ class PlainMySql:
     def commits(self) -> None:
         return None
 
-    def backlog_bytes(self) -> None:
+    def backlog(self) -> None:
         return None
 
     def replication(self) -> AbstractContextManager[Replication]:

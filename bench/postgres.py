@@ -75,7 +75,7 @@ class PostgresSide:
     def commits(self) -> None:
         return None
 
-    def backlog_bytes(self) -> None:
+    def backlog(self) -> None:
         return None
 
     def replication(self) -> AbstractContextManager[Replication | None]:

@@ -37,11 +37,8 @@ class ObservedDatabase(RunningDatabase, Protocol):
         """Return the commit counters; None if the database does not count commits on a fast path."""
         ...
 
-    def backlog_bytes(self) -> float | None:
-        """Return the size of the live layers on the storage node that has the most; None without storage nodes.
-
-        They are the newest images and the deltas that no image covers, so they grow while compaction is behind.
-        """
+    def backlog(self) -> float | None:
+        """Return the compaction backlog of the storage node that has the largest; None without storage nodes."""
         ...
 
     def replication(self) -> AbstractContextManager[Replication | None]:
@@ -63,7 +60,7 @@ class Interval(NamedTuple):
 
     end_s: int
     tps: float
-    backlog_bytes: float | None = None
+    backlog: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,8 +94,8 @@ class SixfoldSide:
     def log_bytes(self) -> float:
         return mean(self._of_nodes("sixfold_log_bytes_total"))
 
-    def backlog_bytes(self) -> float:
-        return max(self._of_nodes("sixfold_live_bytes"))
+    def backlog(self) -> float:
+        return max(self._of_nodes("sixfold_compaction_backlog"))
 
     def _of_nodes(self, metric: str) -> list[float]:
         return [_metrics(node.metrics).get(metric, 0.0) for node in self.folder.load().of_role("storage")]

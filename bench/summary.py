@@ -41,9 +41,9 @@ def _last_to_first(sample: Sample, _peer: Sample) -> float | None:
     return last / first if first else None
 
 
-def _backlog_mb(intervals: Sequence[Interval]) -> float | None:
-    known = [each.backlog_bytes for each in intervals if each.backlog_bytes is not None]
-    return mean(known) / 1e6 if known else None
+def _mean_backlog(intervals: Sequence[Interval]) -> float | None:
+    known = [each.backlog for each in intervals if each.backlog is not None]
+    return mean(known) if known else None
 
 
 _Figure = Callable[[Sample, Sample], float | None]
@@ -54,7 +54,7 @@ _FIGURES: Final[Sequence[tuple[str, int, _Figure]]] = (
     ("latency p99, ms", 1, lambda it, _: it.latencies_ms[PERCENTILES.index(99)]),
     (f"worst {INTERVAL_S} s after the first {WARM_UP_S}, ratio to the peer's mean", 2, _worst_interval),
     ("last five minutes, ratio to the first five", 2, _last_to_first),
-    ("live layers in the first five minutes, MB", 0, lambda it, _: _backlog_mb(_windows(it)[0])),
-    ("live layers in the last five minutes, MB", 0, lambda it, _: _backlog_mb(_windows(it)[1])),
+    ("compaction backlog in the first five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[0])),
+    ("compaction backlog in the last five minutes, deltas", 0, lambda it, _: _mean_backlog(_windows(it)[1])),
     ("reader lag p95, ms", 1, lambda it, _: percentile(it.lags_ms, 95) if it.lags_ms else None),
 )

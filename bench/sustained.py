@@ -86,13 +86,13 @@ class _Recorder:
         self._cpu_s = self.meter.read()
 
     def add(self, end_s: int, tps: float) -> None:
-        cpu_s, commits, backlog = self.meter.read(), self._side.commits(), self._side.backlog_bytes()
+        cpu_s, commits, backlog = self.meter.read(), self._side.commits(), self._side.backlog()
         self.intervals.append(Interval(end_s, tps, backlog))
         parts = [f"{end_s:5} s {tps:7,.0f} tps"]
         if (share := fast_path_share(self._commits, commits)) is not None:
             parts.append(f"fast path {share:4.0%}")
         if backlog is not None:
-            parts.append(f"live layers {backlog / 1e6:5,.0f} MB")
+            parts.append(f"backlog {backlog:3.0f}")
         if tps:
             used = ((kind, seconds - self._cpu_s[kind]) for kind, seconds in cpu_s.items())
             each = (f"{kind} {1e6 * seconds / (tps * INTERVAL_S):,.0f}" for kind, seconds in used if seconds)
