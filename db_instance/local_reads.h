@@ -140,18 +140,21 @@ static bool start_thread(void) {
     return has_started && !pthread_detach(thread);
 }
 
-/* A thread may outlive its mount, so the functions that decrypt for threads are never freed. Each cache has one. */
-static bool keep_for_good(PyObject *function) {
+/* Returns an equal function that is never freed, because a thread may outlive its grant and its mount. Each cache has one. */
+static PyObject *kept_for_good(PyObject *function) {
     static PyObject *kept;
-    return (kept || (kept = PySet_New(NULL))) && PySet_Add(kept, function) == 0;
+    if (!kept && !(kept = PyDict_New())) return NULL;
+    PyObject *found = PyDict_GetItemWithError(kept, function);
+    return found ?: !PyErr_Occurred() && PyDict_SetItem(kept, function, function) == 0 ? function : NULL;
 }
 
 /* Passes a copy of the read to a thread. Returns false if too many wait already. */
 static bool read_later(const Read *read) {
-    Read *copy = keep_for_good(read->cache.decrypt) ? malloc(sizeof *copy) : NULL;
+    PyObject *decrypt = kept_for_good(read->cache.decrypt);
+    Read *copy = decrypt ? malloc(sizeof *copy) : NULL;
     if (!copy) return false;
     memcpy(copy, read, offsetof(Read, message) + ANSWER_HEADER + (size_t)read->count * PAGE);
-    copy->next = NULL, copy->state = QUEUED, copy->began_us = now_us();
+    copy->cache.decrypt = decrypt, copy->next = NULL, copy->state = QUEUED, copy->began_us = now_us();
     pthread_mutex_lock(&waiting.lock);
     if (waiting.count >= waiting.threads && waiting.threads < READ_THREADS) waiting.threads += start_thread();
     bool is_taken = waiting.threads && waiting.count < WAITING_READS_MAX;

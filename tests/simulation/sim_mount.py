@@ -126,6 +126,7 @@ class SimMount:
 
     async def _ask(self, operation: int, ino: int, body: bytes, general: Callable[[], Awaitable[Any]]) -> Any:
         await asyncio.sleep(self._rng.uniform(0, _REQUEST_S))
+        self._check_local_cache()
         unique = next(self._uniques)
         self._request = fuse_request(operation, unique, ino, body)
         answer = self._answers[unique] = self._loop.create_future()
@@ -141,7 +142,7 @@ class SimMount:
         await self._process.spawn(partial(self._volume.durable, found))
         return self._check_durable(found)
 
-    def check_local_cache(self) -> None:
+    def _check_local_cache(self) -> None:
         """Check that the local cache lists each page that is also in memory with its newest version, which is durable."""
         if (local := self._volume.runs.local) is not None:
             for page, (lsn, data) in self._volume.runs.cache.singles.items():

@@ -82,7 +82,6 @@ class TableProgram:
         if self._rng.random() < 0.25:
             await mount.sync(self._ino)
             model.synced(model.done)
-        mount.check_local_cache()
 
 
 async def read_back(files: OpenFiles) -> bytes:

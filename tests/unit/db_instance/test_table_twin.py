@@ -245,6 +245,31 @@ def test_a_thread_answers_a_read_that_waits_for_the_disk(decrypt):
         assert cold.take_back(0.0) == (b"", False, False)
 
 
+def test_a_thread_uses_no_function_that_the_grant_has_freed():
+    """Each grant has a new bound method, which equals the earlier ones."""
+    called = []
+
+    class Decrypt:
+        def __hash__(self):
+            return 1
+
+        def __eq__(self, other):
+            return isinstance(other, Decrypt)
+
+        def __call__(self, stored, slot):
+            if threading.current_thread() is not threading.main_thread():
+                called.append(id(self))
+            return _unseal(stored, slot)
+
+    first, second = Decrypt(), Decrypt()
+    for decrypt in (first, second):
+        with ExitStack() as stack:
+            cold = _ColdCache(stack, decrypt)
+            cold.read()
+            assert select.select([cold.device.far], [], [], 60)[0]
+    assert called == [id(first)] * 2
+
+
 def test_a_thread_returns_a_read_of_a_corrupt_page():
     with ExitStack() as stack:
         cold = _ColdCache(stack, is_corrupt=True)
