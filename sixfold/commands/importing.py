@@ -10,10 +10,11 @@ import typer
 
 from launcher.data_directory import DataDirectory
 from sixfold.display.disabled import AsJson, text_output
-from sixfold.display.output import console, on_interrupt, print_lines
+from sixfold.display.output import console, counted, on_interrupt, print_lines
 from sixfold.engines import writer_connection_lines
 from sixfold.importing.cluster import ImportingCluster
-from sixfold.importing.cut_over import CutOverTimes, abandon_import, cut_over_import
+from sixfold.importing.cut_over import CutOver, SidesDiffer, abandon_import, cut_over_import
+from sixfold.importing.findings import difference_lines, named_lines
 from sixfold.importing.first_copy import ImportOptions, start_import
 from sixfold.local.readiness import status_with_retry
 from sixfold.options import DEFAULT_DIR, Control, Dir, connect
@@ -63,8 +64,9 @@ def import_(
         with on_interrupt(
             f"Interrupted. Run the same command again, or give up with `{cluster.command('delete')}`."
         ):
-            start_import(cluster, options)
+            inventory = start_import(cluster, options)
         status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
+        print_lines(named_lines(inventory))
         console.out(f"Imported {source} into {name} in {elapsed_s:.1f} s.")
         print_lines(writer_connection_lines(status, DataDirectory(dir)))
         if cluster.job:
@@ -77,6 +79,7 @@ def import_(
             "source": str(source),
             "endpoint": status.endpoint,
             "follows": bool(cluster.job),
+            "inventory": [each._asdict() for each in inventory],
         }
         typer.echo(json.dumps(result | {"elapsed_s": elapsed_s}))
 
@@ -89,6 +92,12 @@ def cut_over(
         bool,
         typer.Option("--abandon", help="Only stop following: do not catch up, set sequences or compare."),
     ] = False,
+    accept: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="DIFFERENCE", help="Cut over despite this difference, as a refusal names it. Repeatable."
+        ),
+    ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     as_json: AsJson = False,
@@ -98,21 +107,52 @@ def cut_over(
     The cluster catches up, gets the source's sequences, and is compared with
     the source. Only if both are equal does it stop following.
     """
-    started_s, times = time.monotonic(), CutOverTimes()
-    with connect(dir, control) as client, text_output(as_json=as_json):
+    started_s, accepted = time.monotonic(), accept or []
+    if abandon and accepted:
+        raise typer.BadParameter("--abandon compares nothing, so it takes no --accept")
+
+    def print_json(result: CutOver, *, is_done: bool) -> None:
+        fields = result._asdict() | {
+            "cluster": name,
+            "endpoint": status_with_retry(client, name).endpoint,
+            "equal": not (abandon or result.differences),
+            "follows": not is_done,
+            "elapsed_s": time.monotonic() - started_s,
+            "inventory": [each._asdict() for each in result.inventory],
+            "differences": [it._asdict() | {"accepted": it.name in accepted} for it in result.differences],
+        }
+        typer.echo(json.dumps(fields))
+
+    with connect(dir, control) as client:
         cluster = ImportingCluster(client, name, dir, control)
-        if abandon:
-            abandon_import(cluster)
-        else:
-            times = cut_over_import(cluster)
-        status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
-        if abandon:
-            console.out(
-                f"{name} no longer follows its source. It may lack rows, and its sequences may be behind."
-            )
-        else:
-            console.out(f"Cut over in {elapsed_s:.1f} s: {name} equals its source, and no longer follows it.")
-            print_lines(writer_connection_lines(status, DataDirectory(dir)))
-    if as_json:
-        result = {"cluster": name, "endpoint": status.endpoint, "equal": not abandon, "elapsed_s": elapsed_s}
-        typer.echo(json.dumps(result | times._asdict()))
+        try:
+            with text_output(as_json=as_json):
+                result = _abandon(cluster) if abandon else _cut_over(cluster, accepted, started_s)
+        except SidesDiffer as refusal:
+            if as_json:
+                print_json(refusal.result, is_done=False)
+            raise
+        if as_json:
+            print_json(result, is_done=True)
+
+
+def _abandon(cluster: ImportingCluster) -> CutOver:
+    abandon_import(cluster)
+    console.out(
+        f"{cluster.name} no longer follows its source. It may lack rows, and its sequences may be behind."
+    )
+    return CutOver()
+
+
+def _cut_over(cluster: ImportingCluster, accepted: list[str], started_s: float) -> CutOver:
+    result, outcome = cut_over_import(cluster, accepted), "equals its source"
+    print_lines(named := named_lines(result.inventory))
+    if result.differences:
+        print_lines(["Accepted differences:", *difference_lines(result.differences)])
+        outcome = f"has {counted(len(result.differences), 'accepted difference')} from its source"
+    elif named:
+        outcome += " except as listed above"
+    status, elapsed_s = status_with_retry(cluster.client, cluster.name), time.monotonic() - started_s
+    console.out(f"Cut over in {elapsed_s:.1f} s: {cluster.name} {outcome}, and no longer follows it.")
+    print_lines(writer_connection_lines(status, DataDirectory(cluster.dir)))
+    return result

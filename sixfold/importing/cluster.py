@@ -21,6 +21,7 @@ from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.importer import EngineImport, Importer
 from sixfold.local.readiness import READY_S_MAX, status_with_retry
+from sixfold.software import described
 from sixfold.sql_target import status_and_address
 from volume.errors import NotAllowed
 from volume.typed_json import as_json
@@ -86,14 +87,19 @@ class ImportingCluster:
     def store(self, job: Import) -> None:
         self.client.change(ChangeClusterRequest(name=self.name, record=[self.updated_record(job)]))
 
-    def forget(self, temporary: Mapping[str, str]) -> None:
-        """Delete the import with its password, and remove the parameters that applied only to it."""
-        (found,) = (each for each in self.client.describe() if each.name == self.name)
-        kept = {name: value for name, value in found.options.settings.items() if temporary.get(name) != value}
-        settings = ChangeClusterRequest.Settings(all=kept)
-        self.client.change(
-            ChangeClusterRequest(name=self.name, settings=settings, record=[self.updated_record(None)])
-        )
+    def settings(self) -> dict[str, str]:
+        return dict(described(self.client, self.name).options.settings)
+
+    def store_with_settings(self, job: Import | None, settings: Mapping[str, str]) -> None:
+        request = ChangeClusterRequest(name=self.name, record=[self.updated_record(job)])
+        request.settings.CopyFrom(ChangeClusterRequest.Settings(all=settings))
+        self.client.change(request)
+
+    def forget(self, temporary: Mapping[str, str], of_source: Mapping[str, str] | None = None) -> None:
+        """Delete the import with its password. Its temporary parameters get the source's values, or are removed."""
+        final = {name: value for name, value in (of_source or {}).items() if name in temporary}
+        kept = {name: value for name, value in self.settings().items() if temporary.get(name) != value}
+        self.store_with_settings(None, final | kept)
 
     def report(self) -> ImportStatus:
         return import_report(status_with_retry(self.client, self.name)) or ImportStatus()

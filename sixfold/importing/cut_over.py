@@ -1,15 +1,18 @@
 """The steps of `sixfold cut-over`. Until both sides were found equal, the import keeps following its source."""
 
+import shlex
 import time
-from contextlib import suppress
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from cluster.imports import Import, ImportPhase
-from sixfold.display.output import console, some_of
+from sixfold.display.output import console
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.cluster import ErrorTimer, ImportingCluster, driver_errors, engine_import
+from sixfold.importing.findings import Difference, Handling, Item, difference_lines
 from sixfold.importing.importer import Importer
 
 _QUIET_S: Final = 1.0
@@ -17,30 +20,50 @@ _QUIET_S: Final = 1.0
 _CATCH_UP_S_MAX: Final = 120.0
 _POLL_S: Final = 0.02
 _REPORT_S: Final = 1.0
+_SHOWN_MAX: Final = 50
 
 
-class CutOverTimes(NamedTuple):
-    """The durations of the two steps that grow with the data."""
+class CutOver(NamedTuple):
+    """The result of a cut-over, with the durations of the two steps that grow with the data."""
 
+    inventory: Sequence[Item] = ()
+    differences: Sequence[Difference] = ()
     copy_s: float = 0.0
     compare_s: float = 0.0
 
 
-def cut_over_import(cluster: ImportingCluster) -> CutOverTimes:
-    """Make the cluster equal to its source, verify that, and end the import."""
-    job, engine, times = _job_of(cluster), engine_import(cluster.engine()), CutOverTimes()
+class SidesDiffer(CommandFailed):
+    """The cut-over was refused, because it found differences that the user has not accepted."""
+
+    def __init__(self, cluster: ImportingCluster, result: CutOver, refused: Sequence[Difference]) -> None:
+        lines = [
+            f"{cluster.name} differs from its source, and keeps following it:",
+            *difference_lines(refused[:_SHOWN_MAX]),
+            *([f"  and {len(refused) - _SHOWN_MAX} more; --json lists all"] if refused[_SHOWN_MAX:] else []),
+            "Make the same changes in the cluster, or copy everything again with `sixfold import --restart`. To keep a"
+            f" difference, name it: --accept {shlex.quote(refused[0].name)}",
+        ]
+        super().__init__("\n".join(lines))
+        self.result: Final = result
+
+
+def cut_over_import(cluster: ImportingCluster, accepted: Collection[str] = ()) -> CutOver:
+    """Make the cluster equal to its source, verify that, and end the import. Raises SidesDiffer."""
+    job, engine = _job_of(cluster), engine_import(cluster.engine())
     if job.phase is ImportPhase.COPYING:
         raise CommandFailed(f"the first copy of {cluster.name} is incomplete: run `sixfold import` again")
     target = cluster.target()
     with cluster.source_session(engine, job) as importer:
+        report = importer.inspect()
+        result = CutOver(report.inventory)
         if job.phase is ImportPhase.FOLLOWING:
-            times = _equalize(cluster, importer, job, target)
+            result = _equalize(cluster, importer, job, target, report.inventory, accepted)
         _stop_following(cluster, job)
         engine.release_target(job, target)
         importer.finish(target)
         importer.release_source(job)
-    cluster.forget(engine.WHILE_FOLLOWING)
-    return times
+    cluster.forget(engine.WHILE_FOLLOWING, report.settings)
+    return result
 
 
 def abandon_import(cluster: ImportingCluster) -> None:
@@ -87,7 +110,14 @@ def _stop_following(cluster: ImportingCluster, job: Import) -> None:
     cluster.wait_for_phase(ImportPhase.ENDING)
 
 
-def _equalize(cluster: ImportingCluster, importer: Importer, job: Import, target: Server) -> CutOverTimes:
+def _equalize(
+    cluster: ImportingCluster,
+    importer: Importer,
+    job: Import,
+    target: Server,
+    inventory: Sequence[Item],
+    accepted: Collection[str],
+) -> CutOver:
     def current_marker() -> object:
         _catch_up(cluster, importer, job, target)
         return importer.change_marker(job, target)
@@ -104,19 +134,27 @@ def _equalize(cluster: ImportingCluster, importer: Importer, job: Import, target
         time.sleep(_QUIET_S)
         check_unchanged()
     started_s = time.monotonic()
-    with console.status("copying what replication does not carry"):
-        importer.copy_unreplicated(job, target)
-    copied_s = time.monotonic()
-    with console.status("comparing both sides"):
-        differences = importer.differences(target)
-    compared_s = time.monotonic()
-    check_unchanged()
-    if differences:
-        raise CommandFailed(
-            f"{cluster.name} differs from its source ({some_of(differences, '; ')}), and keeps following it. Make the"
-            " same schema changes in the cluster, or copy everything again with `sixfold import --restart`"
-        )
-    return CutOverTimes(copied_s - started_s, compared_s - copied_s)
+    with ExitStack() as uncommitted:
+        with console.status("copying what replication does not carry"):
+            uncommitted.enter_context(importer.copy_unreplicated(job, target) or nullcontext())
+        copied_s = time.monotonic()
+        with console.status("comparing both sides"):
+            differences = [
+                *(
+                    Difference(f"{it.kind} {it.name}", it.advice)
+                    for it in inventory
+                    if it.handling is Handling.REFUSED
+                ),
+                *(
+                    Difference(*it.partition(": ")[::2]) if isinstance(it, str) else it
+                    for it in importer.differences(target)
+                ),
+            ]
+        result = CutOver(inventory, differences, copied_s - started_s, time.monotonic() - copied_s)
+        check_unchanged()
+        if refused := [each for each in differences if each.name not in accepted]:
+            raise SidesDiffer(cluster, result, refused)
+    return result
 
 
 def _catch_up(cluster: ImportingCluster, importer: Importer, job: Import, target: Server) -> None:

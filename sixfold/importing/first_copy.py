@@ -3,7 +3,7 @@
 import getpass
 import secrets
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import NamedTuple
@@ -18,6 +18,7 @@ from sixfold.display.output import console, print_lines
 from sixfold.engines import fetch_for
 from sixfold.errors import CommandFailed
 from sixfold.importing.cluster import ImportingCluster, driver_errors, engine_import
+from sixfold.importing.findings import Handling, Item, item_lines
 from sixfold.importing.importer import EngineImport, Importer, LoginRefused, SourceReport
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE
 
@@ -32,8 +33,11 @@ class ImportOptions(NamedTuple):
     restart: bool
 
 
-def start_import(cluster: ImportingCluster, options: ImportOptions) -> None:
-    """Start the import, or continue an interrupted one. Afterwards `cluster.job` is None unless it follows."""
+def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[Item]:
+    """Start the import, or continue an interrupted one, and return the source's inventory.
+
+    Afterwards `cluster.job` is None unless it follows.
+    """
     engine, earlier = engine_import(options.engine), cluster.job
     source = _continued_source(cluster, options)
     with driver_errors(engine), closing(_log_in(engine, source)) as importer:
@@ -43,14 +47,16 @@ def start_import(cluster: ImportingCluster, options: ImportOptions) -> None:
         else:
             job = _plan(report, earlier, once=options.once)
             cluster.lock(importer, job)
+            settings = {**report.settings, **(engine.WHILE_FOLLOWING if job.follows else {})}
             if earlier is None:
-                _create_cluster(cluster, job, report, options)
+                _create_cluster(cluster, job, _version(cluster, report, options), options.engine, settings)
             else:
-                cluster.store(job)
+                cluster.store_with_settings(job, cluster.settings() | settings)
             with _advising_to_repeat(cluster), driver_errors(engine):
                 _copy(cluster, importer, job)
     if cluster.job:
         cluster.wait_for_phase(ImportPhase.FOLLOWING)
+    return report.inventory
 
 
 def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
@@ -104,8 +110,9 @@ def _plan(report: SourceReport, earlier: Import | None, *, once: bool) -> Import
         raise CommandFailed(
             f"this import has begun to follow its source: delete its cluster first. {report.cannot_follow}"
         )
-    if problems := [*report.problems, *(report.follow_problems if follows else ())]:
-        advice = "" if report.problems else ". To copy the database without following it, add --once"
+    of_any_copy = [*report.problems, *item_lines(report.inventory, Handling.REFUSED)]
+    if problems := [*of_any_copy, *(report.follow_problems if follows else ())]:
+        advice = "" if of_any_copy else ". To copy the database without following it, add --once"
         raise CommandFailed(f"cannot import {report.source}: {'; '.join(problems)}{advice}")
     if follows:
         print_lines(report.follow_notices)
@@ -115,25 +122,34 @@ def _plan(report: SourceReport, earlier: Import | None, *, once: bool) -> Import
     return Import(earlier.id if earlier else ID_PREFIX + secrets.token_hex(6), source, follows=follows)
 
 
-def version_for(engine: EngineName, of_source: str, chosen: str | None) -> str:
-    """Return the user's choice, or else the oldest offered version that is not older than the source's."""
-    fitting = [each for each in OFFERED[engine] if version_key(each) >= version_key(of_source)]
+def version_for(
+    engine: EngineName, of_source: str, chosen: str | None, unfit: Mapping[str, str] | None = None
+) -> str:
+    """Return the user's choice, or else the oldest offered version that can hold the source.
+
+    `unfit` has the reason for each series that cannot, although it is not older than the source's.
+    """
+    unfit = unfit or {}
+    fitting = [it for it in OFFERED[engine] if version_key(it) >= version_key(of_source) and it not in unfit]
     version = next(iter(fitting), "") if chosen is None else parse_version(engine, chosen)
-    if series_of(engine, version) not in fitting:
-        advice = f"choose {' or '.join(fitting)}" if fitting else "Sixfold offers none yet"
-        raise CommandFailed(
-            f"the source runs {engine.label} {of_source}, and needs that version or a later one: {advice}"
+    if (series := series_of(engine, version)) not in fitting:
+        reason = unfit.get(series) or (
+            f"the source runs {engine.label} {of_source}, and needs that version or a later one"
         )
+        advice = f"choose --engine-version {' or '.join(fitting)}" if fitting else "Sixfold offers none yet"
+        raise CommandFailed(f"{reason}: {advice}")
     return version
 
 
+def _version(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> str:
+    return version_for(options.engine, report.version, options.version, report.unfit_versions)
+
+
 def _create_cluster(
-    cluster: ImportingCluster, job: Import, report: SourceReport, options: ImportOptions
+    cluster: ImportingCluster, job: Import, version: str, engine: EngineName, settings: Mapping[str, str]
 ) -> None:
-    engine, version = options.engine, version_for(options.engine, report.version, options.version)
     if cluster.control is None:
         fetch_for(DataDirectory(cluster.dir), engine, version)
-    settings = {**report.settings, **(engine_import(engine).WHILE_FOLLOWING if job.follows else {})}
     request = MakeClusterRequest(
         name=cluster.name,
         engine=engine,

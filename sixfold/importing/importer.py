@@ -1,12 +1,14 @@
 """The interface between the commands of an import and an engine."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from cluster.imports import Import, ImportSource
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
+from sixfold.importing.findings import Difference, Item
 
 
 class LoginRefused(CommandFailed):
@@ -29,7 +31,12 @@ class SourceReport:
     """What prevents replication, besides `cannot_follow`."""
     follow_notices: Sequence[str] = ()
     settings: Mapping[str, str] = field(default_factory=dict)
-    """The parameters that the cluster needs."""
+    """The parameters that the cluster needs. Those of `WHILE_FOLLOWING` get these values at the cut-over."""
+    inventory: Sequence[Item] = ()
+    unfit_versions: Mapping[str, str] = field(default_factory=dict)
+    """The offered series whose downloaded binaries cannot hold this source, each with the reason."""
+    extensions: Sequence[str] = ()
+    """PostgreSQL only: the extensions whose packages and libraries the cluster needs before the copy."""
 
 
 class Importer(Protocol):
@@ -39,7 +46,7 @@ class Importer(Protocol):
     """
 
     def inspect(self) -> SourceReport:
-        """Check the source, without changing it."""
+        """Check the source, without changing it. Both `import` and `cut-over` begin with this."""
 
     def lock(self, id: str) -> bool:
         """Keep other commands away from this import until `close`. Return False if one is running."""
@@ -62,11 +69,14 @@ class Importer(Protocol):
     def has_open_writes(self) -> bool:
         """Return whether a transaction has written to the source's database, and is still open."""
 
-    def copy_unreplicated(self, job: Import, target: Server) -> None:
-        """Copy what replication does not carry, such as sequences."""
+    def copy_unreplicated(self, job: Import, target: Server) -> AbstractContextManager[None] | None:
+        """Copy what replication does not carry, such as sequences.
 
-    def differences(self, target: Server) -> list[str]:
-        """Compare both sides, and describe each difference."""
+        `differences` runs in the block and sees the copy. If the block raises, the target stays as it was.
+        """
+
+    def differences(self, target: Server) -> Sequence[Difference | str]:
+        """Compare both sides in both directions. A string stands for a difference, as "NAME: DETAIL"."""
 
     def finish(self, target: Server) -> None:
         """Make the target ready for the application. Both sides were equal, and replication has stopped."""
