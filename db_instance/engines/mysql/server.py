@@ -49,7 +49,7 @@ from db_instance.engines.mysql.sessions import IS_CLIENT, SqlError, root_session
 from db_instance.engines.mysql.settings import CLOSE_BINARY_LOG, OF_COPY, READER, SECONDARY, with_defaults
 from db_instance.engines.mysql.shipping import SEMISYNC_REPLICA, BinlogShipping, executed_by
 from db_instance.engines.mysql.table_name_case import SETTING, TableNameCase
-from db_instance.engines.mysql.upgrade_obstacles import upgrade_obstacles
+from db_instance.engines.mysql.upgrade_obstacles import check_upgraded, upgrade_obstacles
 from db_instance.engines.tokens import TokenCheck
 from runtime.clock import Clock
 from volume.limits import MIB, READER_STALL_S
@@ -187,13 +187,13 @@ class Mysql:
         if not is_major:
             return UpgradeCheck(())
         keeps_native = self._aurora_defaults.are_on and new.version.major < 9
-        return UpgradeCheck(
-            tuple(await upgrade_obstacles(self._sandbox.folder, keeps_native_passwords=keeps_native))
-        )
+        folder, old = self._sandbox.folder, self._sandbox.binaries.version
+        found = await upgrade_obstacles(folder, old, new.version, keeps_native_passwords=keeps_native)
+        return UpgradeCheck(tuple(found))
 
     async def upgrade_from(self, old: MysqlBinaries, desired: DesiredParameters) -> None:
         await self.prepare(desired)
-        await self._executed_at_rest()  # any start of a newer server upgrades the data
+        await self._executed_at_rest(checks_tables=True)  # any start of a newer server upgrades the data
 
     async def incompatible_tables(self) -> list[str]:
         return await incompatible_tables(self._sandbox.folder)
@@ -271,7 +271,7 @@ class Mysql:
         await self._server.open(statements)
         return self._replication
 
-    async def _executed_at_rest(self) -> str:
+    async def _executed_at_rest(self, *, checks_tables: bool = False) -> str:
         """Return the volume's executed GTIDs. Only a server can recover them, so this starts one without a port."""
         server = Mysqld(self._env, self._sandbox, self._clock)
         try:
@@ -279,6 +279,8 @@ class Mysql:
             await server.open([])
             await self._name_case.learn_from_start(server)
             executed = await executed_by(server)
+            if checks_tables:
+                await check_upgraded(server.session)
             await server.stop(_CHECKPOINT_S * 10)
         except SqlError as error:
             raise EngineKilled(f"MySQL exited right after it started: {error}") from error
