@@ -16,6 +16,13 @@ _DROP: Final = f"DROP USER IF EXISTS {APPLIER}"
 _NEEDS_PRIVILEGE: Final = 1227
 _DENIED: Final = (1044, 1045, 1142, _NEEDS_PRIVILEGE)
 _UNKNOWN_DATABASE_OR_ROUTINE: Final = (1049, 1305, 1539)
+_FILTERED_XA: Final = 3898
+"""The filter has removed all changes of an XA transaction."""
+_UNKNOWN_XA: Final = 1397
+"""Its XA COMMIT or XA ROLLBACK follows, and finds nothing."""
+_NO_DEFINER: Final = re.compile(
+    r"Error 'The user specified as a definer \('(.*?)'@'(.*?)'\) does not exist' on query"
+)
 
 _FAILED: Final = re.compile(
     r" on query\. Default database: '(.*?)'\. Query: '(?:\s|/\*[^!].*?\*/)*+(.*)", re.S
@@ -27,6 +34,36 @@ _OF_ROUTINE: Final = re.compile(
     rf"(?:IF\s+(?:NOT\s+)?EXISTS\s+)?(?:({_NAME})\s*\.\s*)?{_NAME}\s*+[\w(']",
     re.I,
 )
+
+_RESTART: Final = "`sixfold import` again with --restart"
+_ADVICE: Final = (
+    (
+        "SYSTEM_USER privilege",
+        "a trigger, view, routine or event of the source's root would run as Sixfold's own account. Run"
+        f" {_RESTART}, which gives it your account",
+    ),
+    (
+        r"Storage engine \w+ is disabled",
+        f"a cluster stores only InnoDB tables. Convert or drop the source's new table, and run {_RESTART}",
+    ),
+    (
+        "purged|fatal error 1236",
+        f"the source no longer has the binary log that the cluster needs. Run {_RESTART}",
+    ),
+    (
+        "Access denied for user '(?!sixfold_import)",
+        "the source refuses the login. Run `sixfold import` again with its password",
+    ),
+    (
+        "Duplicate entry|Can't find record",
+        f"the cluster's rows differ from the source's. Reverse what was written to the cluster, or run {_RESTART}",
+    ),
+    (
+        "failed executing transaction",
+        f"a transaction of the source fails here. To get past it, run {_RESTART}",
+    ),
+)
+"""The first pattern that matches applies."""
 
 
 def _unlogged(*statements: str) -> str:
@@ -51,8 +88,12 @@ def is_foreign(number: int, message: str, database: str) -> bool:
     A replication filter lets statements about the routines and events of other databases pass, and it sees GRANT,
     REVOKE and FLUSH only after the privilege check.
     """
+    if number == _FILTERED_XA:
+        return True
     if (failed := _FAILED.search(message)) is None:
         return False
+    if number == _UNKNOWN_XA:
+        return failed[2].startswith(("XA COMMIT ", "XA ROLLBACK "))
     if _OF_SERVER.match(failed[2]):
         return number in _DENIED
     if (routine := _OF_ROUTINE.match(failed[2])) is None:
@@ -71,11 +112,13 @@ def _unquoted(name: str) -> str:
     return name[1:-1].replace(2 * name[0], name[0]) if name[0] in '`"' else name
 
 
+def missing_definer(message: str) -> tuple[str, str] | None:
+    """Return the user and host whose absence has failed a statement, as with a view that calls their function."""
+    found = _NO_DEFINER.search(message)
+    return (found[1], found[2]) if found else None
+
+
 def explained(error: str) -> str:
-    """Add the cause and the remedy to the applier's refusal of a definer."""
-    if "SYSTEM_USER privilege" not in error:
-        return error
-    return (
-        "a trigger, view, routine or event of the source's root would run as Sixfold's own account. Run `sixfold"
-        f" import` again with --restart, which gives it your account. MySQL reports: {error}"
-    )
+    """Add the cause and the remedy to an error of replication."""
+    advice = next((advice for pattern, advice in _ADVICE if re.search(pattern, error)), None)
+    return f"{advice}. MySQL reports: {error}" if advice else error

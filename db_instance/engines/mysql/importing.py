@@ -9,6 +9,7 @@ from typing import Final
 from pymysql.converters import escape_str
 
 from cluster.imports import Import, ImportPhase, ImportSource, ImportStatus
+from cluster.mysql_definers import create_placeholder
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.accounts import Series
 from db_instance.engines.mysql.import_applier import (
@@ -17,6 +18,7 @@ from db_instance.engines.mysql.import_applier import (
     create_applier,
     explained,
     is_foreign,
+    missing_definer,
 )
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sessions import root_session
@@ -44,6 +46,8 @@ class MysqlFollower:
         self._clock = clock
         self._started: Import | None = None
         self._started_s = 0.0
+        self._placeholders: dict[tuple[str, str], str] = {}
+        """The accounts that exist only until the transaction with this GTID has been applied."""
         self._channel = Replication(self._session, clock, "", "")
         """Only reads the state of the channel."""
 
@@ -57,10 +61,11 @@ class MysqlFollower:
         status = ImportStatus(str(desired.source), desired.phase)
         if desired != self._started:
             await self._restart(desired)
+        await self._drop_placeholders(all=desired.phase is not ImportPhase.FOLLOWING)
         if desired.phase is not ImportPhase.FOLLOWING:
             return status
         state = await self._channel.state()
-        if state.has_stopped and await self._skip_foreign(desired.source.database):
+        if state.has_stopped and await self._resolve_failure(desired.source.database):
             await self._restart(desired)
             return status._replace(lag_s=state.lag_s)
         if state.has_stopped and self._clock.monotonic() > self._started_s + _RETRY_S:
@@ -70,13 +75,27 @@ class MysqlFollower:
             error = f"the source has sent nothing for {state.silent_s:.0f} s"
         return status._replace(lag_s=state.lag_s, error=error)
 
-    async def _skip_foreign(self, database: str) -> bool:
-        """Skip a failed statement that does not concern the database. Return False if there is none."""
+    async def _resolve_failure(self, database: str) -> bool:
+        """Skip a failed statement that does not concern the database, or provide the definer that one needs.
+
+        Return False if there is neither.
+        """
         for each in await self._session.query(_FAILURES):
             if is_foreign(each["number"], each["message"], database):
                 await self._session.query(_SKIP, each["gtid"])
                 return True
+            if (account := missing_definer(each["message"])) and account not in self._placeholders:
+                for statement in create_placeholder(account, database):
+                    await self._session.query(statement)
+                self._placeholders[account] = each["gtid"]
+                return True
         return False
+
+    async def _drop_placeholders(self, *, all: bool) -> None:
+        for account, gtid in list(self._placeholders.items()):
+            if all or await self._session.value("gtid_subset(%s, @@gtid_executed)", gtid):
+                await self._session.query("DROP USER IF EXISTS %s@%s", *account)
+                del self._placeholders[account]
 
     async def _restart(self, desired: Import) -> None:
         await self._session.query(
