@@ -41,6 +41,12 @@ def _connect(server: Server, password: str) -> "pymysql.Connection[Any]":
     )
 
 
+def rows_of(connection: "pymysql.Connection[Any]", query: str, *values: object) -> list[tuple[Any, ...]]:
+    with connection.cursor() as cursor:
+        cursor.execute(query, values or None)
+        return list(cursor.fetchall())
+
+
 def execute(connection: "pymysql.Connection[Any]", statements: str) -> None:
     with connection.cursor() as cursor:
         cursor.execute(statements)

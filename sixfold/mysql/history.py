@@ -11,8 +11,9 @@ from pymysql.constants import ER
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
 from sixfold.mysql.connections import connect as connect
 from sixfold.mysql.connections import execute as execute
+from sixfold.mysql.quoting import quote_name
 from sixfold.mysql.restore_table import restore_table as restore_table
-from sixfold.mysql.table_reader import MysqlReader, decoded, quote_name
+from sixfold.mysql.table_reader import MysqlReader
 from sixfold.mysql.undo_dialect import MysqlUndo
 
 ERROR: Final = pymysql.Error
@@ -59,7 +60,11 @@ def answer(server: Server, query: str) -> Answer:
             if error.args[0] in _NOT_ANSWERS:
                 raise
             return Answer(error=error_text(error))
-        return Answer(tuple(map(decoded, rows)))
+        return Answer(tuple(tuple(map(_as_text, row)) for row in rows))
+
+
+def _as_text(value: bytes | str | None) -> str | None:
+    return f"0x{value.hex()}" if isinstance(value, bytes) else value
 
 
 @contextmanager
@@ -79,6 +84,7 @@ def other_databases(reader: MysqlReader) -> list[str]:
 def schema_text(server: Server) -> str:
     """Use SHOW CREATE, because mysqldump fails on a view whose table was dropped."""
     with reader(server) as opened:
+        opened.query("SET time_zone = '+00:00'")  # the default of a TIMESTAMP is shown in this zone
         return "".join(f"{each};\n" for each in _definitions(opened))
 
 

@@ -1,17 +1,26 @@
 """Checks a MySQL database before an import."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
 import pymysql
 
+from cluster.engine import EngineName
 from cluster.imports import ImportSource
+from cluster.mysql_functions import removed_functions
+from cluster.software import OFFERED, version_key
 from sixfold.display.output import some_of
+from sixfold.errors import CommandFailed
 from sixfold.importing.importer import SourceReport
+from sixfold.mysql import import_settings
+from sixfold.mysql.connections import rows_of
+from sixfold.mysql.definitions import Definitions, definitions
+from sixfold.mysql.import_accounts import matches
+from sixfold.mysql.import_inventory import foreign_parents, inventory
+from sixfold.mysql.table_reader import SYSTEM_SCHEMAS
 
-_SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema")
 _PASSWORD_BYTES_MAX: Final = 32
 _GRANT: Final = re.compile(r"GRANT (.+?) ON (?:\*|[`\"](.+)[`\"])\.\* TO ")
 
@@ -20,18 +29,12 @@ _TO_DUMP: Final = ("SELECT", "SHOW VIEW", "TRIGGER", "EVENT")
 _TO_FOLLOW: Final = ("LOCK TABLES", "REPLICATION SLAVE")
 
 
-def rows_of(session: "pymysql.Connection[Any]", query: str, *values: object) -> list[tuple[Any, ...]]:
-    with session.cursor() as cursor:
-        cursor.execute(query, values or None)
-        return list(cursor.fetchall())
-
-
 def missing_privileges(grants: Iterable[str], database: str) -> list[str]:
     """Return the privileges that an import needs, and that these lines of SHOW GRANTS lack."""
     on_server: set[str] = set()
     on_database: set[str] = set()
     for found in filter(None, map(_GRANT.match, grants)):
-        if found[2] is None or _matches(found[2].replace("``", "`"), database):
+        if found[2] is None or matches(found[2].replace("``", "`"), database):
             (on_database if found[2] else on_server).update(re.split(r", ?", found[1]))
     if "ALL PRIVILEGES" in on_server:
         return []
@@ -42,12 +45,9 @@ def missing_privileges(grants: Iterable[str], database: str) -> list[str]:
     return missing if sees_routines else [*missing, "SHOW_ROUTINE"]
 
 
-def _matches(pattern: str, database: str) -> bool:
-    parts = ({"%": ".*", "_": "."}.get(each) or re.escape(each[-1]) for each in re.findall(r"\\?.", pattern))
-    return re.fullmatch("".join(parts), database) is not None
-
-
 def inspect(session: "pymysql.Connection[Any]", source: ImportSource) -> SourceReport:
+    if source.database.lower() in SYSTEM_SCHEMAS:
+        raise CommandFailed(f"{source.database} belongs to the server: name the application's database")
     variables = dict(rows_of(session, "SHOW GLOBAL VARIABLES"))
     missing = missing_privileges((line for (line,) in rows_of(session, "SHOW GRANTS")), source.database)
     if source.sslmode == "prefer":  # a replica cannot fall back to a connection without TLS
@@ -56,15 +56,39 @@ def inspect(session: "pymysql.Connection[Any]", source: ImportSource) -> SourceR
     follow_problems = _lacking([each for each in missing if each in _TO_FOLLOW], source)
     if len(source.password.encode()) > _PASSWORD_BYTES_MAX:
         follow_problems.append(f"MySQL replicates only with a password of up to {_PASSWORD_BYTES_MAX} bytes")
+    if keys := foreign_parents(session):
+        follow_problems.append(
+            f"the foreign keys {some_of(keys)} refer to another database, so their rows would stop replication:"
+            " drop them"
+        )
     is_mariadb = "mariadb" in variables["version"].lower()
+    problems = _lacking([each for each in missing if each not in _TO_FOLLOW], source)
+    version = "" if is_mariadb else ".".join(variables["version"].split(".")[:2])
+    objects = {} if problems else definitions(session, source.database)
+    settings, of_settings = import_settings.read(session, variables)
     return SourceReport(
         source,
-        "" if is_mariadb else ".".join(variables["version"].split(".")[:2]),
+        version,
         "MySQL cannot replicate from MariaDB." if is_mariadb else _why_no_replication(variables),
-        _lacking([each for each in missing if each not in _TO_FOLLOW], source) + _problems(session, source),
+        problems,
         follow_problems,
-        settings={} if variables["lower_case_table_names"] == "0" else {"lower_case_table_names": "1"},
+        settings=settings,
+        inventory=[]
+        if problems
+        else [*inventory(session, source.database, objects, variables), *of_settings],
+        unfit_versions=dict(_unfit_versions(objects, version)),
     )
+
+
+def _unfit_versions(objects: Definitions, version: str) -> Iterator[tuple[str, str]]:
+    for series in OFFERED[EngineName.MYSQL]:
+        calls = [
+            f"{function} in the {kind} {name}"
+            for (kind, name), lines in sorted(objects.items())
+            for function in removed_functions("\n".join(lines), version_key(version), version_key(series))
+        ]
+        if calls:
+            yield series, f"MySQL {series} lacks functions that are in use ({some_of(calls)})"
 
 
 def _lacking(privileges: list[str], source: ImportSource) -> list[str]:
@@ -75,14 +99,3 @@ def _why_no_replication(variables: dict[str, str]) -> str:
     needed = {"log_bin": "ON", "binlog_format": "ROW", "gtid_mode": "ON"}
     wrong = [f"{name}={value}" for name, value in needed.items() if variables.get(name) != value]
     return f"To follow the source, set {' and '.join(wrong)} there." if wrong else ""
-
-
-def _problems(session: "pymysql.Connection[Any]", source: ImportSource) -> list[str]:
-    if source.database.lower() in _SYSTEM_SCHEMAS:
-        return [f"{source.database} belongs to the server: name the application's database"]
-    query = "SELECT table_name FROM information_schema.tables WHERE table_schema = database() AND engine <> 'InnoDB'"
-    if others := sorted(name for (name,) in rows_of(session, query)):
-        return [
-            f"a cluster stores only InnoDB tables: convert {some_of(others)} with ALTER TABLE ... ENGINE=InnoDB"
-        ]
-    return []

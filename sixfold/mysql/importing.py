@@ -1,4 +1,4 @@
-"""The MySQL implementation of `EngineImport` (sixfold/importing/importer.py): mysqldump, and the binary log.
+"""The MySQL implementation of `EngineImport` (sixfold/importing/importer.py): a snapshot, and the binary log.
 
 The command makes the first copy, and finds its GTIDs. The writer replicates from there
 (db_instance/engines/mysql/importing.py). Nothing is created at the source.
@@ -6,31 +6,33 @@ The command makes the first copy, and finds its GTIDs. The writer replicates fro
 
 import random
 import ssl
-import subprocess
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import replace
 from typing import Any, Final
 
 import pymysql
 
 from cluster.engine import Login
 from cluster.imports import Import, ImportSource
-from db_instance.engines.programs import MYSQL
-from runtime.addresses import host_and_port
-from runtime.user_files import chunks_of
-from sixfold.client_programs import client_program, print_notice
+from cluster.mysql_definers import create_placeholder
+from sixfold.client_programs import print_notice
 from sixfold.comparison.compare import compare
+from sixfold.comparison.tables import Table, TableName
 from sixfold.display.output import some_of
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
+from sixfold.importing.findings import Difference, difference_lines
 from sixfold.importing.importer import LoginRefused, SourceReport
-from sixfold.importing.pipelines import Program, Running, authority_file, started
-from sixfold.mysql import connections, import_checks
-from sixfold.mysql.client import NO_LOGIN_FILE
-from sixfold.mysql.dumps import adapted
-from sixfold.mysql.import_checks import rows_of
-from sixfold.mysql.table_reader import MysqlReader, quote_name
+from sixfold.mysql import connections, import_checks, import_dump
+from sixfold.mysql.connections import rows_of
+from sixfold.mysql.definitions import Definitions, definition_differences, definitions
+from sixfold.mysql.import_accounts import account_differences
+from sixfold.mysql.import_settings import setting_differences
+from sixfold.mysql.quoting import quote_name
+from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
+from sixfold.mysql.table_reader import MysqlReader, lists_json_types
 
 ERRORS: Final = pymysql.Error
 WHILE_FOLLOWING: Final[Mapping[str, str]] = {"event_scheduler": "OFF"}
@@ -39,16 +41,22 @@ WHILE_FOLLOWING: Final[Mapping[str, str]] = {"event_scheduler": "OFF"}
 _ACCESS_DENIED: Final = 1045
 _LOCK_TIMEOUT: Final = 1205
 _LOCK_ATTEMPTS: Final = 10
-_SNAPSHOT_S_MAX: Final = 5.0
-_HAS_SNAPSHOT: Final = "-- Setting savepoint"
-"""mysqldump --verbose prints this once its transaction has started."""
 
 _SESSION: Final = (
-    "SET lock_wait_timeout = 1, wait_timeout = 31536000 /*!80000 , information_schema_stats_expiry = 0 */"
+    "SET lock_wait_timeout = 1, wait_timeout = 31536000, sql_mode = '', sql_select_limit = 18446744073709551615,"
+    " sql_big_selects = 1 /*!50708 , max_execution_time = 0 */ /*!80000 , information_schema_stats_expiry = 0 */"
+    " /*!80030 , show_gipk_in_create_table_and_information_schema = 1 */"
+)
+_EVENTS: Final = (
+    "SELECT event_name, definer, status = 'ENABLED', status = 'DISABLED' FROM information_schema.events"
+    " WHERE event_schema = database()"
 )
 _TABLES: Final = (
     "FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE'"
 )
+_FUNCTION_DEFINERS: Final = """
+SELECT DISTINCT definer FROM information_schema.routines WHERE routine_schema = database() AND routine_type = 'FUNCTION'
+"""
 _MISSING_DEFINERS: Final = """
 SELECT definer FROM information_schema.triggers WHERE trigger_schema = database()
  UNION SELECT definer FROM information_schema.routines WHERE routine_schema = database() AND security_type = 'DEFINER'
@@ -56,19 +64,6 @@ SELECT definer FROM information_schema.triggers WHERE trigger_schema = database(
  UNION SELECT definer FROM information_schema.events WHERE event_schema = database()
 EXCEPT SELECT concat(user, '@', host) FROM mysql.user
 """
-
-_MODES: Final = {
-    "disable": "DISABLED",
-    "prefer": "PREFERRED",
-    "require": "REQUIRED",
-    "verify-ca": "VERIFY_CA",
-    "verify-full": "VERIFY_IDENTITY",
-}
-_CLIENT: Final = ("--no-defaults", "--protocol=TCP", "--max-allowed-packet=1G")
-_DUMP: Final = (
-    *("--default-character-set=utf8mb4", "--single-transaction", "--set-gtid-purged=OFF", "--verbose"),
-    *("--routines", "--events", "--no-tablespaces", "--column-statistics=0", "--get-server-public-key"),
-)
 
 
 def _tls_of(source: ImportSource) -> dict[str, Any]:
@@ -114,13 +109,16 @@ class MysqlImporter:
         self._log_sizes: dict[str, int] = {}
         self._changes = 0
 
-    def _in_target(self, target: Server, query: str, *values: object) -> list[tuple[Any, ...]]:
-        """Query the target, always in one session. If the writer restarts, the command fails instead of mixing states."""
+    def _session_in(self, target: Server) -> "pymysql.Connection[Any]":
+        """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
         if self._target_session is None:
             self._target_session = self._stack.enter_context(connections.connect(target))
             self._target_session.select_db(self._source.database)
-            rows_of(self._target_session, "SET information_schema_stats_expiry = 0")
-        return rows_of(self._target_session, query, *values)
+            rows_of(self._target_session, "SET information_schema_stats_expiry = 0, sql_mode = ''")
+        return self._target_session
+
+    def _in_target(self, target: Server, query: str, *values: object) -> list[tuple[Any, ...]]:
+        return rows_of(self._session_in(target), query, *values)
 
     def inspect(self) -> SourceReport:
         return import_checks.inspect(self._session, self._source)
@@ -130,35 +128,81 @@ class MysqlImporter:
 
     def copy(self, job: Import, target: Server) -> str:
         with connections.connect(target) as session:
+            # An earlier attempt may have replicated an XA PREPARE, whose locks would block the DROP.
+            for format, length, _, data in rows_of(session, "XA RECOVER CONVERT XID"):
+                xid = bytes.fromhex(data[2:])
+                rows_of(session, f"XA ROLLBACK X'{xid[:length].hex()}', X'{xid[length:].hex()}', {format:d}")
             for name in (
                 self._source.database,
                 Login().database,
             ):  # commands then connect to the imported one
                 rows_of(session, f"DROP DATABASE IF EXISTS {quote_name(name)}")
-        with ExitStack() as stack:
-            program = self._dump(target, stack.enter_context(authority_file(self._source.authority)))
-            with self._writes_paused() if job.follows else nullcontext():
-                position = self.position() if job.follows else ""
-                dump = stack.enter_context(started(program, stdout=subprocess.PIPE))
-                if job.follows:
-                    _wait_for_snapshot(dump)
-            _load(dump, target)
-        self._report_missing_definers(target)
+        database = self._source.database
+        with _connect_to_source(self._source) as reading:
+            rows_of(reading, "SET lock_wait_timeout = 3600")
+            before = definitions(reading, database)
+            with import_dump.schema_dump(self._source, target.bindir) as dump:
+                with self._writes_paused() if job.follows else nullcontext():
+                    position = self.position() if job.follows else ""
+                    snapshot = MysqlReader(reading, [database], json_types=lists_json_types(reading))
+                tables = snapshot.tables()
+                if definitions(self._session, database) != before:
+                    raise CommandFailed("the source's schema changed while the copy began")
+                with self._definers_of_functions(target):
+                    import_dump.load(dump.before_rows, target)
+                self._copy_tables(job, snapshot, tables.values(), target)
+                # After an abandoned import, the cluster's scheduler runs.
+                runs_events = job.follows and rows_of(reading, "SELECT @@event_scheduler") == [("ON",)]
+                import_dump.load(dump.after_rows, target, disables_events=not runs_events)
+        self._report_copy(job, before, target)
         return position
 
-    def _dump(self, target: Server, authority: str) -> Program:
-        source = self._source
-        args = [
-            client_program(MYSQL, "mysqldump", target.bindir),
-            *_CLIENT,
-            *_DUMP,
-            f"--ssl-mode={_MODES[source.sslmode]}",
-        ]
-        args += [f"--ssl-ca={authority}"] if source.sslmode.startswith("verify") else []
-        args += [f"--host={source.host}", f"--port={source.port}", f"--user={source.user}"]
-        return Program(
-            [*args, "--databases", "--", source.database], {"MYSQL_PWD": source.password, **NO_LOGIN_FILE}
-        )
+    @contextmanager
+    def _definers_of_functions(self, target: Server) -> Iterator[None]:
+        """Provide a placeholder for each missing one during the block."""
+        with connections.connect(target) as session, ExitStack() as created:
+            present = rows_of(session, "SELECT user, host FROM mysql.user")
+            for (definer,) in rows_of(self._session, _FUNCTION_DEFINERS):
+                user, _, host = definer.rpartition("@")
+                if user != "root" and (user, host) not in present:
+                    created.callback(rows_of, session, "DROP USER IF EXISTS %s@%s", user, host)
+                    for statement in create_placeholder((user, host), self._source.database):
+                        rows_of(session, statement)
+            yield
+
+    def _copy_tables(
+        self, job: Import, snapshot: MysqlReader, tables: Iterable[Table], target: Server
+    ) -> None:
+        is_mariadb = "MariaDB" in self._session.get_server_info()  # type: ignore[no-untyped-call]
+        snapshot.query("SAVEPOINT unlocked")
+        with connections.connect(target) as session:
+            prepare_to_load(session)
+            for name, column, default in float_defaults(snapshot.query, self._source.database):
+                set_default(session, TableName(self._source.database, name), column, default)
+            for table in tables:
+                with _naming(table):
+                    copy_rows(snapshot, table, session, table.name)
+                    # A cut-over compares all tables, but only after the application has stopped.
+                    if not job.follows or any(each.generated for each in table.columns):
+                        verify_rows(snapshot, _comparable(table, is_mariadb), session, table.name)
+                snapshot.query("ROLLBACK TO SAVEPOINT unlocked")  # releases the table's metadata lock
+
+    def _report_copy(self, job: Import, of_source: Definitions, target: Server) -> None:
+        """Say what a copy lacks that the inventory could not foresee."""
+        if found := list(self._schema_differences(of_source, target)):
+            print_notice("\n".join(["the cluster differs from its source:", *difference_lines(found)]))
+        if not job.follows and (events := [name for name, *_ in self._in_target(target, _EVENTS)]):
+            print_notice(
+                "events are disabled, so that they run only at the source. Enable them with ALTER EVENT ... ENABLE:"
+                f" {some_of(events)}"
+            )
+        self._report_missing_definers(target)
+
+    def _schema_differences(self, of_source: Definitions, target: Server) -> Iterator[Difference]:
+        session, database = self._session_in(target), self._source.database
+        [(admin,)] = rows_of(session, "SELECT current_user()")
+        yield from definition_differences(of_source, definitions(session, database, admin), database)
+        yield from setting_differences(self._session, session)
 
     def _try_to_lock(self) -> bool:
         """Lock the database's tables against writes. New writes wait for this at most a second."""
@@ -218,6 +262,28 @@ class MysqlImporter:
         return not is_locked
 
     def copy_unreplicated(self, job: Import, target: Server) -> None:
+        """Do nothing: MySQL cannot roll back a change of counters and events, so `finish` makes it."""
+
+    def differences(self, target: Server) -> list[Difference]:
+        database, json_types = self._source.database, lists_json_types(self._session)
+        with _connect_to_source(self._source) as old, connections.connect(target) as new:
+            tables = compare(*(MysqlReader(it, [database], json_types=json_types) for it in (old, new)))
+        return [
+            *self._schema_differences(definitions(self._session, database), target),
+            *account_differences(self._session, self._session_in(target), database),
+            *(
+                Difference(f"rows {each.name}", summary)
+                for each in tables
+                if not each.only_in and (summary := replace(each, columns_differ=False).summary)
+            ),
+        ]
+
+    def finish(self, target: Server) -> None:
+        self._raise_counters(target)
+        self._set_event_statuses(target)
+        self._report_missing_definers(target)
+
+    def _raise_counters(self, target: Server) -> None:
         """Raise AUTO_INCREMENT counters, which a rolled back INSERT advances only at the source."""
         query = f"SELECT table_name, auto_increment {_TABLES} AND auto_increment IS NOT NULL"
         ours = dict(self._in_target(target, query))
@@ -225,22 +291,15 @@ class MysqlImporter:
             if counter > ours.get(name, counter):
                 self._in_target(target, f"ALTER TABLE {quote_name(name)} AUTO_INCREMENT = {counter:d}")
 
-    def differences(self, target: Server) -> list[str]:
-        schemas = (self._source.database,)
-        with _connect_to_source(self._source) as old, connections.connect(target) as new:
-            found = compare(MysqlReader(old, schemas), MysqlReader(new, schemas))
-        return [f"{each.name}: {each.summary}" for each in found]
-
-    def finish(self, target: Server) -> None:
-        """Enable the events that replication has created as disabled."""
-        query = "SELECT event_name, definer FROM information_schema.events WHERE event_schema = database() AND status "
-        enabled = {name for name, _ in rows_of(self._session, query + "= 'ENABLED'")}
-        for name, definer in self._in_target(target, query + "LIKE '%SIDE_DISABLED'"):
-            user, _, host = definer.rpartition("@")
-            account = "CURRENT_USER" if user == "root" else f"{quote_name(user)}@{quote_name(host)}"
-            if name in enabled:
-                self._in_target(target, f"ALTER DEFINER = {account} EVENT {quote_name(name)} ENABLE")
-        self._report_missing_definers(target)
+    def _set_event_statuses(self, target: Server) -> None:
+        """Replication creates events as disabled, and does not tell when one has run for the last time."""
+        at_source = {name: is_enabled for name, _, is_enabled, _ in rows_of(self._session, _EVENTS)}
+        for name, definer, is_enabled, is_disabled in self._in_target(target, _EVENTS):
+            if name in at_source and not (is_enabled if at_source[name] else is_disabled):
+                user, _, host = definer.rpartition("@")
+                account = "CURRENT_USER" if user == "root" else f"{quote_name(user)}@{quote_name(host)}"
+                status = "ENABLE" if at_source[name] else "DISABLE"
+                self._in_target(target, f"ALTER DEFINER = {account} EVENT {quote_name(name)} {status}")
 
     def _report_missing_definers(self, target: Server) -> None:
         if missing := sorted(name for (name,) in self._in_target(target, _MISSING_DEFINERS)):
@@ -256,35 +315,18 @@ class MysqlImporter:
         self._stack.close()
 
 
-def _wait_for_snapshot(dump: Running) -> None:
-    deadline_s = time.monotonic() + _SNAPSHOT_S_MAX
-    while _HAS_SNAPSHOT not in dump.messages():
-        if dump.process.poll() is not None:
-            return dump.check()
-        if time.monotonic() > deadline_s:
-            raise CommandFailed(f"mysqldump did not start its transaction within {_SNAPSHOT_S_MAX:.0f} s")
-        time.sleep(0.002)
+@contextmanager
+def _naming(table: Table) -> Iterator[None]:
+    try:
+        yield
+    except (CommandFailed, pymysql.Error) as error:
+        raise CommandFailed(f"cannot copy {table.name}: {error.args[-1]}") from error
 
 
-def _load(dump: Running, target: Server) -> None:
-    host, port = host_and_port(target.address)
-    args = [
-        client_program(MYSQL, "mysql", target.bindir),
-        *_CLIENT,
-        "--binary-mode",
-        "-h",
-        host,
-        "-P",
-        str(port),
-        "-u",
-        target.login.user,
-    ]
-    with started(Program(args, NO_LOGIN_FILE), stdin=subprocess.PIPE) as load:
-        assert dump.process.stdout is not None and load.process.stdin is not None
-        with suppress(BrokenPipeError), dump.process.stdout as script, load.process.stdin as pipe:
-            pipe.writelines(adapted(chunks_of(script), print_notice))
-        load.check()
-        dump.check()
+def _comparable(table: Table, is_mariadb: bool) -> Table:
+    """Leave out MariaDB's floating-point columns, because it prints the same values in another way."""
+    kept = (it for it in table.columns if not (is_mariadb and it.type.startswith(("float", "double"))))
+    return replace(table, columns=tuple(kept))
 
 
 def open_source(source: ImportSource) -> MysqlImporter:

@@ -14,7 +14,7 @@ _STRING: Final = rb"'(?:[^'\\]++|\\.|'')*+'"
 _OF_A_DUMP: Final = b"/*!40101 SET "
 _SANDBOX: Final = re.compile(rb"/\*M?!999999\\- enable the sandbox mode \*/")
 _SQL_MODE: Final = re.compile(rb"((?:/\*!\d+ )?SET (?:SESSION |@@)?sql_mode\s*=\s*')([\w,]+)", re.I)
-_REMOVED_MODES: Final = frozenset(
+REMOVED_MODES: Final = frozenset(
     b"NO_AUTO_CREATE_USER NO_FIELD_OPTIONS NO_KEY_OPTIONS NO_TABLE_OPTIONS IGNORE_BAD_TABLE_OPTIONS"
     b" DB2 MAXDB MSSQL MYSQL323 MYSQL40 ORACLE POSTGRESQL".split()
 )
@@ -43,6 +43,11 @@ _COLLATIONS: Final = {
 }
 """By MariaDB's name without `_nopad`."""
 
+_OLD_SERVER: Final = re.compile(rb"-- Server version\s+(?:5\.|10\.\S*MariaDB)")
+_BARE_UTF8MB4: Final = rb"(?i:\b(CHARSET[= ]|CHARACTER SET )utf8mb4\b(?! COLLATE))"
+_DEFINES_TYPES: Final = re.compile(rb"CREATE (?:DATABASE|DEFINER=)|ALTER DATABASE ")
+"""These servers omit utf8mb4_general_ci, which is their default. MySQL 8 has another one."""
+
 _INSERT: Final = re.compile(rb"(?:INSERT|REPLACE) +(?:IGNORE )?INTO (%s) (\(.*?`\) )?VALUES" % _NAME)
 _ROW: Final = re.compile(rb"\(((?:%s|[^'()])*+)\)" % _STRING)
 _VALUE: Final = re.compile(rb"(?:%s|[^',])++" % _STRING)
@@ -56,6 +61,7 @@ class OtherServerDump:
     def __init__(self, notify: Callable[[str], None]) -> None:
         self._notify = notify
         self._is_dump = False
+        self._omits_collation = False
         self._in_definition = False
         self._table = b""
         self._is_generated: dict[bytes, bool] = {}
@@ -68,6 +74,7 @@ class OtherServerDump:
             return line[found.end() :]
         if found := _SQL_MODE.match(line):
             return found[1] + self._modes(found[2].split(b",")) + line[found.end() :]
+        self._omits_collation = self._omits_collation or _OLD_SERVER.match(line) is not None
         self._is_dump = self._is_dump or line.startswith(_OF_A_DUMP)
         if not self._is_dump:
             return line
@@ -81,10 +88,12 @@ class OtherServerDump:
         self._generated_values = []
         if line.startswith(_NO_KEY_CHECKS):
             return line.replace(_NO_KEY_CHECKS, _NO_KEY_CHECKS + _ANY_FOREIGN_KEY)
-        return _sub_in_code(_COLLATION, self._collation, self._definition(line))
+        if self._omits_collation and (self._in_definition or _DEFINES_TYPES.match(line)):
+            line = sub_in_code(_BARE_UTF8MB4, _with_old_collation, line)
+        return sub_in_code(_COLLATION, self._collation, self._definition(line))
 
     def _modes(self, modes: list[bytes]) -> bytes:
-        kept = [mode for mode in modes if mode.upper() not in _REMOVED_MODES]
+        kept = [mode for mode in modes if mode.upper() not in REMOVED_MODES]
         if kept != modes:
             self._notify("sql_mode loses the values that MySQL 8 has removed, such as NO_AUTO_CREATE_USER")
         return b",".join(kept)
@@ -94,7 +103,7 @@ class OtherServerDump:
             self._in_definition, self._table, self._is_generated = True, found[1], {}
         elif self._in_definition and line.startswith(b")"):
             self._in_definition = False
-            return _sub_in_code(_OTHER_OPTIONS, self._without_option, line)
+            return sub_in_code(_OTHER_OPTIONS, self._without_option, line)
         elif self._in_definition and (found := _COLUMN.match(line)):
             return self._column(line, found)
         elif self._in_definition and (found := _NUMBERED_CONSTRAINT.match(line)):
@@ -122,7 +131,7 @@ class OtherServerDump:
                 return default[0]
             return b" DEFAULT (%s)" % default[1]
 
-        return _sub_in_code(_DEFAULT, in_parentheses, line)
+        return sub_in_code(_DEFAULT, in_parentheses, line)
 
     def _collation(self, found: re.Match[bytes]) -> bytes:
         nearest = _COLLATIONS.get(found[0].replace(b"_nopad", b""), found[0])
@@ -144,7 +153,11 @@ class OtherServerDump:
         return _ROW.sub(with_defaults, rows) if self._generated_values else rows
 
 
-def _sub_in_code(pattern: bytes, replace: Callable[[re.Match[bytes]], bytes], line: bytes) -> bytes:
+def _with_old_collation(charset: re.Match[bytes]) -> bytes:
+    return charset[0] + b" COLLATE utf8mb4_general_ci"
+
+
+def sub_in_code(pattern: bytes, replace: Callable[[re.Match[bytes]], bytes], line: bytes) -> bytes:
     """Like `re.sub`, but not within quotes, which may stay open at the end of the line."""
     if not re.search(pattern, line):
         return line

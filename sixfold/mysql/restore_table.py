@@ -1,25 +1,45 @@
 """Copies one MySQL table from a temporary clone into a cluster.
 
-MySQL cannot roll back a CREATE TABLE, so the rows are loaded into a staging table, which is renamed at the end.
-mysqldump is not used, because it rounds FLOAT values.
+MySQL cannot roll back a CREATE TABLE, so a staging table gets the rows and the triggers, and is renamed at the end.
 """
 
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final
 
 import pymysql
+from pymysql.constants import ER
 
 from sixfold.comparison.tables import Table, TableName
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.history.undo_dialect import ForeignKey
-from sixfold.mysql.connections import connect, execute
-from sixfold.mysql.table_reader import SETTINGS, MysqlReader, literal, quote_name, quote_text
-from sixfold.mysql.undo_dialect import MysqlUndo
+from sixfold.mysql.connections import connect, execute, rows_of
+from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
+from sixfold.mysql.table_reader import MysqlReader
+from sixfold.mysql.undo_dialect import foreign_keys
 
-_INSERT_CHARACTERS: Final = 1 << 20
+_DEFINING: Final = (
+    "SET sql_mode = '', time_zone = '+00:00', explicit_defaults_for_timestamp = 1, information_schema_stats_expiry = 0"
+    " /*!80400 , restrict_fk_on_non_standard_key = 0 */"
+)
+"""With these settings, every definition that SHOW CREATE TABLE prints creates the same table."""
+
+_TRIGGERS: Final = """
+SELECT trigger_name FROM information_schema.triggers WHERE event_object_schema = %s AND event_object_table = %s
+ORDER BY action_order
+"""
+_DEPENDENTS: Final = """
+SELECT concat('the view ', view_schema, '.', view_name) FROM information_schema.view_table_usage
+ WHERE (table_schema, table_name) = (%s, %s)
+UNION SELECT concat('the foreign key ', constraint_name, ' of ', constraint_schema, '.', table_name)
+  FROM information_schema.referential_constraints WHERE (unique_constraint_schema, referenced_table_name) = (%s, %s)
+UNION SELECT concat('the histogram of ', column_name) FROM information_schema.column_statistics
+ WHERE (schema_name, table_name) = (%s, %s)
+"""
 
 
 def restore_table(
@@ -29,49 +49,43 @@ def restore_table(
     staging = name._replace(name=f"sixfold_restore_{hashlib.sha256(str(name).encode()).hexdigest()[:8]}")
     is_copy = name != table.name
     with connect(clone) as source, connect(live) as target:
-        triggers = [] if is_copy else _triggers(source, name)
-        foreign_keys = MysqlUndo(MysqlReader(source)).foreign_keys()
-        source.rollback()
+        execute(source, f"{_DEFINING}; USE {quote_name(name.schema)}")
+        dependents = set() if is_copy else _dependents(source, name)
+        keys = [] if is_copy else foreign_keys(lambda query: rows_of(source, query))
         create = _definition(source, table.name, staging, is_copy=is_copy)
+        triggers = list(_triggers(source, staging))
         _claim(target, name, staging)
         try:
             execute(target, create)
-            for statement in _inserts(
-                MysqlReader(source), table, table.name if is_copy else staging, staging
-            ):
-                execute(target, statement)
-            for key in () if is_copy else foreign_keys:
+            _fill(MysqlReader(source), table if is_copy else replace(table, name=staging), target, staging)
+            for key in keys:
                 if key.child.table == name:
                     _check_parents(target, key, staging)
-            execute(target, f"RENAME TABLE {quote_name(*staging)} TO {quote_name(*name)}")
+            lost = _create_triggers(target, triggers)
+            execute(target, f"SET NAMES utf8mb4; RENAME TABLE {quote_name(*staging)} TO {quote_name(*name)}")
         except BaseException:
             with suppress(pymysql.Error), connect(live) as other:
                 execute(other, f"DROP TABLE IF EXISTS {quote_name(*staging)}")
             raise
-        for trigger, statement in triggers:
-            try:
-                execute(target, statement)
-            except pymysql.Error as error:
-                notify(f"the trigger {trigger} was not restored: {error.args[-1]}")
+        for each in (*lost, *_what_is_left(target, name, dependents)):
+            notify(each)
         execute(target, f"ANALYZE TABLE {quote_name(*name)}")
 
 
-def _query(connection: "pymysql.Connection[Any]", query: str) -> list[Any]:
-    with connection.cursor() as cursor:
-        cursor.execute(query)
-        return list(cursor.fetchall())
+def _dependents(connection: "pymysql.Connection[Any]", table: TableName) -> set[str]:
+    return {each for (each,) in rows_of(connection, _DEPENDENTS, *table * 3)}
 
 
-def _triggers(source: "pymysql.Connection[Any]", table: TableName) -> list[tuple[str, str]]:
-    """Return each trigger's name, and the statements that create it."""
-    names = _query(
-        source,
-        "SELECT trigger_name FROM information_schema.triggers"
-        f" WHERE event_object_schema = {source.escape(table.schema)}"
-        f" AND event_object_table = {source.escape(table.name)} ORDER BY action_order",
-    )
-    found = (_query(source, f"SHOW CREATE TRIGGER {quote_name(table.schema, name)}")[0] for (name,) in names)
-    return [(name, f"SET sql_mode = {quote_text(mode)}; {create}") for name, mode, create, *_ in found]
+def _triggers(source: "pymysql.Connection[Any]", table: TableName) -> Iterator[tuple[str, str, bytes]]:
+    """Yield each trigger's name, the settings that it was created with, and its statement in their character set."""
+    for (name,) in rows_of(source, _TRIGGERS, *table):
+        show = f"SHOW CREATE TRIGGER {quote_name(table.schema, name)}"
+        [(_, mode, _, charset, collation, *_)] = rows_of(source, show)
+        execute(source, "SET character_set_results = binary")
+        [(_, _, create, *_)] = rows_of(source, show)
+        execute(source, "SET NAMES utf8mb4")
+        values = {"sql_mode": mode, "character_set_client": charset, "collation_connection": collation}
+        yield name, "SET " + ", ".join(f"{it} = {quote_text(value)}" for it, value in values.items()), create
 
 
 def _definition(
@@ -80,45 +94,79 @@ def _definition(
     """Return the CREATE TABLE of the staging table. LIKE omits foreign keys, and renames CHECK constraints."""
     old, new = quote_name(*table), quote_name(*staging)
     execute(source, f"DROP TABLE IF EXISTS {new}")
-    execute(source, f"CREATE TABLE {new} LIKE {old}" if is_copy else f"RENAME TABLE {old} TO {new}")
-    return str(_query(source, f"SHOW CREATE TABLE {new}")[0][1])
+    if is_copy:
+        query = (
+            "SELECT auto_increment FROM information_schema.tables WHERE (table_schema, table_name) = (%s, %s)"
+        )
+        [(counter,)] = rows_of(source, query, *table)
+        execute(source, f"CREATE TABLE {new} LIKE {old}; ALTER TABLE {new} AUTO_INCREMENT = {counter or 0:d}")
+    else:
+        execute(source, f"RENAME TABLE {old} TO {new}")
+    return str(rows_of(source, f"SHOW CREATE TABLE {new}")[0][1])
 
 
 def _claim(target: "pymysql.Connection[Any]", name: TableName, staging: TableName) -> None:
     """Prepare the session, and make sure that no other command uses the staging table."""
-    if _query(target, f"SELECT GET_LOCK({quote_text(staging.name)}, 0)") != [(1,)]:
+    if rows_of(target, "SELECT GET_LOCK(%s, 0)", staging.name) != [(1,)]:
         raise CommandFailed(f"another command is restoring {name}: wait until it has finished")
-    execute(target, "; ".join(f"SET {each}" for each in (*SETTINGS, "foreign_key_checks = 0")))
+    execute(target, f"{_DEFINING}; SET foreign_key_checks = 0")
     execute(target, f"USE {quote_name(name.schema)}; DROP TABLE IF EXISTS {quote_name(*staging)}")
 
 
-def _inserts(reader: MysqlReader, table: Table, source: TableName, staging: TableName) -> Iterator[str]:
-    columns = [each for each in table.columns if not each.generated]
-    head = (
-        f"INSERT INTO {quote_name(*staging)} ({', '.join(quote_name(each.name) for each in columns)}) VALUES "
+def _fill(source: MysqlReader, table: Table, target: "pymysql.Connection[Any]", staging: TableName) -> None:
+    prepare_to_load(target)
+    for name, column, default in float_defaults(source.query, table.name.schema):
+        if name == table.name.name:
+            set_default(target, staging, column, default)
+    copy_rows(source, table, target, staging)
+    verify_rows(source, table, target, staging)
+
+
+def _create_triggers(target: "pymysql.Connection[Any]", triggers: list[tuple[str, str, bytes]]) -> list[str]:
+    """Return a notice for each trigger whose name another table's trigger has."""
+    lost = []
+    for name, settings, statement in triggers:
+        execute(target, settings)
+        try:
+            target.query(statement)
+        except pymysql.Error as error:
+            if error.args[0] != ER.TRG_ALREADY_EXISTS:
+                raise
+            lost.append(
+                f"the trigger {name} was not restored, because another table has a trigger of that name"
+            )
+    return lost
+
+
+def _what_is_left(target: "pymysql.Connection[Any]", name: TableName, dependents: set[str]) -> Iterator[str]:
+    """Describe what referred to the table and no longer does, and rows that refer to rows that it lacks."""
+    yield from (f"{each} was not restored" for each in sorted(dependents - _dependents(target, name)))
+    for key in foreign_keys(lambda query: rows_of(target, query)):
+        if key.parent.table == name != key.child.table and _has_orphans(target, key, key.child.table, name):
+            yield f"rows of {key.child.table} refer to rows that {name} did not have then (foreign key {key.name})"
+
+
+def _has_orphans(
+    target: "pymysql.Connection[Any]", key: ForeignKey, child: TableName, parent: TableName
+) -> bool:
+    pairs = list(zip(map(quote_name, key.child.columns), map(quote_name, key.parent.columns), strict=True))
+    query = (
+        f"SELECT 1 FROM {quote_name(*child)} c WHERE {' AND '.join(f'c.{it} IS NOT NULL' for it, _ in pairs)}"
     )
-    rows, characters = [], 0
-    for values in reader.values(source, columns):
-        rows.append(f"({','.join(map(literal, columns, values))})")
-        characters += len(rows[-1])
-        if characters >= _INSERT_CHARACTERS:
-            yield head + ",".join(rows)
-            rows, characters = [], 0
-    if rows:
-        yield head + ",".join(rows)
+    if rows_of(
+        target, "SELECT 1 FROM information_schema.tables WHERE (table_schema, table_name) = (%s, %s)", *parent
+    ):
+        joined = " AND ".join(f"c.{own} = p.{other}" for own, other in pairs)
+        query += f" AND NOT EXISTS (SELECT 1 FROM {quote_name(*parent)} p WHERE {joined})"
+    return bool(rows_of(target, f"{query} LIMIT 1"))
 
 
 def _check_parents(target: "pymysql.Connection[Any]", key: ForeignKey, staging: TableName) -> None:
     """Verify a foreign key. It was not enforced during the load, because a row may refer to a later one."""
-    parent = staging if key.parent.table == key.child.table else key.parent.table
-    pairs = list(zip(map(quote_name, key.child.columns), map(quote_name, key.parent.columns), strict=True))
-    orphans = (
-        f"SELECT 1 FROM {quote_name(*staging)} c WHERE {' AND '.join(f'c.{it} IS NOT NULL' for it, _ in pairs)}"
-        f" AND NOT EXISTS (SELECT 1 FROM {quote_name(*parent)} p"
-        f" WHERE {' AND '.join(f'c.{own} = p.{other}' for own, other in pairs)}) LIMIT 1"
-    )
-    if _query(target, orphans):
+    if _has_orphans(
+        target, key, staging, staging if key.parent.table == key.child.table else key.parent.table
+    ):
         raise CommandFailed(
             f"rows of {key.child.table} refer to missing rows of {key.parent.table} (foreign key {key.name})."
-            " With --as, the table is restored without its foreign keys and triggers"
+            " Restore those first. With --as, the table is restored without its foreign keys and triggers"
         )

@@ -6,9 +6,8 @@ import pymysql
 
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
-from sixfold.mysql.connections import connect
-from sixfold.mysql.import_checks import rows_of
-from sixfold.mysql.table_reader import quote_name
+from sixfold.mysql.connections import connect, rows_of
+from sixfold.mysql.quoting import quote_name
 
 _HISTOGRAMS: Final = """SELECT schema_name, table_name, column_name, histogram->>'$."number-of-buckets-specified"'
   FROM information_schema.column_statistics"""

@@ -1,26 +1,36 @@
 """The MySQL implementation of `UndoDialect` (sixfold/history/undo_dialect.py)."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
-from typing import Final
+from typing import Any, Final
 
 from sixfold.comparison.tables import Column, Table, TableName
 from sixfold.history.undo_dialect import ForeignKey, KeyEnd, TableRules
-from sixfold.mysql.table_reader import (
-    SETTINGS,
-    MysqlReader,
-    checksum_of,
-    key_hash_of,
-    literal,
-    quote_name,
-    quote_text,
-)
+from sixfold.mysql.quoting import quote_name, quote_text
+from sixfold.mysql.table_reader import SETTINGS, MysqlReader, checksum_of, key_hash_of
+from sixfold.mysql.values import literal
 
 _FOREIGN_KEYS: Final = """
 SELECT constraint_name, table_schema, table_name, referenced_table_schema, referenced_table_name,
     column_name, referenced_column_name, ordinal_position
 FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL
 """
+
+
+def foreign_keys(query: Callable[[str], list[Any]]) -> list[ForeignKey]:
+    keys = []
+    found = sorted(query(_FOREIGN_KEYS), key=lambda row: (row[:5], row[7]))
+    for (name, *names), rows in groupby(found, lambda row: row[:5]):
+        child_columns, parent_columns = zip(*(row[5:7] for row in rows), strict=True)
+        child, parent = TableName(*names[:2]), TableName(*names[2:])
+        keys.append(
+            ForeignKey(
+                name,
+                KeyEnd(child, quote_name(*child), child_columns),
+                KeyEnd(parent, quote_name(*parent), parent_columns),
+            )
+        )
+    return keys
 
 
 class MysqlUndo:
@@ -38,19 +48,7 @@ class MysqlUndo:
         self.query = live.query
 
     def foreign_keys(self) -> list[ForeignKey]:
-        keys = []
-        found = sorted(self.query(_FOREIGN_KEYS), key=lambda row: (row[:5], row[7]))
-        for (name, *names), rows in groupby(found, lambda row: row[:5]):
-            child_columns, parent_columns = zip(*(row[5:7] for row in rows), strict=True)
-            child, parent = TableName(*names[:2]), TableName(*names[2:])
-            keys.append(
-                ForeignKey(
-                    name,
-                    KeyEnd(child, quote_name(*child), child_columns),
-                    KeyEnd(parent, quote_name(*parent), parent_columns),
-                )
-            )
-        return keys
+        return foreign_keys(self.query)
 
     def rules(self, table: Table) -> TableRules:
         schema, name = map(quote_text, table.name)

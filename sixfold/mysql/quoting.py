@@ -1,0 +1,12 @@
+"""Quotes names and text for MySQL's statements."""
+
+from pymysql.converters import escape_string
+
+
+def quote_name(*parts: str) -> str:
+    return ".".join("`" + part.replace("`", "``") + "`" for part in parts)
+
+
+def quote_text(text: str) -> str:
+    """Return a literal for a session without NO_BACKSLASH_ESCAPES."""
+    return f"'{escape_string(text)}'"
