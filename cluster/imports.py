@@ -20,6 +20,16 @@ PASSFILE: Final = "/sixfold/local/import-passfile"
 AUTHORITY_FILE: Final = "/sixfold/local/import-ca.crt"
 """Where the writer's engine finds the source's password and CA certificates. A subscription stores these paths."""
 
+RESET_SEARCH_PATHS: Final = f"""
+DO $$ DECLARE function regprocedure; BEGIN
+  FOR function IN SELECT oid FROM pg_proc, unnest(proconfig) AS setting WHERE setting ~ '^search_path=.*{ID_PREFIX}' LOOP
+    EXECUTE format('ALTER FUNCTION %s RESET search_path', function);
+  END LOOP;
+END $$
+"""
+"""PostgreSQL only: removes the search_path that an import has given to functions. The import's end and each clone
+run it."""
+
 
 class ImportPhase(StrEnum):
     """How far an import has come."""

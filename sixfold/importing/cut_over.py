@@ -8,19 +8,18 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from cluster.imports import Import, ImportPhase
-from sixfold.display.output import console
+from sixfold.display.output import console, print_lines, some_of
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.cluster import ErrorTimer, ImportingCluster, driver_errors, engine_import
 from sixfold.importing.findings import Difference, Handling, Item, difference_lines
-from sixfold.importing.importer import Importer
+from sixfold.importing.importer import Importer, substitutes_of
 
 _QUIET_S: Final = 1.0
 """How long the source must stay unchanged before the cut-over begins its work."""
 _CATCH_UP_S_MAX: Final = 120.0
 _POLL_S: Final = 0.02
 _REPORT_S: Final = 1.0
-_SHOWN_MAX: Final = 50
 
 
 class CutOver(NamedTuple):
@@ -36,14 +35,11 @@ class SidesDiffer(CommandFailed):
     """The cut-over was refused, because it found differences that the user has not accepted."""
 
     def __init__(self, cluster: ImportingCluster, result: CutOver, refused: Sequence[Difference]) -> None:
-        lines = [
-            f"{cluster.name} differs from its source, and keeps following it:",
-            *difference_lines(refused[:_SHOWN_MAX]),
-            *([f"  and {len(refused) - _SHOWN_MAX} more; --json lists all"] if refused[_SHOWN_MAX:] else []),
-            "Make the same changes in the cluster, or copy everything again with `sixfold import --restart`. To keep a"
-            f" difference, name it: --accept {shlex.quote(refused[0].name)}",
-        ]
-        super().__init__("\n".join(lines))
+        super().__init__(
+            f"{cluster.name} differs from its source in {some_of([each.name for each in refused], '; ')}. It is"
+            " unchanged, and keeps following. Make the same changes in the cluster, or copy everything again with"
+            f" `sixfold import --restart`. To keep a difference, name it: --accept {shlex.quote(refused[0].name)}"
+        )
         self.result: Final = result
 
 
@@ -55,9 +51,9 @@ def cut_over_import(cluster: ImportingCluster, accepted: Collection[str] = ()) -
     target = cluster.target()
     with cluster.source_session(engine, job) as importer:
         report = importer.inspect()
-        result = CutOver(report.inventory)
+        result = CutOver([*report.inventory, *substitutes_of(importer, target)])
         if job.phase is ImportPhase.FOLLOWING:
-            result = _equalize(cluster, importer, job, target, report.inventory, accepted)
+            result = _equalize(cluster, importer, job, target, result.inventory, accepted)
         _stop_following(cluster, job)
         engine.release_target(job, target)
         importer.finish(target)
@@ -153,6 +149,7 @@ def _equalize(
         result = CutOver(inventory, differences, copied_s - started_s, time.monotonic() - copied_s)
         check_unchanged()
         if refused := [each for each in differences if each.name not in accepted]:
+            print_lines(["Differences:", *difference_lines(refused)])
             raise SidesDiffer(cluster, result, refused)
     return result
 

@@ -11,16 +11,20 @@ from typing import NamedTuple
 from cluster.engine import EngineName
 from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportSource
 from cluster.software import OFFERED, parse_version, series_of, version_key
+from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import MakeClusterRequest, Options
 from sixfold.clones import make_cluster, wait_for_new_cluster
 from sixfold.display.output import console, print_lines
-from sixfold.engines import fetch_for
+from sixfold.engines import bindir_of, fetch_for, running_version
 from sixfold.errors import CommandFailed
 from sixfold.importing.cluster import ImportingCluster, driver_errors, engine_import
 from sixfold.importing.findings import Handling, Item, item_lines
-from sixfold.importing.importer import EngineImport, Importer, LoginRefused, SourceReport
+from sixfold.importing.importer import EngineImport, Importer, LoginRefused, SourceReport, substitutes_of
+from sixfold.importing.pipelines import Program, outputs_of
+from sixfold.local.readiness import status_with_retry
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE
+from sixfold.software import described
 
 
 class ImportOptions(NamedTuple):
@@ -42,6 +46,7 @@ def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[
     source = _continued_source(cluster, options)
     with driver_errors(engine), closing(_log_in(engine, source)) as importer:
         report = importer.inspect()
+        inventory = list(report.inventory)
         if earlier and earlier.phase is ImportPhase.FOLLOWING and not options.restart:
             _update_secrets(cluster, earlier, report.source)
         else:
@@ -53,10 +58,11 @@ def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[
             else:
                 cluster.store_with_settings(job, cluster.settings() | settings)
             with _advising_to_repeat(cluster), driver_errors(engine):
-                _copy(cluster, importer, job)
+                _add_extensions(cluster, report, options)
+                inventory += _copy(cluster, importer, job)
     if cluster.job:
         cluster.wait_for_phase(ImportPhase.FOLLOWING)
-    return report.inventory
+    return inventory
 
 
 def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> ImportSource:
@@ -75,10 +81,26 @@ def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> Impo
         raise CommandFailed(
             f"the cut-over of {cluster.name} was interrupted: run `{cluster.command('cut-over')}`"
         )
+    _check_repeated_options(cluster, earlier, options)
     is_same_user = source.user == earlier.source.user
     return (
         replace(source, password=earlier.source.password) if is_same_user and not source.password else source
     )
+
+
+def _check_repeated_options(cluster: ImportingCluster, earlier: Import, options: ImportOptions) -> None:
+    """Refuse the options that an import cannot change once its cluster exists."""
+    start_over = f"run `{cluster.command('delete')}`, and import again"
+    if options.once and earlier.follows:
+        raise CommandFailed(f"{cluster.name} has begun to follow its source: for --once, {start_over}")
+    if options.version is not None:
+        chosen = version_key(parse_version(options.engine, options.version))
+        present = running_version(status_with_retry(cluster.client, cluster.name))
+        present = present or described(cluster.client, cluster.name).requested.version
+        if version_key(present)[: len(chosen)] != chosen:
+            raise CommandFailed(
+                f"{cluster.name} runs {options.engine.label} {present}: for --engine-version {options.version}, {start_over}"
+            )
 
 
 def _update_secrets(cluster: ImportingCluster, job: Import, source: ImportSource) -> None:
@@ -142,7 +164,14 @@ def version_for(
 
 
 def _version(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> str:
-    return version_for(options.engine, report.version, options.version, report.unfit_versions)
+    unfit = dict(report.unfit_versions)
+    if unfit and cluster.control is None and (own := bindir_of(DataDirectory(cluster.dir), options.engine)):
+        (printed,) = outputs_of([Program([f"{own}/{PACKAGES[options.engine].server}", "--version"], {})])
+        unfit = {it: reason for it, reason in unfit.items() if f" {it}." not in printed.decode()}
+    version = version_for(options.engine, report.version, options.version, unfit)
+    if options.version is None and (reason := unfit.get(version_for(options.engine, report.version, None))):
+        console.out(f"{reason}, so {cluster.name} runs version {version}.")
+    return version
 
 
 def _create_cluster(
@@ -161,14 +190,28 @@ def _create_cluster(
     wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)
 
 
-def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> None:
+def _add_extensions(cluster: ImportingCluster, report: SourceReport, options: ImportOptions) -> None:
+    if report.extensions:
+        from sixfold.postgres.import_extensions import add_extensions  # it loads PostgreSQL's driver
+
+        cluster.wait_for_phase(ImportPhase.COPYING)
+        add_extensions(
+            cluster, report.extensions, report.source.database, keeps_release="." in (options.version or "")
+        )
+
+
+def _copy(cluster: ImportingCluster, importer: Importer, job: Import) -> Sequence[Item]:
+    """Make the first copy, and return what the cluster has in another form."""
     cluster.wait_for_phase(ImportPhase.COPYING)
+    target = cluster.target()
     with console.status(f"copying {job.source}"):
-        position = importer.copy(job, cluster.target())
+        position = importer.copy(job, target)
+    substitutes = substitutes_of(importer, target)
     if job.follows:
         cluster.store(replace(job, phase=ImportPhase.FOLLOWING, position=position))
     else:
         cluster.forget({})
+    return substitutes
 
 
 @contextmanager

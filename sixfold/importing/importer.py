@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from cluster.imports import Import, ImportSource
 from sixfold.errors import CommandFailed
@@ -85,6 +85,18 @@ class Importer(Protocol):
         """Remove everything that the import has created at the source."""
 
     def close(self) -> None: ...
+
+
+@runtime_checkable
+class Substitutes(Protocol):
+    """An `Importer` with inventory items that depend on the target."""
+
+    def substitutes(self, target: Server) -> Sequence[Item]:
+        """Name what the target has in another form, such as a locale. This runs after the copy."""
+
+
+def substitutes_of(importer: Importer, target: Server) -> Sequence[Item]:
+    return importer.substitutes(target) if isinstance(importer, Substitutes) else ()
 
 
 class EngineImport(Protocol):

@@ -65,6 +65,16 @@ def run(program: Program) -> None:
         running.check()
 
 
+def outputs_of(programs: Sequence[Program]) -> list[bytes]:
+    """Run the programs at the same time, and return what each has printed."""
+    with ExitStack() as stack:
+        files = [stack.enter_context(tempfile.NamedTemporaryFile()) for _ in programs]
+        pairs = zip(programs, files, strict=True)
+        for running in [stack.enter_context(started(each, stdout=file.fileno())) for each, file in pairs]:
+            running.check()
+        return [Path(each.name).read_bytes() for each in files]
+
+
 def run_pipelines(pipelines: Sequence[tuple[Program, Program]], jobs: int = 1) -> None:
     """Pipe each dump into its load, up to `jobs` at a time. The first failure stops all of them."""
     waiting, running = list(pipelines), list[tuple[Running, Running, ExitStack]]()

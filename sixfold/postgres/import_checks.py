@@ -10,11 +10,16 @@ from cluster.imports import ID_PREFIX, ImportSource
 from sixfold.display.output import some_of
 from sixfold.errors import CommandFailed
 from sixfold.importing.importer import SourceReport
+from sixfold.postgres import import_following
+from sixfold.postgres.import_database import unfit_versions
+from sixfold.postgres.import_extensions import extensions_of
+from sixfold.postgres.import_inventory import inventory_of
+from sixfold.postgres.import_settings import Settings, settings_inventory
 
 _VERSION_MIN: Final = 12
 
 IS_USERS: Final = """relpersistence <> 't' AND pg_class.oid >= 16384
-  AND relnamespace::regnamespace::text <> 'information_schema'
+  AND relnamespace::regnamespace::text NOT IN ('pg_catalog', 'information_schema')
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e')"""
 """A condition on pg_class that excludes temporary relations, and those of the system and of extensions."""
 
@@ -29,9 +34,14 @@ SELECT format('%I.%I', nspname, relname) AS name, pg_table_size(pg_class.oid) AS
             AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attgenerated <> ''
                                AND (relreplident = 'f' OR attnum = ANY(indkey)))) AS has_key,
        pg_has_role(relowner, 'USAGE') AS is_owned,
-       has_table_privilege(pg_class.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')
-         AND NOT row_security_active(pg_class.oid) AS is_readable
+       relpersistence = 'p' AND pg_class.oid IN (SELECT conrelid FROM pg_constraint WHERE contype = 'f') AS refers
   FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'r' AND {IS_USERS} ORDER BY 1
+"""
+
+_UNREADABLE: Final = f"""
+SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'm', 'S') AND {IS_USERS} AND NOT (
+  has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(oid))
+ ORDER BY 1
 """
 
 _FACTS: Final = f"""
@@ -57,14 +67,15 @@ class SourceTable(NamedTuple):
     """The quoted names of those that are not generated."""
     has_key: bool
     is_owned: bool
-    is_readable: bool
+    refers: bool
+    """Whether it is logged, and has a foreign key."""
 
 
 def tables_of(session: psycopg.Connection[Any]) -> list[SourceTable]:
     return session.cursor(row_factory=class_row(SourceTable)).execute(_TABLES).fetchall()
 
 
-def inspect(session: psycopg.Connection[Any], source: ImportSource) -> SourceReport:
+def inspect(session: psycopg.Connection[Any], source: ImportSource, settings: Settings) -> SourceReport:
     major = session.info.server_version // 10000
     if major < _VERSION_MIN:
         raise CommandFailed(
@@ -75,7 +86,8 @@ def inspect(session: psycopg.Connection[Any], source: ImportSource) -> SourceRep
         session.cursor(row_factory=namedtuple_row).execute(_FACTS).fetchall(),
         tables_of(session),
     )
-    unreadable = [each.name for each in tables if not each.is_readable]
+    unreadable = [name for (name,) in session.execute(_UNREADABLE)]
+    prepared = settings["max_prepared_transactions"].value
     return SourceReport(
         replace(source, password=session.info.password),  # libpq may have found it in ~/.pgpass
         str(major),
@@ -85,8 +97,12 @@ def inspect(session: psycopg.Connection[Any], source: ImportSource) -> SourceRep
         ]
         if unreadable
         else [],
-        _follow_problems(server, tables),
-        _follow_notices(server, tables),
+        [*_follow_problems(server, tables), *import_following.obstacles(session, settings)],
+        [*_follow_notices(server, tables), *import_following.truncate_notices(session)],
+        settings={} if prepared == "0" else {"max_prepared_transactions": prepared},
+        inventory=[*inventory_of(session), *settings_inventory(session, settings)],
+        unfit_versions=unfit_versions(session),
+        extensions=list(extensions_of(session)),
     )
 
 

@@ -4,6 +4,7 @@ The first copy reads the snapshot of a temporary slot, so an interrupted command
 then does the import get a permanent slot at the same position, and a subscription.
 """
 
+import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -14,35 +15,54 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from cluster.engine import Login
-from cluster.imports import AUTHORITY_FILE, PASSFILE, Import, ImportSource
+from cluster.imports import AUTHORITY_FILE, ID_PREFIX, PASSFILE, RESET_SEARCH_PATHS, Import, ImportSource
 from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
 from sixfold.client_programs import client_program
-from sixfold.comparison.compare import compare
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
+from sixfold.importing.findings import Difference, Handling, Item
 from sixfold.importing.importer import LoginRefused, SourceReport
-from sixfold.importing.pipelines import Program, authority_file, run_pipelines
-from sixfold.postgres import import_checks, import_copy
+from sixfold.importing.pipelines import Program, authority_file, outputs_of
+from sixfold.postgres import import_checks, import_database, import_following, import_schemas
+from sixfold.postgres.extensions import Session
 from sixfold.postgres.import_checks import IS_USERS, tables_of
-from sixfold.postgres.import_copy import CopyPrograms, Session
-from sixfold.postgres.table_reader import PostgresReader
+from sixfold.postgres.import_copy import FirstCopy, ServerPrograms
+from sixfold.postgres.import_extensions import extension_substitutes
+from sixfold.postgres.import_following import TRUNCATE_SUFFIX
+from sixfold.postgres.import_large_objects import copy_large_objects, large_objects_checksum
+from sixfold.postgres.import_relations import relations_of
+from sixfold.postgres.import_roles import copy_roles
+from sixfold.postgres.import_rows import RowCopy, common_relations, sequence_states
+from sixfold.postgres.import_schemas import Definitions
+from sixfold.postgres.import_settings import (
+    Settings,
+    copy_settings,
+    formats_like_c,
+    setting_differences,
+    settings_of,
+)
 
 ERRORS: Final = psycopg.Error
 WHILE_FOLLOWING: Final[Mapping[str, str]] = {}
 
 _APPLICATION: Final = "sixfold import"
-_SESSION: Final = """SET search_path = pg_catalog; SET default_transaction_read_only = off; SET synchronous_commit = local;
+_SESSION: Final = """SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off;
+SET default_transaction_isolation = 'read committed'; SET synchronous_commit = local; SET row_security = off; SET jit = off;
+SET standard_conforming_strings = on; SET quote_all_identifiers = off; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = postgres;
+SET extra_float_digits = 3; SET bytea_output = hex; SET lc_monetary = 'C'; SET xmloption = content; SET array_nulls = on;
 SELECT set_config(name, '0', false) FROM pg_settings
- WHERE name ~ '^(statement|transaction|idle_session|idle_in_transaction_session)_timeout$'"""
+ WHERE name ~ '^(statement|lock|transaction|idle_session|idle_in_transaction_session)_timeout$'"""
+"""With these settings, each value has the same text on both sides. Only the comparison sets the time zone, because
+constraints may depend on it."""
 _PSQL: Final = ("--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1")
-_LOADING: Final = "-c session_replication_role=replica -c maintenance_work_mem=256MB"
-"""With these settings, no trigger fires for the copied rows."""
+_AS_SUPERUSER: Final = "-c role=none -c session_replication_role=replica -c default_transaction_read_only=off"
+"""With these settings, none of the user's triggers fires in the target."""
+_LOADING: Final = f"{_AS_SUPERUSER} -c maintenance_work_mem=256MB -c lc_monetary=C -c array_nulls=on"
 _LOCK_S_MAX: Final = 30
 _TRANSACTION_S_MAX: Final = 300
 _SLOT_S_MAX: Final = 30.0
 _POLL_S: Final = 0.02
-_SEQUENCES_PER_QUERY: Final = 200
 
 _FLUSH: Final = "SELECT pg_logical_emit_message(true, 'sixfold', '')"
 """The commit of this message flushes all earlier commits. It returns an LSN after them."""
@@ -52,27 +72,19 @@ SELECT FROM pg_locks JOIN pg_class ON pg_class.oid = relation JOIN pg_database O
  WHERE datname = current_database() AND mode = 'RowExclusiveLock' AND relkind = 'r' AND {IS_USERS}
 """
 
-_SEQUENCES: Final = f"SELECT oid::regclass::text FROM pg_class WHERE relkind = 'S' AND {IS_USERS} ORDER BY 1"
-_LARGE_OBJECTS: Final = (
-    "SELECT count(*), sum(hashtextextended(oid || md5(lo_get(oid)), 0)) FROM pg_largeobject_metadata"
-)
-
-_OBJECTS: Final = f"""
-SELECT type || ' ' || identity FROM (
-  SELECT tableoid, oid FROM pg_class WHERE relkind IN ('r', 'p', 'i', 'S', 'v', 'm') AND {IS_USERS}
-     AND relnamespace <> 'pg_toast'::regnamespace AND oid NOT IN (SELECT indexrelid FROM pg_index WHERE NOT indisvalid)
-  UNION ALL SELECT tableoid, oid FROM pg_constraint WHERE contype IN ('c', 'f') AND conparentid = 0
-  UNION ALL SELECT tableoid, oid FROM pg_trigger WHERE NOT tgisinternal
-  UNION ALL SELECT tableoid, oid FROM pg_policy
-  UNION ALL SELECT tableoid, oid FROM pg_proc) AS found(class, id), pg_identify_object(class, id, 0)
- WHERE id >= 16384 AND identity !~ '(^| )(pg_temp|pg_catalog|information_schema)'
-   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = class AND objid = id AND deptype = 'e')
+_SPELLINGS: Final = f"""
+SELECT unnest(string_to_array(obj_description(oid, 'pg_subscription'), ' ')) FROM pg_subscription
+ WHERE starts_with(subname, '{ID_PREFIX}')
 """
-"""Names the objects that a migration at the source may have added. Replication does not carry them."""
+"""The subscription's comment stores the result of `import_schemas.spellings`."""
 
 
-def _session(conninfo: str, **more: str) -> Session:
-    session = psycopg.connect(make_conninfo(conninfo, **more), autocommit=True, client_encoding="UTF8")
+def _open(conninfo: str, **more: str) -> Session:
+    return psycopg.connect(make_conninfo(conninfo, **more), autocommit=True, client_encoding="UTF8")
+
+
+def _target_session(target: Server, database: str) -> Session:
+    session = _open(_conninfo_of(target, database), options=_AS_SUPERUSER)
     session.execute(_SESSION)
     return session
 
@@ -122,40 +134,75 @@ class PostgresImporter:
         self._stack = ExitStack()
         self._conninfo = _source_conninfo(source, self._stack.enter_context(authority_file(source.authority)))
         try:
-            self._session = self._stack.enter_context(self._connect())
+            self._session = self._stack.enter_context(self._open())
         except psycopg.OperationalError as error:
             self._stack.close()
             kind = LoginRefused if "password" in str(error) else CommandFailed
             raise kind(f"cannot connect to the source: {error}") from None
-        self._session.execute(f"SET lock_timeout = '{_LOCK_S_MAX}s'")
+        self._settings = settings_of(self._session)
+        self._session.execute(f"{_SESSION}; SET lock_timeout = '{_LOCK_S_MAX}s'")
         self._target_session: Session | None = None
+        self._rows: RowCopy | None = None
+        self._found: list[Difference] = []
+        """The differences that the cut-over has found before it compares the rows."""
+        self._uncopied: list[Item] = []
+
+    def _open(self, **more: str) -> Session:
+        return _open(self._conninfo, password=self._source.password, application_name=_APPLICATION, **more)
 
     def _connect(self, **more: str) -> Session:
-        return _session(self._conninfo, password=self._source.password, application_name=_APPLICATION, **more)
+        session = self._open(**more)
+        session.execute(_SESSION)
+        return session
 
     def _in_target(self, target: Server) -> Session:
         """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
         if self._target_session is None:
-            self._target_session = self._stack.enter_context(
-                _session(_conninfo_of(target, self._source.database))
-            )
+            self._target_session = self._stack.enter_context(_target_session(target, self._source.database))
         return self._target_session
 
-    def _programs(self, target: Server) -> CopyPrograms:
-        def program(name: str, conninfo: str, **variables: str) -> Program:
-            args = [client_program(POSTGRES, name, target.bindir), "--no-password", f"--dbname={conninfo}"]
-            return Program([*args, *(_PSQL if name == "psql" else ())], variables)
+    def _settings_in(self, target: Server) -> Settings:
+        with _open(_conninfo_of(target, self._source.database), options=_AS_SUPERUSER) as session:
+            return settings_of(session)
 
-        at_target, password = _conninfo_of(target, self._source.database), self._source.password
-        return CopyPrograms(
-            program("pg_dump", self._conninfo, PGPASSWORD=password),
-            program("psql", self._conninfo, PGPASSWORD=password),
-            program("pg_restore", at_target, PGOPTIONS=_LOADING),
-            program("psql", at_target, PGOPTIONS=_LOADING),
+    def _programs(self, target: Server) -> tuple[ServerPrograms, ServerPrograms]:
+        """Return the programs for the source and for the target. All are of the target's version."""
+
+        def connected(conninfo: str, **variables: str) -> ServerPrograms:
+            def program(name: str, *args: str) -> Program:
+                path = client_program(POSTGRES, name, target.bindir)
+                return Program([path, "--no-password", f"--dbname={conninfo}", *args], variables)
+
+            dump_all = program("pg_dumpall", f"--database={self._source.database}")
+            return ServerPrograms(
+                program("pg_dump"), dump_all, program("pg_restore"), program("psql", *_PSQL)
+            )
+
+        # A connection pooler may refuse options, so the source gets one only if it needs it.
+        money = "" if formats_like_c(self._settings["lc_monetary"].value) else " -c lc_monetary=C"
+        return (
+            connected(
+                self._conninfo,
+                PGPASSWORD=self._source.password,
+                PGOPTIONS=os.environ.get("PGOPTIONS", "") + money,
+            ),
+            connected(_conninfo_of(target, self._source.database), PGOPTIONS=_LOADING),
         )
 
     def inspect(self) -> SourceReport:
-        return import_checks.inspect(self._session, self._source)
+        return import_checks.inspect(self._session, self._source, self._settings)
+
+    def substitutes(self, target: Server) -> list[Item]:
+        sides = self._session, self._in_target(target)
+        own = self._session.execute("SELECT rolname FROM pg_roles WHERE rolname = %s", [target.login.user])
+        advice = "the cluster's superuser has this name, and keeps its attributes and defaults; rename the source's role"
+        return [
+            *(Item("role", name, Handling.NAMED, advice) for (name,) in own),
+            *import_database.locale_substitutes(*sides),
+            *extension_substitutes(*sides),
+            *import_following.restricted_functions(*sides),
+            *self._uncopied,
+        ]
 
     def lock(self, id: str) -> bool:
         return self._session.execute("SELECT pg_try_advisory_lock(hashtext(%s))", [id]).fetchone() == (True,)
@@ -163,26 +210,84 @@ class PostgresImporter:
     def copy(self, job: Import, target: Server) -> str:
         release_target(job, target)
         self._create_database(target)
-        tables = tables_of(self._session)
+        session, tables = self._in_target(target), tables_of(self._session)
         if job.follows:
             self.release_source(job)
-            published = ", ".join(f"ONLY {each.name}" for each in tables if each.has_key)
-            self._session.execute(f"CREATE PUBLICATION {job.id} {published and f'FOR TABLE {published}'}")
+            keyed = [each.name for each in tables if each.has_key]
+            referring = [each.name for each in tables if each.refers and each.is_owned and not each.has_key]
+            import_following.create_publications(self._session, job.id, keyed, referring)
         with self._snapshot(job) as snapshot:
-            import_copy.copy_contents(self._programs(target), snapshot, tables)
-            import_copy.copy_settings(self._session, self._in_target(target), self._source.database)
-            self._in_target(target).execute("ANALYZE")
+            first = FirstCopy(*self._programs(target), snapshot, self._settings["server_encoding"].value)
+            with first.schema():
+                copy_settings(self._session, session, self._settings, self._settings_in(target))
+                import_following.pin_search_paths(self._session, session, job.id, self._settings)
+                with self._row_copy(target, snapshot) as (_, rows):
+                    rows.copy(
+                        [name for name, (old, _) in rows.pairs.items() if old.extension or old.kind == "m"]
+                    )
+                first.rows(tables, excluded=relations_of(self._session, of_extensions_only=True))
+            session.execute("ANALYZE")
+            definitions = self._definitions(target, f"--snapshot={snapshot}")
+            spellings = import_schemas.spellings(*definitions)
             if job.follows:
-                self._subscribe(job, target)
+                self._subscribe(job, target, spellings)
+            else:
+                session.execute(RESET_SEARCH_PATHS)
+        self._uncopied = [
+            Item(
+                "difference in",
+                each.name,
+                Handling.NAMED,
+                " ".join(each.detail.split()) + "; correct it in the cluster",
+            )
+            for each in (*self._schema_differences(target, definitions, spellings), *rows.failures())
+        ]
         return ""
 
     def _create_database(self, target: Server) -> None:
-        with _session(_conninfo_of(target, "template1")) as session:
-            import_copy.check_extensions(self._session, session)
-            import_copy.copy_roles(self._session, session)
-            import_copy.create_database(self._session, session, self._source.database)
+        with _target_session(target, "template1") as session:
+            import_database.check_collations(self._session, session)
+            import_database.drop_database(session, self._source.database)
+            copy_roles(self._session, session)
+            import_database.create_database(self._session, session)
             if self._source.database != Login().database:  # commands then connect to the imported database
-                session.execute(f"DROP DATABASE IF EXISTS {Login().database} WITH (FORCE)")
+                import_database.drop_database(session, Login().database)
+
+    @contextmanager
+    def _row_copy(self, target: Server, snapshot: str = "") -> Iterator[tuple[Session, RowCopy]]:
+        """Yield a session that reads one snapshot of the source. The target commits if the block succeeds."""
+        session = self._in_target(target)
+        with self._connect() as reader, reader.transaction(), session.transaction():
+            reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            if snapshot:
+                reader.execute(SQL("SET TRANSACTION SNAPSHOT {}").format(snapshot))
+            for each in (reader, session):
+                each.execute(f"SET LOCAL lock_timeout = '{_LOCK_S_MAX}s'")
+            yield reader, RowCopy(reader, session)
+
+    def _definitions(self, target: Server, *of_source: str) -> tuple[Definitions, Definitions]:
+        """Dump the schema and the roles of both sides."""
+        old, new = self._programs(target)
+        dumps = [
+            it.decode(errors="backslashreplace")
+            for it in outputs_of([*old.definitions(*of_source), *new.definitions()])
+        ]
+        ((own,),) = self._session.execute("SELECT quote_ident(%s)", [target.login.user])
+        has_options = self._session.info.server_version >= 16_00_00
+
+        def parsed(schema: str, roles: str) -> Definitions:
+            of_roles = import_schemas.role_definitions(roles, own, has_grant_options=has_options)
+            return {**import_schemas.schema_definitions(schema, own), **of_roles}
+
+        return parsed(*dumps[:2]), parsed(*dumps[2:])
+
+    def _schema_differences(
+        self, target: Server, definitions: tuple[Definitions, Definitions], spellings: set[str]
+    ) -> list[Difference]:
+        return [
+            *import_schemas.schema_differences(*definitions, spellings),
+            *setting_differences(self._settings, self._settings_in(target)),
+        ]
 
     @contextmanager
     def _snapshot(self, job: Import) -> Iterator[str]:
@@ -194,17 +299,20 @@ class PostgresImporter:
                 holder.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
                 yield holder.execute("SELECT pg_export_snapshot()").fetchall()[0][0]
 
-    def _subscribe(self, job: Import, target: Server) -> None:
-        authority = AUTHORITY_FILE if job.source.authority else ""
+    def _subscribe(self, job: Import, target: Server, spellings: set[str]) -> None:
+        session, authority = self._in_target(target), AUTHORITY_FILE if job.source.authority else ""
         conninfo = make_conninfo(_source_conninfo(job.source, authority), passfile=PASSFILE)
+        # Since version 16, the default is to apply a change as its table's owner, whom row security may refuse.
+        as_superuser = ", run_as_owner = true" if session.info.server_version >= 16_00_00 else ""
         create = SQL(
-            "CREATE SUBSCRIPTION {0} CONNECTION {1} PUBLICATION {0}"
-            " WITH (create_slot = false, copy_data = false, streaming = off)"
+            f"CREATE SUBSCRIPTION {{0}} CONNECTION {{1}} PUBLICATION {{0}}, {job.id}{TRUNCATE_SUFFIX}"
+            f" WITH (create_slot = false, copy_data = false, streaming = off{as_superuser});"
+            " COMMENT ON SUBSCRIPTION {0} IS {2}"
         )
         self._session.execute(
             "SELECT pg_copy_logical_replication_slot(%s, %s, false)", [f"{job.id}_copy", job.id]
         )
-        self._in_target(target).execute(create.format(Identifier(job.id), conninfo))
+        session.execute(create.format(Identifier(job.id), conninfo, " ".join(sorted(spellings))))
 
     def position(self) -> str:
         return str(self._session.execute(_FLUSH).fetchall()[0][0])
@@ -220,64 +328,54 @@ class PostgresImporter:
             " ON external_id = 'pg_' || pg_subscription.oid WHERE subname = %s",
             [job.id],
         )
-        versions = "SELECT count(*), sum(hashtext(ctid::text || xmin::text)) FROM ONLY "
+        pairs, replicated = (
+            common_relations(self._session, self._in_target(target)),
+            self._replicated(job, target),
+        )
+        others = [old for name, (old, _) in pairs.items() if name not in replicated and old.is_populated]
+        versions = "SELECT pg_relation_filenode(min(tableoid)), count(*), sum(hashtext(ctid::text || xmin::text)) FROM ONLY "
         return (
             last_commit.fetchall(),
-            [self._session.execute(versions + name).fetchall() for name in self._unpublished(job, target)],
-            self._sequences(),
-            self._session.execute(_LARGE_OBJECTS).fetchall(),
+            [self._session.execute(versions + it.name).fetchall() for it in others if it.kind != "S"],
+            sequence_states(self._session, [it.name for it in others if it.kind == "S"]),
+            large_objects_checksum(self._session),
         )
 
-    def _unpublished(self, job: Import, target: Server) -> list[str]:
-        """Return the tables that both sides have, and that the subscription does not replicate."""
-        session = self._in_target(target)
-        replicated = session.execute(
+    def _replicated(self, job: Import, target: Server) -> set[str]:
+        """Return the tables whose rows the source publishes, and the target subscribes to."""
+        subscribed = self._in_target(target).execute(
             "SELECT srrelid::regclass::text FROM pg_subscription_rel JOIN pg_subscription ON oid = srsubid"
             " WHERE subname = %s",
             [job.id],
-        ).fetchall()
-        common = {each.name for each in tables_of(self._session)} & {each.name for each in tables_of(session)}
-        return sorted(common - {name for (name,) in replicated})
-
-    def _sequences(self) -> list[tuple[str, int, bool]]:
-        names, found = self._session.execute(_SEQUENCES).fetchall(), []
-        for start in range(0, len(names), _SEQUENCES_PER_QUERY):
-            batch = names[start : start + _SEQUENCES_PER_QUERY]
-            reads = (
-                SQL("SELECT {}, last_value, is_called FROM {}").format(name, SQL(name)) for (name,) in batch
-            )
-            found += self._session.execute(SQL(" UNION ALL ").join(reads)).fetchall()
-        return sorted(found)
+        )
+        published = self._session.execute(
+            "SELECT prrelid::regclass::text FROM pg_publication_rel JOIN pg_publication AS it ON it.oid = prpubid"
+            " WHERE pubname = %s",
+            [job.id],
+        )
+        return {name for (name,) in {*subscribed} & {*published}}
 
     def has_open_writes(self) -> bool:
         return self._session.execute(_OPEN_WRITES).rowcount > 0
 
-    def copy_unreplicated(self, job: Import, target: Server) -> None:
-        session, names = self._in_target(target), self._unpublished(job, target)
-        args = [f"--table={name}" for name in names]
-        session.execute("SET session_replication_role = replica")
-        for name in names:
-            session.execute(f"DELETE FROM ONLY {name}")
-        if session.execute(_LARGE_OBJECTS).fetchall() != self._session.execute(_LARGE_OBJECTS).fetchall():
-            session.execute("SELECT count(lo_unlink(oid)) FROM pg_largeobject_metadata")
-            args = [*(args or ["--exclude-table=*.*"]), "--blobs"]
-        if args:
-            programs = self._programs(target)
-            run_pipelines(
-                [(programs.dump.with_args("--data-only", *args), programs.psql.with_args("--file=-"))]
-            )
-        with session.transaction():
-            session.cursor().executemany("SELECT setval(to_regclass(%s), %s, %s)", self._sequences())
+    @contextmanager
+    def copy_unreplicated(self, job: Import, target: Server) -> Iterator[None]:
+        session = self._in_target(target)
+        # The dumps come first, because they would wait for the locks of the copy.
+        spellings = {each for (each,) in session.execute(_SPELLINGS)}
+        self._found = self._schema_differences(target, self._definitions(target), spellings)
+        with self._row_copy(target) as (reader, self._rows):
+            self._rows.copy(sorted(self._rows.pairs.keys() - self._replicated(job, target)))
+            if not copy_large_objects(reader, session):
+                self._found.append(
+                    Difference("large objects", "their contents or privileges differ after the copy")
+                )
+            yield
             session.execute(_FLUSH)  # the subscription commits asynchronously
 
-    def differences(self, target: Server) -> list[str]:
-        ours = set(self._in_target(target).execute(_OBJECTS))
-        if missing := sorted(set(self._session.execute(_OBJECTS)) - ours):
-            return [f"only the source has the {name}" for (name,) in missing]
-        with self._connect() as old, _session(_conninfo_of(target, self._source.database)) as new:
-            return [
-                f"{each.name}: {each.summary}" for each in compare(PostgresReader(old), PostgresReader(new))
-            ]
+    def differences(self, target: Server) -> list[Difference]:
+        assert self._rows is not None
+        return [*self._found, *self._rows.differences()]
 
     def finish(self, target: Server) -> None:
         """Do nothing: the target has been ready since the sequences were set."""
@@ -291,7 +389,7 @@ class PostgresImporter:
                 raise CommandFailed(f"the source's replication slot {job.id} is still in use")
             time.sleep(_POLL_S)
         self._session.execute(f"SELECT pg_drop_replication_slot(slot_name) {slots}", [job.id])
-        self._session.execute(f"DROP PUBLICATION IF EXISTS {job.id}")
+        self._session.execute(f"DROP PUBLICATION IF EXISTS {job.id}, {job.id}{TRUNCATE_SUFFIX}")
 
     def close(self) -> None:
         self._stack.close()
@@ -302,11 +400,12 @@ def open_source(source: ImportSource) -> PostgresImporter:
 
 
 def release_target(job: Import, target: Server) -> None:
-    with _session(_conninfo_of(target, "template1")) as session:
+    with _target_session(target, "template1") as session:
         query = "SELECT datname FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid WHERE subname = %s"
         databases = session.execute(query, [job.id]).fetchall()
     for (database,) in databases:
-        with _session(_conninfo_of(target, database)) as session:
+        with _target_session(target, database) as session:
+            session.execute(RESET_SEARCH_PATHS)
             for statement in (
                 "ALTER SUBSCRIPTION {} DISABLE",
                 "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",
@@ -316,4 +415,4 @@ def release_target(job: Import, target: Server) -> None:
 
 
 def manual_cleanup(job: Import) -> str:
-    return f"DROP PUBLICATION {job.id}; SELECT pg_drop_replication_slot('{job.id}');"
+    return f"DROP PUBLICATION IF EXISTS {job.id}, {job.id}{TRUNCATE_SUFFIX}; SELECT pg_drop_replication_slot('{job.id}');"

@@ -7,7 +7,7 @@ from typing import Final
 
 import psycopg
 
-from cluster.imports import ID_PREFIX, Import, ImportPhase, ImportStatus
+from cluster.imports import ID_PREFIX, RESET_SEARCH_PATHS, Import, ImportPhase, ImportStatus
 from db_instance.engines.engine import EngineError
 from db_instance.engines.paths import IMPORT_AUTHORITY, IMPORT_PASSFILE
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
@@ -16,8 +16,27 @@ from db_instance.engines.postgres.sessions import APPLICATION
 from runtime.clock import Clock
 
 _SAMPLES_MAX: Final = 3600
-_WORKER_ERROR: Final = re.compile(r"\[\d+\] ERROR: +(?!canceling autovacuum)(.*)")
-"""The log's prefix has a user and a database only for clients."""
+_WORKER_ERROR: Final = re.compile(
+    r"\[\d+\] ERROR: +(?!canceling autovacuum)(.*)(?:\n.*\] DETAIL: +(Table .* references .*))?"
+)
+"""The log's prefix has a user and a database only for clients. Other details may contain the values of a row."""
+
+_RESTART: Final = "run `sixfold import` again with --restart"
+_ADVICE: Final = {
+    "cannot truncate a table referenced": (
+        "Drop that foreign key in the cluster, accept its absence at the cut-over, and then add it again"
+    ),
+    "target relation|invalid input value for enum": f"Make the source's schema change in the cluster, or {_RESTART}",
+    "duplicate key|conflict detected": f"Delete the conflicting row or drop the constraint in the cluster, or {_RESTART}",
+    "violates": f"Change or drop that constraint in the cluster, or {_RESTART}",
+    "slot.*(does not exist|invalidated)|no longer (get changes|access)|already been removed|publication .* not exist": (
+        f"The source no longer has the changes: {_RESTART}"
+    ),
+    "could not (connect|receive|send|start)|timeout": (
+        "The import continues once the source accepts it. After a change of the password, run `sixfold import` again"
+    ),
+}
+"""What to do about the apply worker's errors, by a pattern of their text."""
 
 _AT_SOURCE: Final = """
 SELECT (now - '0/0')::bigint, coalesce((SELECT now - restart_lsn FROM pg_replication_slots WHERE slot_name = %s), 0)::bigint
@@ -31,7 +50,7 @@ SELECT subenabled AS is_enabled, (greatest(received_lsn, latest_end_lsn) - '0/0'
 """
 
 END_IN_COPY: Final = f"""
-DO $$ DECLARE import name; each record; BEGIN
+DO $end$ DECLARE import name; each record; BEGIN
   SELECT subname INTO import FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid
    WHERE datname = current_database() AND starts_with(subname, '{ID_PREFIX}') AND subslotname IS NULL;
   IF NOT FOUND THEN RETURN; END IF;
@@ -51,11 +70,17 @@ DO $$ DECLARE import name; each record; BEGIN
       CASE WHEN each.ascends THEN 'max' ELSE 'min' END, each.attname, each.relation, each.sequence,
       CASE WHEN each.ascends THEN '>=' ELSE '<=' END) USING each.sequence, each.seqmin, each.seqmax;
   END LOOP;
+  EXECUTE $reset${RESET_SEARCH_PATHS}$reset$;
   EXECUTE format('DROP SUBSCRIPTION %I', import);
-END $$
+END $end$
 """
 """In a copy of an importing cluster, this advances each sequence past the values in its columns, because logical
 replication does not carry sequences. It then drops the import's subscription, which has no slot any more."""
+
+
+def with_advice(error: str) -> str:
+    found = (advice for pattern, advice in _ADVICE.items() if re.search(pattern, error))
+    return f"{error.rstrip('.')}. {next(found, f'Remove the cause in the cluster, or {_RESTART}')}"
 
 
 class PostgresFollower:
@@ -96,7 +121,9 @@ class PostgresFollower:
         row = await self._monitor.locked_query(_AT_TARGET, (desired.id,))
         lag_s = self._lag_s(end, row.received or 0)
         if not row.is_enabled:
-            return status._replace(lag_s=lag_s, error=f"the subscription {desired.id} is disabled or dropped")
+            return status._replace(
+                lag_s=lag_s, error=f"the subscription {desired.id} is disabled or dropped: {_RESTART}"
+            )
         return status._replace(lag_s=lag_s, error=self._worker_error(row.pid or 0))
 
     async def _ask_source(self, desired: Import) -> tuple[int, int]:
@@ -131,7 +158,7 @@ class PostgresFollower:
         if worker and worker == self._worker:
             self._error = ""
         elif errors := _WORKER_ERROR.findall("\n".join(self._sandbox.log.last_lines())):
-            self._error = errors[-1]
+            self._error = with_advice(": ".join(filter(None, errors[-1])))
         self._worker = worker
         return self._error
 
