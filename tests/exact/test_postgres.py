@@ -1,0 +1,40 @@
+"""Generated PostgreSQL databases come out of `undo`, `restore-table` and `upgrade` as they were."""
+
+import psycopg
+import pytest
+
+from tests.exact import postgres_scenarios as scenarios
+from tests.exact import postgres_values as values
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with scenarios.deployment(tmp_path_factory.mktemp("exact")) as running:
+        yield running
+
+
+def test_the_generator_has_every_built_in_type(cluster):
+    with psycopg.connect(cluster.dsn) as session:
+        missing = session.execute(
+            "SELECT typname FROM pg_type WHERE typtype IN ('b', 'r', 'm') AND typname !~ '^_' AND oid < 16384"
+            " AND oid <> ALL (%s::text[]::regtype[])",
+            [[*values.BUILT_IN, *values.NOT_UPGRADABLE, *values.WITHOUT_INPUT]],
+        )
+        assert missing.fetchall() == []
+
+
+def test_a_short_seed(cluster):
+    scenarios.history(cluster, 0, tables=1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_undo_and_restore_table(cluster, seed):
+    scenarios.history(cluster, seed)
+
+
+@pytest.mark.long
+def test_upgrade(tmp_path):
+    scenarios.upgrade(tmp_path, range(3))
