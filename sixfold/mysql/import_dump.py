@@ -1,8 +1,7 @@
 """Copies the definitions of a MySQL database with mysqldump. row_copy.py copies the rows."""
 
-import re
 import subprocess
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
@@ -16,7 +15,7 @@ from sixfold.history.engine import Server
 from sixfold.importing.pipelines import Program, authority_file, started
 from sixfold.mysql.client import NO_LOGIN_FILE
 from sixfold.mysql.dumps import adapted
-from sixfold.mysql.other_servers import sub_in_code
+from sixfold.mysql.import_events import with_disabled_events
 
 _MODES: Final = {
     "disable": "DISABLED",
@@ -42,7 +41,6 @@ _LOAD: Final = (
     # The source has accepted these definitions, perhaps in a session with other settings.
     "--init-command=SET explicit_defaults_for_timestamp = 1",
 )
-_EVENT: Final = re.compile(rb"/\*!50106 CREATE\*/ ")
 
 
 class SchemaDump(NamedTuple):
@@ -80,14 +78,5 @@ def load(script: IO[bytes], target: Server, *, disables_events: bool = False) ->
     with started(Program(args, NO_LOGIN_FILE), stdin=subprocess.PIPE) as client:
         assert client.process.stdin is not None
         with suppress(BrokenPipeError), client.process.stdin as pipe:
-            pipe.writelines(_with_disabled_events(lines) if disables_events else lines)
+            pipe.writelines(with_disabled_events(lines) if disables_events else lines)
         client.check()
-
-
-def _with_disabled_events(lines: Iterable[bytes]) -> Iterator[bytes]:
-    for line in lines:
-        yield (
-            sub_in_code(rb" PRESERVE ENABLE ", lambda _: b" PRESERVE DISABLE ", line)
-            if _EVENT.match(line)
-            else line
-        )

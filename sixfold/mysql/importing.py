@@ -29,6 +29,7 @@ from sixfold.mysql import connections, import_checks, import_dump
 from sixfold.mysql.connections import rows_of
 from sixfold.mysql.definitions import Definitions, definition_differences, definitions
 from sixfold.mysql.import_accounts import account_differences
+from sixfold.mysql.import_events import copy_event_statuses
 from sixfold.mysql.import_settings import setting_differences
 from sixfold.mysql.quoting import quote_name
 from sixfold.mysql.row_copy import copy_rows, float_defaults, prepare_to_load, set_default, verify_rows
@@ -46,10 +47,6 @@ _SESSION: Final = (
     "SET lock_wait_timeout = 1, wait_timeout = 31536000, sql_mode = '', sql_select_limit = 18446744073709551615,"
     " sql_big_selects = 1 /*!50708 , max_execution_time = 0 */ /*!80000 , information_schema_stats_expiry = 0 */"
     " /*!80030 , show_gipk_in_create_table_and_information_schema = 1 */"
-)
-_EVENTS: Final = (
-    "SELECT event_name, definer, status = 'ENABLED', status = 'DISABLED' FROM information_schema.events"
-    " WHERE event_schema = database()"
 )
 _TABLES: Final = (
     "FROM information_schema.tables WHERE table_schema = database() AND table_type = 'BASE TABLE'"
@@ -94,6 +91,12 @@ def _connect_to_source(source: ImportSource) -> "pymysql.Connection[Any]":
         return connect({"ssl_disabled": True})
 
 
+def _connect_to_target(target: Server) -> "pymysql.Connection[Any]":
+    connection = connections.connect(target)
+    rows_of(connection, "SET information_schema_stats_expiry = 0, sql_mode = ''")
+    return connection
+
+
 class MysqlImporter:
     """The `Importer` of MySQL."""
 
@@ -112,9 +115,8 @@ class MysqlImporter:
     def _session_in(self, target: Server) -> "pymysql.Connection[Any]":
         """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
         if self._target_session is None:
-            self._target_session = self._stack.enter_context(connections.connect(target))
+            self._target_session = self._stack.enter_context(_connect_to_target(target))
             self._target_session.select_db(self._source.database)
-            rows_of(self._target_session, "SET information_schema_stats_expiry = 0, sql_mode = ''")
         return self._target_session
 
     def _in_target(self, target: Server, query: str, *values: object) -> list[tuple[Any, ...]]:
@@ -127,7 +129,7 @@ class MysqlImporter:
         return rows_of(self._session, "SELECT get_lock(%s, 0)", id) == [(1,)]
 
     def copy(self, job: Import, target: Server) -> str:
-        with connections.connect(target) as session:
+        with _connect_to_target(target) as session:
             # An earlier attempt may have replicated an XA PREPARE, whose locks would block the DROP.
             for format, length, _, data in rows_of(session, "XA RECOVER CONVERT XID"):
                 xid = bytes.fromhex(data[2:])
@@ -160,7 +162,7 @@ class MysqlImporter:
     @contextmanager
     def _definers_of_functions(self, target: Server) -> Iterator[None]:
         """Provide a placeholder for each missing one during the block."""
-        with connections.connect(target) as session, ExitStack() as created:
+        with _connect_to_target(target) as session, ExitStack() as created:
             present = rows_of(session, "SELECT user, host FROM mysql.user")
             for (definer,) in rows_of(self._session, _FUNCTION_DEFINERS):
                 user, _, host = definer.rpartition("@")
@@ -175,7 +177,7 @@ class MysqlImporter:
     ) -> None:
         is_mariadb = "MariaDB" in self._session.get_server_info()  # type: ignore[no-untyped-call]
         snapshot.query("SAVEPOINT unlocked")
-        with connections.connect(target) as session:
+        with _connect_to_target(target) as session:
             prepare_to_load(session)
             for name, column, default in float_defaults(snapshot.query, self._source.database):
                 set_default(session, TableName(self._source.database, name), column, default)
@@ -191,7 +193,7 @@ class MysqlImporter:
         """Say what a copy lacks that the inventory could not foresee."""
         if found := list(self._schema_differences(of_source, target)):
             print_notice("\n".join(["the cluster differs from its source:", *difference_lines(found)]))
-        if not job.follows and (events := [name for name, *_ in self._in_target(target, _EVENTS)]):
+        if not job.follows and (events := [name for kind, name in of_source if kind == "event"]):
             print_notice(
                 "events are disabled, so that they run only at the source. Enable them with ALTER EVENT ... ENABLE:"
                 f" {some_of(events)}"
@@ -280,7 +282,7 @@ class MysqlImporter:
 
     def finish(self, target: Server) -> None:
         self._raise_counters(target)
-        self._set_event_statuses(target)
+        copy_event_statuses(self._session, self._session_in(target))
         self._report_missing_definers(target)
 
     def _raise_counters(self, target: Server) -> None:
@@ -290,16 +292,6 @@ class MysqlImporter:
         for name, counter in rows_of(self._session, query):
             if counter > ours.get(name, counter):
                 self._in_target(target, f"ALTER TABLE {quote_name(name)} AUTO_INCREMENT = {counter:d}")
-
-    def _set_event_statuses(self, target: Server) -> None:
-        """Replication creates events as disabled, and does not tell when one has run for the last time."""
-        at_source = {name: is_enabled for name, _, is_enabled, _ in rows_of(self._session, _EVENTS)}
-        for name, definer, is_enabled, is_disabled in self._in_target(target, _EVENTS):
-            if name in at_source and not (is_enabled if at_source[name] else is_disabled):
-                user, _, host = definer.rpartition("@")
-                account = "CURRENT_USER" if user == "root" else f"{quote_name(user)}@{quote_name(host)}"
-                status = "ENABLE" if at_source[name] else "DISABLE"
-                self._in_target(target, f"ALTER DEFINER = {account} EVENT {quote_name(name)} {status}")
 
     def _report_missing_definers(self, target: Server) -> None:
         if missing := sorted(name for (name,) in self._in_target(target, _MISSING_DEFINERS)):

@@ -50,7 +50,7 @@ def _inserts(source: MysqlReader, table: Table, into: TableName) -> Generator[by
     by_client = [each for each in written if each not in by_server]
     codecs = list(map(codec_of, by_client))
     joined = ", ',', ".join(by_server.values()) or "''"
-    selected = [f"CONCAT(_binary'', {joined})", *(it for each in codecs for it in each.copied())]
+    selected = [f"CONCAT({joined})", *(it for each in codecs for it in each.copied())]
     names = ", ".join(quote_name(each.name) for each in (*by_server, *by_client))
     head = f"INSERT INTO {quote_name(*into)} ({names}) VALUES (".encode()
     rows, size = list[bytes](), 0

@@ -14,7 +14,7 @@ from pymysql.cursors import Cursor, SSCursor
 from sixfold.comparison.tables import BUCKETS, Column, Row, Table, TableName
 from sixfold.errors import CommandFailed
 from sixfold.mysql.quoting import quote_name, quote_text
-from sixfold.mysql.values import CHARSET, UNTYPED_JSON, codec_of
+from sixfold.mysql.values import CHARSET, UNTYPED_JSON, codec_of, quoted_bytes
 
 SETTINGS: Final = (
     "NAMES utf8mb4",
@@ -55,8 +55,8 @@ def key_hash_of(table: Table) -> str:
 
 def _bytes_of(columns: Iterable[Column]) -> str:
     """Return an expression that joins the values unambiguously."""
-    parts = (f"QUOTE({each})" for column in columns for each in codec_of(column).hashed())
-    return f"""CONCAT({", ".join(["_binary''", *parts])})"""
+    parts = (quoted_bytes(each) for column in columns for each in codec_of(column).hashed())
+    return f"""CONCAT({", ".join(["''", *parts])})"""
 
 
 def lists_json_types(connection: "pymysql.Connection[Any]") -> bool:

@@ -42,6 +42,14 @@ def _text_of(expression: str) -> str:
     return f"CONVERT({expression} USING utf8mb4)"
 
 
+def quoted_bytes(expression: str) -> str:
+    """Return an expression for the value's bytes as a literal, or for the word NULL.
+
+    QUOTE would convert a binary string to the session's character set. In latin1, any bytes are valid.
+    """
+    return _bytes_of(f"QUOTE(CONVERT({_bytes_of(expression)} USING latin1))")
+
+
 class Codec:
     """The SQL for one column. This base class serves types whose text is exact, such as DATE."""
 
@@ -146,7 +154,7 @@ class _Binary(Codec):
     def server_literal(self) -> str | None:
         if self._is_large():
             return None
-        return f"IF({self._name} IS NULL, 'NULL', CONCAT('_binary', QUOTE({self._exact()})))"
+        return f"IF({self._name} IS NULL, 'NULL', CONCAT('_binary', {quoted_bytes(self._name)}))"
 
     def copied(self) -> list[str]:
         return [self._exact()]
