@@ -23,9 +23,9 @@ _BETWEEN_OBJECTS: Final = re.compile(r"\n+(SET default_table_access_method = \"?
 _PINNED_PATH: Final = re.compile(rf"^    SET \"?search_path\"? TO .*'{ID_PREFIX}\w+'\n", re.M)
 
 _NOT_OF_DATABASE: Final = re.compile(
-    r"$|\\|SET |SELECT pg_catalog.set_config|CREATE DATABASE |ALTER DATABASE .* SET \"?default_transaction_read_only\b"
+    r"SET |SELECT pg_catalog.set_config|CREATE DATABASE |ALTER DATABASE .* SET \"?default_transaction_read_only\b"
 )
-"""Matches the lines that only reconnect, and those with the locale and with a default that the inventory names."""
+"""Matches the statements that prepare a session, and those with the locale and with a default that the inventory names."""
 _PRELOADS: Final = re.compile(r"ALTER .* SET \"?\w+_preload_libraries\"? TO ")
 
 _NAME: Final = r'"(?:[^"]|"")+"|[^\s";]+'
@@ -49,15 +49,19 @@ def schema_definitions(dump: str, own_role: str) -> Definitions:
     for tag, type, schema, text in zip(*(parts[start::4] for start in range(4)), strict=True):
         lines = _BETWEEN_OBJECTS.sub("", _PINNED_PATH.sub("", text)).lstrip("\n").split("\n")
         if type.startswith("DATABASE"):
-            type, own = "DATABASE", f"ALTER ROLE {own_role} IN "
-            lines = [
-                it
-                for it in lines
-                if not (_NOT_OF_DATABASE.match(it) or _PRELOADS.match(it) or it.startswith(own))
-            ]
+            type, lines = "DATABASE", [it for it in _statements(text) if _is_property(it, own_role)]
         if not (type.startswith("PUBLICATION") and ID_PREFIX in tag):
             found.setdefault(_name(tag, type, schema), []).extend(lines)
     return {name: sorted(lines) if name.startswith("database ") else lines for name, lines in found.items()}
+
+
+def _statements(script: str) -> list[str]:
+    return [each for each in _STATEMENT.findall(script) if each]
+
+
+def _is_property(statement: str, own_role: str) -> bool:
+    is_withheld = _NOT_OF_DATABASE.match(statement) or _PRELOADS.match(statement)
+    return not (is_withheld or statement.startswith(f"ALTER ROLE {own_role} IN "))
 
 
 def _name(tag: str, type: str, schema: str) -> str:
@@ -78,7 +82,7 @@ def role_definitions(dump: str, own_role: str, *, has_grant_options: bool) -> De
     is older than version 16, where a role's INHERIT applies to all of its memberships.
     """
     found: dict[str, list[str]] = {}
-    for statement in filter(None, _STATEMENT.findall(dump)):
+    for statement in _statements(dump):
         if of_role := _OF_ROLE.match(statement):
             name = f"role {of_role[1]}"
         elif member := _MEMBERSHIP.fullmatch(statement):

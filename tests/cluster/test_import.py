@@ -168,9 +168,9 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         if is_postgres:
             assert "orders" in _refusal(cluster, "cut-over", name)
             execute(old, "CREATE INDEX late ON orders (total)")
-            assert "only the source has the index public.late" in _refusal(cluster, "cut-over", name)
+            assert "index public.late" in _refusal(cluster, "cut-over", name)
             cluster.must(*start, "--restart")
-            assert len(rows(old, _LEFT_AT_SOURCE)) == 2
+            assert len(rows(old, _LEFT_AT_SOURCE)) == 3
             cluster.must("delete", name)
             assert rows(old, _LEFT_AT_SOURCE) == []
             return

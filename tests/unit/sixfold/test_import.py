@@ -52,6 +52,13 @@ def test_the_cluster_is_never_older_than_its_source():
             version_for(EngineName.POSTGRES, of_source, chosen)
 
 
+def test_a_version_that_cannot_hold_the_source_is_skipped_or_refused():
+    unfit = dict.fromkeys(("15", "16"), "it lacks the locale")
+    assert version_for(EngineName.POSTGRES, "12", None, unfit) == "17"
+    with pytest.raises(CommandFailed, match="it lacks the locale: choose --engine-version 17 or 18"):
+        version_for(EngineName.POSTGRES, "12", "16.4", unfit)
+
+
 @pytest.mark.parametrize(
     ("dump", "load"), [("echo broken >&2; exit 1", "cat"), ("yes", "echo broken >&2; exit 1")]
 )

@@ -1,0 +1,340 @@
+"""An import of PostgreSQL carries everything, or names it. psql and pg_dump judge the result."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from itertools import count
+
+import psycopg
+import pytest
+
+from db_instance.engines.programs import POSTGRES
+from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
+from tests.harness.waiting import wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+_NUMBERS = count()
+
+
+class Move:
+    """The import of one source into a new cluster."""
+
+    def __init__(self, cluster, old):
+        self.cluster, self.old, self.name = cluster, old, f"shop{next(_NUMBERS)}"
+
+    @property
+    def new(self):
+        return self.url_of(self.name)
+
+    def url_of(self, name):
+        return f"postgresql://sixfold@{self.cluster.spec().endpoint_of(name)}/shop"
+
+    def start(self, *options):
+        return json.loads(self.cluster.must("import", self.name, "--from", self.old, "--json", *options))
+
+    def refusal(self, *options):
+        result = self.cluster.run("import", self.name, "--from", self.old, *options)
+        assert result.returncode == 1 and "Traceback" not in result.stderr, result.stdout + result.stderr
+        return result.stderr
+
+    def cut_over(self, *accepted):
+        result = self.cluster.run("cut-over", self.name, "--json", *(f"--accept={each}" for each in accepted))
+        assert result.stdout, result.stderr
+        printed = json.loads(result.stdout)
+        assert result.returncode == printed["follows"], result.stderr
+        return printed
+
+    def differences(self, *accepted):
+        return {each["name"]: each["detail"] for each in self.cut_over(*accepted)["differences"]}
+
+    def error(self):
+        status = json.loads(self.cluster.must("status", "--json", "--cluster", self.name))
+        return next(it["importing"]["error"] for it in status["instances"] if it["id"] == status["writer"])
+
+    def assert_same(self, *queries):
+        script = ";\n".join(queries)
+        assert psql(self.new, script) == psql(self.old, script)
+
+    def assert_same_rows(self, *relations):
+        assert stored_rows(self.new, *relations) == stored_rows(self.old, *relations)
+
+
+@pytest.fixture
+def moving(shared_cluster):
+    @contextmanager
+    def start(schema, *args, **options):
+        with postgres_source(*args, **options) as old:
+            psql(old, schema)
+            move = Move(shared_cluster, old)
+            try:
+                yield move
+            finally:
+                shared_cluster.run("delete", move.name)
+
+    return start
+
+
+def _named(printed):
+    return {f"{it['kind']} {it['name']}" for it in printed["inventory"] if it["handling"] == "named"}
+
+
+def _dump(url, program="pg_dump", *options):
+    text = subprocess.run(
+        [POSTGRES.installed / "bin" / program, "-d", url, *options],
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
+    return [
+        line for line in text.splitlines() if not re.match(r"--|\\|$|CREATE DATABASE|\w+ ROLE sixfold", line)
+    ]
+
+
+_MIGRATION = {
+    "table public.orders": "ALTER TABLE orders ALTER currency SET DEFAULT 'EUR', ADD note text",
+    "constraint public.orders one_code": "ALTER TABLE orders DROP CONSTRAINT one_code",
+    "policy public.orders own": "ALTER POLICY own ON orders USING (currency = current_user)",
+    "function public.vat()": "CREATE OR REPLACE FUNCTION vat() RETURNS int LANGUAGE sql AS 'SELECT 19'",
+    "privileges on table public.orders": "REVOKE SELECT ON orders FROM app",
+    "privileges on database shop": "REVOKE CONNECT ON DATABASE shop FROM PUBLIC",
+    "database shop": "ALTER DATABASE shop SET timezone = 'Asia/Tokyo'",
+    "role app": "ALTER ROLE app NOLOGIN",
+    "role intern": "DROP ROLE intern",
+    "privileges on parameters": "GRANT SET ON PARAMETER log_statement TO app",
+    "server setting transform_null_equals": "ALTER SYSTEM SET transform_null_equals = on; SELECT pg_reload_conf()",
+}
+
+
+def test_a_migration_is_refused_until_it_is_repeated_accepted_or_copied(moving):
+    schema = """CREATE ROLE app LOGIN; CREATE ROLE intern; CREATE FUNCTION vat() RETURNS int LANGUAGE sql AS 'SELECT 16';
+      CREATE TABLE orders (id int PRIMARY KEY, currency varchar(3) CHECK (currency IN ('DEM', 'EUR')), code int CONSTRAINT one_code UNIQUE);
+      CREATE POLICY own ON orders USING (true); GRANT SELECT ON orders TO app; INSERT INTO orders VALUES (1, 'DEM')"""
+    with moving(schema) as move:
+        move.start()
+        psql(move.old, ";\n".join(_MIGRATION.values()))
+        found = move.differences()
+        assert found.keys() == _MIGRATION.keys() and "SELECT 19" in found["function public.vat()"]
+        psql(move.new, ";\n".join(sql for name, sql in _MIGRATION.items() if not name.startswith("role")))
+        assert move.differences().keys() == {"role app", "role intern"}
+        psql(move.new, "ALTER ROLE app PASSWORD 'kept'")
+        move.start("--restart")
+        assert psql(move.new, "SELECT rolpassword IS NOT NULL FROM pg_authid WHERE rolname = 'app'") == "t"
+        psql(move.new, "CREATE INDEX extra ON orders (code); UPDATE orders SET code = 1")
+        assert move.cut_over("index public.extra")["follows"]
+        assert move.differences()["rows of public.orders"] == "the values differ in code"
+        printed = move.cut_over("index public.extra", "rows of public.orders")
+        assert not printed["follows"] and not printed["equal"]
+        assert [each["accepted"] for each in printed["differences"]] == [True, True]
+
+
+def test_a_refused_or_killed_cut_over_changes_nothing(moving):
+    schema = """CREATE TABLE audit AS SELECT generate_series(1, 1000) AS n; CREATE TABLE payments AS TABLE audit;
+      CREATE MATERIALIZED VIEW total AS SELECT sum(n) FROM audit; CREATE SEQUENCE ids; CREATE ROLE app;
+      CREATE TABLE keyed (id int PRIMARY KEY); CREATE PUBLICATION warehouse FOR TABLE payments;
+      SELECT lo_from_bytea(5000, 'contract'), lo_from_bytea(5002, 'draft')"""
+    state = """SELECT count(*) FROM audit; SELECT count(*) FROM payments; TABLE total; SELECT last_value, is_called FROM ids;
+      SELECT oid, md5(lo_get(oid)), lomowner::regrole, lomacl, obj_description(oid, 'pg_largeobject') FROM pg_largeobject_metadata ORDER BY 1"""
+    with moving(schema) as move:
+        move.start()
+        before = psql(move.new, state)
+        psql(
+            move.old,
+            """ALTER TABLE audit ADD who text; INSERT INTO audit VALUES (1); INSERT INTO payments VALUES (1);
+            REFRESH MATERIALIZED VIEW total; SELECT nextval('ids'), lo_unlink(5002), lo_put(5000, 0, 'C');
+            SELECT lo_from_bytea(5001, repeat('long', 600000)::bytea); ALTER LARGE OBJECT 5001 OWNER TO app;
+            GRANT SELECT ON LARGE OBJECT 5001 TO PUBLIC; COMMENT ON LARGE OBJECT 5001 IS 'it''s new'""",
+        )
+        assert move.differences().keys() == {"table public.audit"}
+        assert psql(move.new, state) == before
+
+        psql(move.new, "ALTER TABLE audit ADD who text")
+        words = [
+            sys.executable,
+            "-m",
+            "sixfold",
+            "cut-over",
+            move.name,
+            "--dir",
+            str(move.cluster.folder.path),
+        ]
+        with psycopg.connect(move.new) as blocker:
+            blocker.execute("SELECT lo_put(5000, 0, 'x')")  # the cut-over replaces it after the tables
+            with subprocess.Popen(words, start_new_session=True) as process:
+                wait_until(
+                    lambda: psql(move.new, "SELECT count(*) FROM pg_locks WHERE NOT granted") == "1",
+                    "its wait",
+                )
+                os.killpg(process.pid, signal.SIGKILL)
+            blocker.rollback()
+        assert psql(move.new, state) == before
+
+        assert move.cut_over()["equal"]
+        move.assert_same(state)
+
+
+def test_rights_and_settings_are_carried_or_named(moving):
+    schema = """CREATE ROLE app LOGIN; CREATE ROLE "an alyst" LOGIN REPLICATION VALID UNTIL '2020-01-01' CONNECTION LIMIT 3;
+      CREATE ROLE team CREATEROLE; COMMENT ON ROLE team IS 'a; b'; GRANT pg_monitor TO team WITH ADMIN OPTION;
+      SET ROLE team; SET createrole_self_grant = 'inherit'; CREATE ROLE made; GRANT pg_monitor TO app; RESET ROLE;
+      REVOKE ALL ON DATABASE shop FROM PUBLIC; GRANT CONNECT, CREATE ON DATABASE shop TO team WITH GRANT OPTION;
+      SET ROLE team; GRANT CONNECT ON DATABASE shop TO app; RESET ROLE; COMMENT ON DATABASE shop IS 'ours';
+      ALTER DATABASE shop CONNECTION LIMIT 50; ALTER DATABASE shop SET search_path = "a, b", public;
+      ALTER ROLE "an alyst" SET default_transaction_read_only = on; ALTER ROLE app SET statement_timeout = 5000;
+      GRANT team TO app; ALTER ROLE app SET role = team; ALTER ROLE app IN DATABASE shop SET app.tenant = 'a';
+      GRANT SET ON PARAMETER session_replication_role TO app; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO app;
+      CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1); CREATE PUBLICATION warehouse FOR TABLE orders;
+      SELECT pg_create_logical_replication_slot('feed', 'pgoutput'); CREATE DATABASE other;
+      CREATE FUNCTION pg_catalog.hidden() RETURNS int LANGUAGE sql AS 'SELECT 1'"""
+    options = (
+        "--timezone=Asia/Tokyo",
+        "--datestyle=SQL,DMY",
+        "--lock_timeout=1min",
+        "--max_prepared_transactions=3",
+    )
+    with moving(schema, None, *options) as move:
+        named = {"database other", "replication slot feed", "server setting lock_timeout", "password of app"}
+        named.add("object in a system schema function hidden()")
+        assert _named(move.start()) >= named
+        psql(move.old, "BEGIN; INSERT INTO orders VALUES (2); PREPARE TRANSACTION 'xa'; COMMIT PREPARED 'xa'")
+        psql(move.old, "ALTER DATABASE shop SET default_transaction_read_only = on")
+        printed = move.cut_over()
+        assert printed["differences"] == []
+        assert _named(printed) >= {*named, "default of default_transaction_read_only for the database"}
+        psql(
+            move.old,
+            "SET default_transaction_read_only = off; ALTER DATABASE shop RESET default_transaction_read_only",
+        )
+        assert _dump(move.new, "pg_dump", "--create") == _dump(move.old, "pg_dump", "--create")
+        old, new = (
+            sorted(re.sub("BY sixfold", "BY postgres", it) for it in _dump(url, "pg_dumpall", "--roles-only"))
+            for url in (move.old, move.new)
+        )
+        assert new == old
+        move.assert_same("SELECT '2020-02-01 12:00 UTC'::timestamptz", "SHOW max_prepared_transactions")
+
+
+def test_what_works_at_the_source_is_followed(moving):
+    schema = """CREATE ROLE owner; CREATE TABLE notes (id int PRIMARY KEY, tenant text); ALTER TABLE notes OWNER TO owner;
+      ALTER TABLE notes ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; CREATE POLICY own ON notes USING (false);
+      CREATE TABLE tags (id int PRIMARY KEY); CREATE TABLE links (tag int REFERENCES tags);
+      CREATE FUNCTION lowest() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 0';
+      CREATE FUNCTION is_sane(int) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1 > lowest(); END';
+      CREATE DOMAIN sane AS int CHECK (is_sane(VALUE));
+      CREATE TABLE checked (id sane PRIMARY KEY CHECK (is_sane(id)), ok bool GENERATED ALWAYS AS (is_sane(id)) STORED);
+      CREATE TABLE days (day int PRIMARY KEY); CREATE TABLE events (day int REFERENCES days) PARTITION BY LIST (day);
+      INSERT INTO tags VALUES (1); INSERT INTO links VALUES (1); INSERT INTO checked VALUES (1)"""
+    paths = "SELECT proconfig FROM pg_proc WHERE proname = 'is_sane'"
+    with moving(schema) as move:
+        assert "a TRUNCATE of one stops the import" in move.cluster.must(
+            "import", move.name, "--from", move.old
+        )
+        psql(
+            move.old,
+            "INSERT INTO notes VALUES (1, 'a'); TRUNCATE tags CASCADE; INSERT INTO checked VALUES (2)",
+        )
+        move.cluster.until(lambda: psql(move.new, "SELECT count(*) FROM checked") == "2")
+        move.cluster.must("clone", "copy", "--cluster", move.name)
+        assert psql(move.url_of("copy"), paths) == ""
+        move.cluster.must("delete", "copy")
+
+        psql(move.old, "TRUNCATE days CASCADE; INSERT INTO days VALUES (1)")
+        move.cluster.until(lambda: '"events" references "days". Drop that foreign key' in move.error())
+        psql(move.new, "ALTER TABLE events DROP CONSTRAINT events_day_fkey")
+        key = "fk constraint public.events events_day_fkey"
+        assert move.differences(key).keys() == {key}
+        move.assert_same(paths, "TABLE notes", "TABLE links", "TABLE checked", "TABLE days")
+
+
+def test_what_cannot_be_followed_is_refused_before_the_copy(moving):
+    schema = """CREATE TABLE t (id int PRIMARY KEY CONSTRAINT mine CHECK (id = current_setting('app.id')::int), price money);
+      CREATE TRIGGER again BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+      ALTER TABLE t ENABLE ALWAYS TRIGGER again; CREATE TABLE prices AS SELECT 1234::money AS price"""
+    with moving(schema, locale="ja_JP.UTF-8") as move:
+        refusal = move.refusal()
+        assert all(
+            each in refusal for each in ("trigger again", "constraint mine", "public.t.price", "--once")
+        )
+        assert move.name not in move.cluster.must("clusters")
+        assert "server setting lc_monetary" in _named(move.start("--once"))
+        move.assert_same_rows("prices")
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_values_and_views_arrive_as_they_are_stored(moving, once):
+    schema = r"""CREATE TABLE keyed (id int PRIMARY KEY, word text, real float4, double float8, pad char(3), at timestamptz[]);
+      INSERT INTO keyed VALUES (1, E'\x81\xe9', 1234567, 0.1 + 1e-16, 'a', '[2:2]={2020-01-01}'), (2, '', '-0', 'NaN', NULL, '{}');
+      CREATE TABLE keyless AS TABLE keyed; CREATE TABLE no_columns (); CREATE TABLE large (word text);
+      ALTER TABLE large ALTER word SET STORAGE EXTERNAL; INSERT INTO large VALUES (repeat(E'\x81', 17000000));
+      CREATE MATERIALIZED VIEW closing AS SELECT count(*), random() FROM keyed; CREATE UNIQUE INDEX ON closing (count);
+      CREATE MATERIALIZED VIEW fresh AS TABLE keyed; CREATE MATERIALIZED VIEW later AS TABLE keyed WITH NO DATA;
+      CREATE MATERIALIZED VIEW emptied AS TABLE keyed; DELETE FROM keyed WHERE id = 2"""
+    changes = """INSERT INTO keyed SELECT 3, word, real, double FROM keyed; INSERT INTO keyless TABLE keyed;
+      INSERT INTO no_columns DEFAULT VALUES; REFRESH MATERIALIZED VIEW fresh; REFRESH MATERIALIZED VIEW later;
+      REFRESH MATERIALIZED VIEW emptied WITH NO DATA; REFRESH MATERIALIZED VIEW closing; DELETE FROM keyed WHERE id = 1"""
+    with moving(schema, None, "--extra_float_digits=-3", encoding="WIN1252") as move:
+        if not once:
+            move.start()
+        psql(move.old, changes)
+        assert not move.start("--once")["follows"] if once else move.cut_over()["equal"]
+        move.assert_same_rows("keyed", "keyless", "no_columns", "large", "closing", "fresh", "later")
+        move.assert_same("SELECT matviewname, ispopulated FROM pg_matviews ORDER BY 1")
+        checks = "CREATE EXTENSION amcheck; SELECT bt_index_check('closing_count_idx', true)"
+        psql(move.new, f"{checks}; REFRESH MATERIALIZED VIEW CONCURRENTLY closing")
+
+
+def test_the_comparison_sees_bits_that_text_loses(moving):
+    with moving("CREATE TABLE t (id int PRIMARY KEY, value float8); INSERT INTO t VALUES (1, 'NaN')") as move:
+        move.start()
+        psql(move.new, "UPDATE t SET value = -value")
+        assert move.differences() == {"rows of public.t": "the values differ in value"}
+
+
+@pytest.mark.parametrize("version", ["12", "13", "14", "15", "16"])
+def test_an_en_us_source_works_first_time(moving, version):
+    schema = """CREATE ROLE app LOGIN; CREATE ROLE team NOINHERIT ROLE app; GRANT pg_monitor TO team; CREATE EXTENSION pg_trgm;
+      CREATE TABLE words (word varchar(9) PRIMARY KEY CHECK (word NOT IN ('a', 'b')), at timestamptz DEFAULT now());
+      INSERT INTO words VALUES ('apple'), ('Zebra'); GRANT ALL ON words TO app; SELECT lo_from_bytea(5000, 'x');
+      GRANT SELECT ON LARGE OBJECT 5000 TO app; REVOKE TRUNCATE ON words FROM postgres;
+      CREATE VIEW years AS SELECT word, extract(year FROM at AT TIME ZONE 'UTC') FROM words WHERE word > 'a' UNION SELECT 'x', 1;
+      CREATE TABLE parts (id serial PRIMARY KEY, word text REFERENCES words) PARTITION BY RANGE (id);
+      CREATE TABLE part PARTITION OF parts DEFAULT; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO team"""
+    with moving(schema, binaries(version), locale="en_US.UTF-8") as move:
+        if "en_US.utf8" not in subprocess.run(["locale", "-a"], capture_output=True, text=True).stdout:
+            assert "--engine-version 17 or 18" in move.refusal("--engine-version", "16")
+        assert not [each for each in _named(move.start()) if each.startswith("difference")]
+        assert "for --engine-version 18" in move.refusal("--engine-version", "18")
+        assert "for --once" in move.refusal("--once")
+        psql(move.old, "INSERT INTO words VALUES ('Äpfel'); INSERT INTO parts DEFAULT VALUES")
+        assert move.differences() == {}
+        move.assert_same("SELECT word FROM words ORDER BY 1", "SELECT nextval('parts_id_seq')")
+
+
+@pytest.mark.parametrize(("old", "new"), [("13", "15"), ("15", "16"), ("17", "18"), ("18", "18")])
+def test_versions_differ_in_nothing_that_blocks_the_cut_over(moving, old, new):
+    schema = """CREATE ROLE app; CREATE ROLE team ROLE app; CREATE TABLE t (id serial PRIMARY KEY, n int NOT NULL);
+      CREATE TABLE child (m int NOT NULL) INHERITS (t); CREATE VIEW v AS SELECT n FROM t; GRANT ALL ON t TO app;
+      ALTER TABLE t RENAME TO renamed; CREATE PUBLICATION warehouse FOR TABLE renamed; CREATE STATISTICS s ON id, n FROM renamed;
+      CREATE MATERIALIZED VIEW m AS SELECT 1 AS one; SELECT lo_from_bytea(5000, 'x'); COMMENT ON LARGE OBJECT 5000 IS 'y'"""
+    with moving(schema, binaries(old)) as move:
+        move.start("--engine-version", new)
+        psql(move.old, "INSERT INTO renamed (n) VALUES (1); INSERT INTO child (n, m) VALUES (2, 3)")
+        assert move.differences() == {}
+        move.assert_same_rows("renamed", "m")
+
+
+def test_extensions_are_added_and_their_tables_copied(moving):
+    schema = """CREATE EXTENSION postgis; CREATE EXTENSION pg_stat_statements;
+      UPDATE spatial_ref_sys SET proj4text = 'older' WHERE srid = 31467; INSERT INTO spatial_ref_sys (srid) VALUES (990000);
+      CREATE TABLE places (id int PRIMARY KEY, at geometry(Point, 990000)); INSERT INTO places VALUES (1, 'SRID=990000;POINT(1 2)')"""
+    with moving(schema, binaries("17", "postgis")) as move:
+        move.start()
+        move.assert_same_rows("spatial_ref_sys")
+        psql(move.old, "DELETE FROM spatial_ref_sys WHERE srid = 2000")
+        assert move.differences() == {}
+        move.assert_same_rows("spatial_ref_sys", "places")
+        assert psql(move.new, "SELECT count(*) > 0 FROM pg_stat_statements") == "t"
