@@ -107,6 +107,8 @@ def _expression(node: Any, types: Iterator[str]) -> str:
 def _scalar_expression(text: str, kind: str) -> str:
     if kind == "STRING":
         return quote_text(text)
+    if kind == "TIME" and int(text.lstrip("-").partition(":")[0]) >= 24:  # MySQL prints such a time wrongly
+        raise UnwritableJson("a TIME of 24 hours or more inside a JSON document")
     if kind in _CASTS:
         return f"CAST({quote_text(text)} AS {_CASTS[kind]})"
     if kind == "DOUBLE" and isinstance(text, _Number):

@@ -216,7 +216,8 @@ class _Choice(_Text):
             return None
         is_empty_set = number == b"0" and self._column.type.startswith("set")
         is_plain = is_empty_set or (text and not _NUMBERED.fullmatch(text))
-        return text if is_plain else f"_number {int(number)}"
+        has_empty_member = self._column.type.startswith("set") and re.search(r"[(,]''[,)]", self._column.type)
+        return text if is_plain and not has_empty_member else f"_number {int(number)}"
 
     def hashed(self) -> list[str]:
         return [self._number(), self._exact()]

@@ -10,6 +10,9 @@ DATABASE = "shop"
 SESSION = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"
 """The statements expect these settings."""
 
+_OWN_ZONE = "SET time_zone = @@global.time_zone"
+"""A write in another zone corrupts an index on a local time."""
+
 _NAMES = ("plain", "Mixed Case", "se'lect", 'q"u`o', "a;b--", "per%s", "é ü", "order", "v")
 _SETTINGS = {
     "time_zone": ("+00:00", "+09:00", "-03:30", "Europe/Berlin"),
@@ -68,7 +71,7 @@ class Database:
         self.changes = [*self._objects("late"), *self._changes()]
         """What an application does while an import follows."""
         self.mistake = [self._mistake(each) for each in self.tables]
-        self.mistake += ["DELETE FROM days", "DELETE FROM parents WHERE id = 1"]
+        self.mistake += ["DELETE FROM parents WHERE id = 1", _OWN_ZONE, "DELETE FROM days"]
 
     def _table(self, name: str, types: list[str]) -> list[str]:
         shape, columns = self._random.choice(_SHAPES), {f"c{at}": each for at, each in enumerate(types)}
@@ -131,7 +134,7 @@ class Database:
             f" hour int AS (hour(at)) VIRTUAL, KEY (hour){index})",
             "CREATE TEMPORARY TABLE times (n int, at timestamp NULL)",
             f"INSERT INTO times VALUES {', '.join(f'({it}, from_unixtime({it}))' for it in times)}",
-            "SET time_zone = @@global.time_zone",
+            _OWN_ZONE,
             "INSERT INTO days (n, at) SELECT * FROM times",
             SESSION,
         ]
