@@ -12,10 +12,10 @@ _DATABASES: Final = "SELECT datname FROM pg_catalog.pg_database WHERE datallowco
 _SESSION: Final = (
     "SET search_path = pg_catalog; SET statement_timeout = 0; SET default_transaction_read_only = off"
 )
-_FORGET: Final = "DELETE FROM pg_statistic WHERE starelid >= 16384; DELETE FROM pg_statistic_ext_data"
-"""ANALYZE alone keeps the statistics of a table that is now empty."""
+_FORGET: Final = "DELETE FROM pg_statistic; DELETE FROM pg_statistic_ext_data"
+"""ANALYZE alone keeps the statistics of a table that is now empty. Catalogs such as pg_largeobject hold user data too."""
 _TABLES: Final = """SELECT oid::regclass::text FROM pg_class
- WHERE oid >= 16384 AND relkind IN ('r', 'p', 'm') AND NOT relispartition AND relpersistence <> 't'"""
+ WHERE relkind IN ('r', 'p', 'm') AND NOT relispartition AND relpersistence <> 't'"""
 
 
 def renew_statistics(server: Server) -> None:
