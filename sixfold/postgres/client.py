@@ -4,7 +4,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from importlib import import_module
 from typing import Final
 from urllib.parse import quote
@@ -14,6 +14,7 @@ from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
 from sixfold.client_programs import client_program, print_notice, program_command, run_script
 from sixfold.postgres.dumps import WHY_IN_PLACE, DumpAdapter, makes_tablespace_elsewhere
+from sixfold.postgres.locales import asks_for_byte_order, byte_order_warnings
 from sixfold.postgres.script_parts import Script
 
 URL_SCHEME: Final = "postgresql"
@@ -63,22 +64,36 @@ def run(address: str, login: Login, bindir: str, statement: str | None, *, read_
     if read_only:
         options = f"{os.environ.get('PGOPTIONS', '')} -c default_transaction_read_only=on"
         environment["PGOPTIONS"] = options.strip()
+    by_bytes: list[bytes] = []
     if statement is not None:
-        return _run_statement(psql, environment, statement)
-    if not sys.stdin.isatty():
+        done = _run_statement(psql, environment, statement, by_bytes)
+    elif not sys.stdin.isatty():
         args = [*psql, "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", "-"]
-        return run_script(args, environment, lambda chunks: _adapted(chunks, login))
-    return subprocess.run(psql, env=environment, check=False).returncode == 0
+        done = run_script(args, environment, lambda chunks: _adapted(chunks, login, by_bytes))
+    else:
+        done = subprocess.run(psql, env=environment, check=False).returncode == 0
+    for warning in byte_order_warnings(address, login, by_bytes):
+        print_notice(warning)
+    return done
 
 
-def _run_statement(psql: list[str], environment: dict[str, str], statement: str) -> bool:
+def _run_statement(
+    psql: list[str], environment: dict[str, str], statement: str, by_bytes: list[bytes]
+) -> bool:
+    """Run the statement, and add the database to `by_bytes` if it creates one that should sort by bytes."""
     args = [*psql, "--no-psqlrc", "-c", statement]
     done = subprocess.run(args, env=environment, check=False).returncode == 0
-    if not done and any(map(makes_tablespace_elsewhere, Script([os.fsencode(statement)]).parts())):
+    parts = list(Script([os.fsencode(statement)]).parts())
+    if done:
+        by_bytes += filter(None, map(asks_for_byte_order, parts))
+    elif any(map(makes_tablespace_elsewhere, parts)):
         print_notice(f"{WHY_IN_PLACE}; use LOCATION '' to create the tablespace inside the volume")
     return done
 
 
-def _adapted(chunks: Iterable[bytes], login: Login) -> Iterable[bytes]:
+def _adapted(chunks: Iterable[bytes], login: Login, by_bytes: list[bytes]) -> Iterator[bytes]:
     adapter = DumpAdapter(login.user.encode(), login.database.encode(), print_notice)
-    return map(adapter.adapted, Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts())
+    for part in Script(chunks, os.environb.get(b"PGCLIENTENCODING", b"")).parts():
+        if database := asks_for_byte_order(part):
+            by_bytes.append(database)
+        yield adapter.adapted(part)
