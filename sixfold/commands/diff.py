@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from sixfold.comparison.compare import RowChange, TableDifference, compare
+from sixfold.comparison.compare import RowChange, TableDifference, compare, other_differences
 from sixfold.comparison.tables import Table
 from sixfold.display.differences import change_json, change_line, difference_json, printable, summary_lines
 from sixfold.display.disabled import AsJson
@@ -59,9 +59,10 @@ def diff(
         output = (_JsonOutput if as_json else _TextOutput)(states, sides)
         schema = [] if tables else _schema_diff(past.engine, *sides)
         output.begin(schema)
-        differences = _compare_rows(past.engine, sides, tables or [], output if rows else None)
-        output.end(differences, differs=bool(schema or differences))
-    if exit_code and (schema or differences):
+        differences, others = _compare_data(past.engine, sides, tables or [], output if rows else None)
+        differs = bool(schema or differences or others)
+        output.end(differences, others, differs=differs)
+    if exit_code and differs:
         raise typer.Exit(_DIFFERENT)
 
 
@@ -85,8 +86,10 @@ class _TextOutput:
     def row(self, table: Table, change: RowChange) -> None:
         print(change_line(table, change))
 
-    def end(self, differences: list[TableDifference], *, differs: bool) -> None:
+    def end(self, differences: list[TableDifference], others: list[str], *, differs: bool) -> None:
         print(*summary_lines(differences) or ["No rows differ." if differs else "No differences."], sep="\n")
+        if others:
+            print(printable(f"Other data differs: {', '.join(others)}."))
 
 
 class _JsonOutput(_TextOutput):
@@ -103,18 +106,21 @@ class _JsonOutput(_TextOutput):
         print(self._separator, json.dumps(change_json(table, change)), sep="\n", end="")
         self._separator = ","
 
-    def end(self, differences: list[TableDifference], *, differs: bool) -> None:
-        tail = json.dumps({"tables": list(map(difference_json, differences)), "differs": differs})
+    def end(self, differences: list[TableDifference], others: list[str], *, differs: bool) -> None:
+        tail = json.dumps(
+            {"tables": list(map(difference_json, differences)), "other": others, "differs": differs}
+        )
         print(f"], {tail.removeprefix('{')}")
 
 
-def _compare_rows(
+def _compare_data(
     engine: HistoryEngine, sides: Sequence[Server], tables: list[str], output: _TextOutput | None
-) -> list[TableDifference]:
+) -> tuple[list[TableDifference], list[str]]:
     def print_row(table: Table, change: RowChange) -> None:
         if output:
             progress.clear()
             output.row(table, change)
 
     with engine.reader(sides[0]) as old, engine.reader(sides[1]) as new, ProgressLine() as progress:
-        return compare(old, new, select_tables(engine, old, new, tables), progress.show_table, print_row)
+        found = compare(old, new, select_tables(engine, old, new, tables), progress.show_table, print_row)
+        return found, [] if tables else other_differences(old, new)

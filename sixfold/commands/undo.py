@@ -12,10 +12,10 @@ import typer
 
 from proto.control_pb2 import DeleteClusterRequest, ForkVolumeReply, ForkVolumeRequest
 from sixfold.client_programs import print_notice
-from sixfold.comparison.compare import TableDifference
+from sixfold.comparison.compare import TableDifference, other_differences
 from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.command_hints import command
-from sixfold.display.differences import difference_json, summary_lines
+from sixfold.display.differences import difference_json, printable, summary_lines
 from sixfold.display.disabled import AsJson, text_output
 from sixfold.display.output import console, counted, print_lines
 from sixfold.display.progress import ProgressLine
@@ -59,20 +59,23 @@ def undo(
         with text_output(as_json=as_json or not apply):
             print_lines(summary_lines(differences) or ["No rows changed in that span."])
             _report_conflicts(script, skip=skip_changed)
-            snapshot = _apply(past, cluster, script) if apply and script.rows else ""
+            print_lines([printable(f"The undo also restores {each}.") for each in script.related])
+            snapshot = _apply(past, cluster, script) if apply and not script.is_empty else ""
             if snapshot:
                 console.out(
                     f"Reversed the changes of {counted(script.rows, 'row')}. Later commits were kept."
                 )
                 how = command("delete", snapshot, dir=dir, control=control)
                 console.out(f"A snapshot has the state before the undo. To delete it: {how}")
-            elif script.rows:
+            elif not script.is_empty:
                 console.out("Nothing was changed. Add --apply to run the SQL.")
         result = {
             "cluster": cluster,
             "tables": list(map(difference_json, differences)),
             "rows": script.rows,
             "skipped": script.conflicts,
+            "related": script.related,
+            "notices": script.notices,
             "applied": bool(snapshot),
             "snapshot": snapshot,
         }
@@ -93,13 +96,27 @@ def _prepare(
     ):
         if len({each.login.database for each in (*sides, writer)}) > 1:
             raise CommandFailed("the default database was dropped or renamed: choose one with --database")
+        notices = []
         if not tables and engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
-            print_notice(
+            notices.append(
                 "the schema changed in that span too, which undo does not reverse; see `sixfold diff`"
             )
         script = stack.enter_context(closing(UndoScript(engine.undo_dialect(before, after, live), live)))
         only = select_tables(engine, before, after, tables)
-        return script, script.build(before, after, only, progress.show_table)
+        differences = script.build(before, after, only, progress.show_table)
+        if not tables and (others := other_differences(before, after)):
+            notices.append(
+                f"other data changed in that span too: {', '.join(others)}. Undo refreshes no view, and of large"
+                " objects it restores only deleted ones that restored rows refer to"
+            )
+    script.notices += notices
+    for each in script.notices:
+        _notify(each)
+    return script, differences
+
+
+def _notify(notice: str) -> None:
+    print_notice(printable(notice))
 
 
 def _report_conflicts(script: UndoScript, *, skip: bool) -> None:
@@ -182,9 +199,12 @@ def restore_table(
                     f"{name} exists: choose another name with --as, or reverse changes to its rows with"
                     " `sixfold undo`"
                 )
-            if found.unlogged:
-                print_notice(f"{found.name} is unlogged, so its rows have no history")
-            past.engine.restore_table(clone, writer, found, name, print_notice)
+            notices = [f"{found.name} is unlogged, so its rows have no history"] if found.unlogged else []
+            try:
+                past.engine.restore_table(clone, writer, found, name, notices.append)
+            finally:
+                for each in notices:
+                    _notify(each)
     with text_output(as_json=as_json):
         copy = f" as {name}" if name != found.name else ""
         console.out(f"Restored {found.name} from {format_time_us(clone.time_us)}{copy}.")
@@ -194,5 +214,6 @@ def restore_table(
             "schema": name.schema,
             "table": name.name,
             "time_s": clone.time_us / 1e6,
+            "notices": notices,
         }
         typer.echo(json.dumps(result))

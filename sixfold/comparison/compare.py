@@ -15,7 +15,7 @@ from heapq import merge
 from itertools import chain, groupby, islice
 from typing import Literal, NamedTuple, TypeVar
 
-from sixfold.comparison.tables import Row, Table, TableName, TableReader, Value
+from sixfold.comparison.tables import HasOtherData, Row, Table, TableName, TableReader, Value
 
 T = TypeVar("T")
 
@@ -109,6 +109,12 @@ def compare(
         if found.summary:
             differences.append(found)
     return differences
+
+
+def other_differences(old: TableReader, new: TableReader) -> list[str]:
+    """Describe the data outside tables that both sides have, and that differs."""
+    before, after = _on_both(old, new, lambda it: it.other_data() if isinstance(it, HasOtherData) else {})
+    return sorted(each for each in before.keys() & after.keys() if before[each] != after[each])
 
 
 def _common_parts(sides: dict[TableReader, Table]) -> dict[TableReader, Table]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Generator, Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 BUCKETS: Final = 16_384
 """The hash of a row's key assigns the row to one of this many buckets. It is a power of two."""
@@ -79,3 +79,11 @@ class TableReader(Protocol):
 
     def cancel(self) -> None:
         """Make the query that another thread is running fail."""
+
+
+@runtime_checkable
+class HasOtherData(Protocol):
+    """A reader of a database that also stores data outside its tables."""
+
+    def other_data(self) -> dict[str, object]:
+        """Return a checksum for each such store, by a description such as "the large objects"."""

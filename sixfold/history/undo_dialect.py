@@ -1,9 +1,9 @@
 """What an undo script needs from an engine: the constraints of the live database, and the engine's SQL."""
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from sixfold.comparison.tables import Column, Table, TableName, Value
+from sixfold.comparison.tables import Column, Row, Table, TableName, Value
 
 
 class KeyEnd(NamedTuple):
@@ -32,6 +32,15 @@ class TableRules(NamedTuple):
     """Columns that every UPDATE changes unless it assigns them."""
     obstacles: Mapping[str, str]
     """The object, such as a trigger, that rules out INSERT, UPDATE or DELETE."""
+    recomputed: Sequence[str] = ()
+    """Generated columns. If there are any, the script verifies that the restored rows equal the old ones."""
+
+
+class Related(NamedTuple):
+    """Something besides rows that the script restores, such as the position of a sequence."""
+
+    description: str
+    statements: Iterable[str]
 
 
 class UndoDialect(Protocol):
@@ -79,3 +88,21 @@ class UndoDialect(Protocol):
 
     def closing(self, tables: Sequence[Table]) -> list[str]:
         """Return the last statements before the commit."""
+
+
+@runtime_checkable
+class RestoresRelated(Protocol):
+    """The further steps of a dialect whose rows depend on state outside their tables."""
+
+    @property
+    def around_writes(self) -> tuple[str, str]:
+        """The statements before and after all UPDATEs and INSERTs."""
+
+    def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
+        """Learn of some old rows that the script restores. Only the live database may be queried meanwhile."""
+
+    def related(self, chosen: Collection[TableName], restored: Sequence[Table]) -> Iterable[Related]:
+        """Return what else to restore. `chosen` are the compared tables, and `restored` those that differ."""
+
+    def inexact_values(self, table: Table) -> Iterable[str]:
+        """Return a notice for each column whose old values may not return bit for bit."""

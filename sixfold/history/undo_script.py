@@ -16,7 +16,7 @@ from sixfold.comparison.compare import Progress, RowChange, TableDifference, com
 from sixfold.comparison.tables import Column, Row, Table, TableName, TableReader, Value
 from sixfold.display.differences import describe_row
 from sixfold.errors import CommandFailed
-from sixfold.history.undo_dialect import ForeignKey, KeyEnd, TableRules, UndoDialect
+from sixfold.history.undo_dialect import ForeignKey, KeyEnd, RestoresRelated, TableRules, UndoDialect
 
 _BATCH_ROWS: Final = 500
 _BATCH_ROWS_WITHOUT_KEY: Final = 20_000
@@ -34,9 +34,13 @@ class _Section(Enum):
     OPENING = auto()
     ROW_CHECKS = auto()
     DELETE = auto()
+    BEFORE_WRITES = auto()
     UPDATE = auto()
     INSERT = auto()
+    AFTER_WRITES = auto()
+    RESULT_CHECKS = auto()
     FOREIGN_KEY_CHECKS = auto()
+    RELATED = auto()
     CLOSING = auto()
 
 
@@ -56,6 +60,13 @@ class UndoScript:
         self.conflicts = 0
         """How many of the rows have changed again in the live database. The script leaves them out."""
         self.first_conflicts: list[str] = []
+        self.related: list[str] = []
+        """What the script restores besides rows."""
+        self.notices: list[str] = []
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.rows and not self.related
 
     def close(self) -> None:
         for each in self._sections.values():
@@ -81,12 +92,27 @@ class UndoScript:
                 )
             if each.columns_differ:
                 raise CommandFailed(f"the columns of {each.name} changed in that span. {_USE_RESTORE_TABLE}")
-        if tables := [table for table, _ in self._tables]:
+        tables = [table for table, _ in self._tables]
+        if isinstance(self._dialect, RestoresRelated):
+            self._add_related(self._dialect, self._live_tables if only is None else only, tables)
+        if tables or self.related:
             for statement in self._dialect.opening(tables):
                 self._write(_Section.OPENING, statement)
             for statement in self._dialect.closing(tables):
                 self._write(_Section.CLOSING, statement)
         return differences
+
+    def _add_related(
+        self, dialect: RestoresRelated, chosen: Collection[TableName], tables: list[Table]
+    ) -> None:
+        if tables:
+            self._write(_Section.BEFORE_WRITES, dialect.around_writes[0])
+            self._write(_Section.AFTER_WRITES, dialect.around_writes[1])
+        self.notices += [each for table in tables for each in dialect.inexact_values(table)]
+        for description, statements in dialect.related(chosen, tables):
+            self.related.append(description)
+            for statement in statements:
+                self._write(_Section.RELATED, statement)
 
     def statements(self) -> Iterator[str]:
         """Yield the script up to its COMMIT. An item may hold several statements."""
@@ -95,8 +121,8 @@ class UndoScript:
             yield from map(json.loads, section)
 
     def text(self) -> Iterator[str]:
-        """Yield the whole script for a client program, or nothing if it would change no row."""
-        if self.rows:
+        """Yield the whole script for a client program, or nothing if it would change nothing."""
+        if not self.is_empty:
             yield "-- Run this with a client that stops at the first error, such as `sixfold sql < FILE`.\n"
             yield from (f"{each};\n" for each in self.statements())
             yield "COMMIT;\n"
@@ -142,6 +168,8 @@ class UndoScript:
                     " the undo is done, or choose other tables with --table"
                 )
             self._write(section, statement)
+        if isinstance(self._dialect, RestoresRelated):
+            self._dialect.note_restored(table, batch.old_rows())
         for key in self._foreign_keys:
             for statement in batch.foreign_key_checks(key):
                 self._write(_Section.FOREIGN_KEY_CHECKS, statement)
@@ -194,6 +222,11 @@ class _Batch:
         if any(updates):
             yield _Section.UPDATE, ";\n".join(filter(None, updates))
         yield from ((_Section.INSERT, each) for each in self._inserts(inserted))
+        if self._rules.recomputed and self.old_rows():
+            yield _Section.RESULT_CHECKS, self._result_check()
+
+    def old_rows(self) -> list[Row]:
+        return [each.old for each in self._changes if each.old]
 
     def foreign_key_checks(self, key: ForeignKey) -> Iterator[str]:
         """Yield statements that fail if a restored row lacks its parent, or a removed row is still referenced."""
@@ -236,13 +269,25 @@ class _Batch:
             yield sql.require(f"NOT EXISTS ({orphans}{sql.exclusive_lock})", message)
 
     def _row_check(self, changes: list[RowChange]) -> str:
-        count = sum(map(_copies_after, changes))
-        total = sum(each.row.checksum * _copies_after(each) for each in changes)
+        rows = [(each.row, _copies_after(each)) for each in changes]
+        return self._require_rows(rows, f"a row of {self._table.name} has changed since")
+
+    def _result_check(self) -> str:
+        return self._require_rows(
+            [(each.old, each.kept + each.copies) for each in self._changes if each.old],
+            f"the generated column {' or '.join(self._rules.recomputed)} of {self._table.name} would not get its old"
+            " values, because its expression now gives others. Copy the rows with `sixfold restore-table --as`, or"
+            " choose other tables with --table",
+        )
+
+    def _require_rows(self, rows: list[tuple[Row, int]], message: str) -> str:
+        """Return a statement that fails unless the table has so many copies of each row."""
+        count, total = sum(copies for _, copies in rows), sum(row.checksum * copies for row, copies in rows)
         return self._sql.require(
             f"(SELECT count(*) = {count} AND coalesce(sum({self._sql.checksum(self._table)}), 0) = {total}"
-            f" FROM {self._relation} WHERE {self._selector(each.row for each in changes)}"
+            f" FROM {self._relation} WHERE {self._selector(row for row, _ in rows)}"
             f"{self._sql.exclusive_lock})",
-            f"a row of {self._table.name} has changed since",
+            message,
         )
 
     def _update(self, old: Row, new: Row) -> str:

@@ -14,6 +14,7 @@ from psycopg.types.string import TextLoader
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
 from sixfold.postgres import connections
+from sixfold.postgres.connections import error_text as error_text
 from sixfold.postgres.restore_table import restore_table as restore_table
 from sixfold.postgres.table_reader import PostgresReader
 from sixfold.postgres.undo_dialect import PostgresUndo
@@ -30,11 +31,6 @@ _ONLY_TEXT.register_loader(0, TextLoader)  # the loader of unknown types, which 
 _DUMP_NOISE: Final = re.compile(
     r"^(--( (Name: |Dumped |PostgreSQL database dump).*)?|\\(un)?restrict \w+|SET \w+_timeout = 0;)?\n", re.M
 )
-
-
-def error_text(error: Exception) -> str:
-    assert isinstance(error, psycopg.Error)
-    return ". ".join(filter(None, [error.diag.message_primary or str(error), error.diag.message_detail]))
 
 
 def connect(server: Server) -> closing[psycopg.Connection[Any]]:

@@ -1,12 +1,13 @@
 """The PostgreSQL implementation of `TableReader` (sixfold/comparison/tables.py)."""
 
-from collections.abc import Collection, Generator, Iterable
+from collections.abc import Collection, Generator, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
 import psycopg
 
 from sixfold.comparison.tables import BUCKETS, Column, Row, Table, TableName
+from sixfold.postgres.literals import decode, quote_text
 
 SETTINGS: Final = (
     "client_encoding = 'UTF8'",
@@ -27,6 +28,47 @@ SETTINGS: Final = (
     "idle_in_transaction_session_timeout = 0",
 )
 """These settings give each value one text form on every server, and let a long comparison finish."""
+
+APPLICATION_SETTINGS: Final = (
+    "SET LOCAL TimeZone TO DEFAULT; SELECT pg_catalog.set_config('search_path',"
+    " pg_catalog.concat_ws(', ', 'pg_catalog', nullif(reset_val, '')), true)"
+    " FROM pg_catalog.pg_settings WHERE name = 'search_path'"
+)
+"""Rows are written with the database's own settings, on which the functions of constraints, indexes and generated
+columns may depend."""
+OWN_SETTINGS: Final = "; ".join(f"SET LOCAL {each}" for each in SETTINGS)
+
+_INEXACT_TYPES: Final = (
+    "float4",
+    "float8",
+    "tsquery",
+    "point",
+    "line",
+    "lseg",
+    "box",
+    "path",
+    "polygon",
+    "circle",
+)
+"""Their text omits the sign and payload of a NaN, or how a tsquery groups equal operators."""
+
+_BASED_ON: Final = """
+WITH RECURSIVE types (name, type, is_array) AS (
+    SELECT attname, atttypid, false FROM pg_attribute WHERE attrelid = {table}::regclass AND attnum > 0
+    UNION SELECT name, greatest(typbasetype, typelem), is_array OR typbasetype = 0 FROM types JOIN pg_type ON oid = type
+    WHERE typbasetype <> 0 OR typinput = 'array_in'::regproc
+)
+SELECT name, type::regtype || CASE WHEN is_array THEN '[]' ELSE '' END FROM types
+WHERE type = ANY ('{{{types}}}'::regtype[]) ORDER BY 1
+"""
+_MATERIALIZED_VIEWS: Final = """
+SELECT nspname, relname, relispopulated FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'm'
+"""
+_CHECKSUM: Final = "SELECT count(*), sum(hashtextextended(ROW(it.*)::text, 0)) FROM {} it"
+_LARGE_OBJECTS: Final = (
+    "pg_largeobject",
+    "(SELECT oid, lomowner::regrole, lomacl FROM pg_largeobject_metadata)",
+)
 
 _COLUMNS: Final = """
 SELECT n.nspname, c.relname, c.relkind = 'p', c.relpersistence = 'u',
@@ -67,15 +109,23 @@ def hash_of(table: Table, names: Iterable[str]) -> str:
 
 
 class PostgresReader:
-    """A snapshot of the connection's database. The connection must be in autocommit mode."""
+    """A snapshot of the connection's database. The connection must be in autocommit mode.
 
-    def __init__(self, connection: psycopg.Connection[Any]) -> None:
+    With `writes`, it is an ordinary transaction instead, which the caller commits.
+    """
+
+    def __init__(self, connection: psycopg.Connection[Any], *, writes: bool = False) -> None:
         self._connection = connection
         # The buckets of one scan must fit into memory.
         for statement in (*(f"SET {each}" for each in SETTINGS), "SET work_mem = '32MB'"):
             connection.execute(statement)
-        connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        mode = "READ COMMITTED READ WRITE" if writes else "REPEATABLE READ READ ONLY"
+        connection.execute(f"BEGIN ISOLATION LEVEL {mode}")
         self.encoding: str = self.query("SELECT current_setting('server_encoding')")[0][0]
+
+    @property
+    def connection(self) -> psycopg.Connection[Any]:
+        return self._connection
 
     def query(self, statement: str) -> list[Any]:
         return self._connection.execute(statement).fetchall()
@@ -107,17 +157,56 @@ class PostgresReader:
 
     def rows(self, table: Table, buckets: Collection[int]) -> Generator[Row]:
         hashes = [hash_of(table, table.key or table.names), hash_of(table, table.names)]
+        values, is_utf8 = list(map(quote_name, table.names)), self.encoding == "UTF8"
+        if not is_utf8:  # a conversion could fail, or change the bytes
+            values = [f"CASE num_nulls({each}) WHEN 0 THEN {_stored_text(each)} END" for each in values]
         query = (
-            f"SELECT {', '.join([*hashes, *map(quote_name, table.names)])} FROM {relation(table)}"
+            f"SELECT {', '.join([*hashes, *values])} FROM {relation(table)}"
             f" WHERE {_bucket(table)} = ANY ('{{{','.join(map(str, buckets))}}}'::bigint[]) ORDER BY 1"
         )
         with self._connection.cursor().copy(f"COPY ({query}) TO STDOUT") as copy:
             for row in copy.rows():
-                yield Row(int(row[0]), int(row[1]), row[2:])
+                found = row[2:]
+                if not is_utf8:
+                    found = tuple(each and decode(bytes.fromhex(each), self.encoding) for each in found)
+                yield Row(int(row[0]), int(row[1]), found)
+
+    def other_data(self) -> dict[str, object]:
+        found: dict[str, object] = {
+            f"the materialized view {schema}.{name}": is_populated
+            and self.query(_CHECKSUM.format(quote_name(schema, name)))
+            for schema, name, is_populated in self.query(_MATERIALIZED_VIEWS)
+        }
+        return found | {"the large objects": [self.query(_CHECKSUM.format(each)) for each in _LARGE_OBJECTS]}
+
+    def columns_based_on(self, table: TableName, types: Iterable[str]) -> dict[str, str]:
+        """Return the columns of these types, or of arrays or domains of them, each with its type without domains."""
+        return dict(self.query(_BASED_ON.format(table=quote_text(quote_name(*table)), types=",".join(types))))
+
+    def inexact_values(self, table: Table) -> Iterator[str]:
+        """Yield a notice for each column with a value that its text form does not reproduce bit for bit."""
+        if not (columns := self.columns_based_on(table.name, _INEXACT_TYPES)):
+            return
+        differs = (
+            f"bool_or(record_send(ROW({it}::{type})) <> record_send(ROW({it}::text::{type})))"
+            for it, type in zip(map(quote_name, columns), columns.values(), strict=True)
+        )
+        [found] = self.query(f"SELECT {', '.join(differs)} FROM {relation(table)}")
+        for (name, type), does_differ in zip(columns.items(), found, strict=True):
+            if does_differ:
+                lost = (
+                    "the grouping of equal operators" if "tsquery" in type else "the sign or payload of a NaN"
+                )
+                yield f"restored values in the column {name} of {table.name} may lose {lost}"
 
     def cancel(self) -> None:
         with suppress(psycopg.Error):
             self._connection.cancel_safe(timeout=5)
+
+
+def _stored_text(column: str) -> str:
+    """Return an expression for the hexadecimal bytes of a value's text, in the database's encoding."""
+    return f"encode(convert_to(format('%s', {column}), getdatabaseencoding()), 'hex')"
 
 
 def _bucket(table: Table) -> str:

@@ -1,12 +1,22 @@
 """The PostgreSQL implementation of `UndoDialect` (sixfold/history/undo_dialect.py)."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from sixfold.comparison.tables import Column, Table, TableName, Value
-from sixfold.history.undo_dialect import ForeignKey, KeyEnd, TableRules
-from sixfold.postgres.table_reader import SETTINGS, PostgresReader, hash_of, quote_name, relation
+from sixfold.comparison.tables import Column, Row, Table, TableName, Value
+from sixfold.display.output import counted
+from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
+from sixfold.postgres import large_objects, sequences
+from sixfold.postgres.literals import quote_text
+from sixfold.postgres.table_reader import (
+    APPLICATION_SETTINGS,
+    OWN_SETTINGS,
+    PostgresReader,
+    hash_of,
+    quote_name,
+    relation,
+)
 
 _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 _NUMBER_TYPES: Final = re.compile(r"(smallint|integer|bigint|numeric(\([0-9,-]+\))?)")
@@ -57,23 +67,6 @@ SELECT conname, (SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END FROM pg_c
     pg_get_constraintdef(oid) LIKE 'UNIQUE NULLS NOT DISTINCT%'
 FROM pg_constraint WHERE conrelid IN (TABLE tree) AND contype IN ('p', 'u') AND condeferrable AND conparentid = 0
 """
-_OWNED_SEQUENCES: Final = """
-SELECT seqrelid::regclass::text, attname, coalesce(pg_sequence_last_value(seqrelid), seqstart - 1)
-FROM pg_sequence JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = seqrelid AND deptype IN ('a', 'i')
-JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
-WHERE refobjid IN (TABLE tree) AND seqincrement > 0 AND atttypid = ANY ('{int2,int4,int8}'::regtype[])
-"""
-
-
-def quote_text(text: str) -> str:
-    """Quote a string. Control characters are escaped, so that printing the script is safe."""
-    quoted = "'" + text.replace("'", "''") + "'"
-    escaped = re.sub(r"[\\\x00-\x1f\x7f-\x9f]", _escape, quoted)
-    return quoted if escaped == quoted else f"E{escaped}"
-
-
-def _escape(found: re.Match[str]) -> str:
-    return {"\\": r"\\", "\n": r"\n", "\t": r"\t"}.get(found[0]) or rf"\u{ord(found[0]):04x}"
 
 
 def with_partitions(name: TableName, query: str) -> str:
@@ -95,11 +88,14 @@ class PostgresUndo:
     insert_options = " OVERRIDING SYSTEM VALUE"
     exclusive_lock = ""  # the script locks whole tables
     shared_lock = " FOR KEY SHARE"
+    around_writes = (APPLICATION_SETTINGS, OWN_SETTINGS)
     name = staticmethod(quote_name)
     relation = staticmethod(relation)
 
     def __init__(self, old: PostgresReader, new: PostgresReader, live: PostgresReader) -> None:
-        self._old, self._new = old, new
+        self._old, self._new, self._live = old, new, live
+        self._referring: dict[TableName, list[int]] = {}
+        self._absent_objects: set[int] = set()
         self.query = live.query
         self._operator_schemas = dict(self.query(_EXTENSION_OPERATORS))
 
@@ -116,9 +112,8 @@ class PostgresUndo:
             for event, does_apply in zip(_EVENTS, applies, strict=True)
             if does_apply
         }
-        return TableRules(
-            {name for (name,) in self.query(with_partitions(table.name, _REINSERTED))}, (), obstacles
-        )
+        reinserted = {name for (name,) in self.query(with_partitions(table.name, _REINSERTED))}
+        return TableRules(reinserted, (), obstacles, [each.name for each in table.columns if each.generated])
 
     def literal(self, column: Column, value: Value) -> str:
         if value is None:
@@ -126,7 +121,7 @@ class PostgresUndo:
         if _NUMBER_TYPES.fullmatch(column.type) and re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):
             return value
         # Only types outside pg_catalog are qualified. A composite value cannot be compared without its type.
-        return quote_text(value) + (f"::{column.type}" if "." in column.type else "")
+        return quote_text(value, self._old.encoding) + (f"::{column.type}" if "." in column.type else "")
 
     def equals(self, column: Column) -> str:
         schema = self._operator_schemas.get(re.sub(r"\([^()]*\)$", "", column.type))
@@ -142,16 +137,15 @@ class PostgresUndo:
         return _block(f"IF NOT {condition}\n  THEN RAISE USING MESSAGE = {quote_text(message)}; END IF")
 
     def opening(self, tables: Sequence[Table]) -> list[str]:
-        settings = (*SETTINGS, "lock_timeout = '10s'", "session_replication_role = replica")
+        locks = [f"LOCK TABLE {', '.join(map(relation, tables))} IN EXCLUSIVE MODE"] if tables else []
         return [
             "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE",
-            "; ".join(f"SET LOCAL {each}" for each in settings),
-            f"LOCK TABLE {', '.join(map(relation, tables))} IN EXCLUSIVE MODE",
+            f"{OWN_SETTINGS}; SET LOCAL lock_timeout = '10s'; SET LOCAL session_replication_role = replica",
+            *locks,
         ]
 
     def closing(self, tables: Sequence[Table]) -> list[str]:
-        # A rollback does not undo setval, so the sequences come last.
-        return [each for step in (self._unique_checks, self._sequences) for it in tables for each in step(it)]
+        return [each for table in tables for each in self._unique_checks(table)]
 
     def _unique_checks(self, table: Table) -> Iterator[str]:
         """Verify the deferrable keys, which are enforced by triggers, and so not during the script."""
@@ -164,14 +158,20 @@ class PostgresUndo:
                 f"a restored row of {table.name} would be a duplicate (constraint {name})",
             )
 
-    def _sequences(self, table: Table) -> Iterator[str]:
-        """Advance the sequences that the span has restarted, or they would repeat the restored values."""
-        query = with_partitions(table.name, _OWNED_SEQUENCES)
-        old, new = ({name: last for name, _, last in each.query(query)} for each in (self._old, self._new))
-        for name, column, _ in self.query(query):
-            if name in old and name in new and new[name] < old[name]:
-                sequence, highest = quote_text(name), f"max({quote_name(column)})"
-                yield _block(
-                    f"PERFORM setval({sequence}, {highest}) FROM {relation(table)}"
-                    f" HAVING {highest} > coalesce(pg_sequence_last_value({sequence}), {new[name]})"
-                )
+    def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
+        if table.name not in self._referring:
+            names = large_objects.referring_columns(self._live, table.name)
+            self._referring[table.name] = [table.names.index(each) for each in names]
+        values = (row.values[at] for at in self._referring[table.name] for row in rows)
+        self._absent_objects.update(large_objects.absent(self._live, values))
+
+    def related(self, chosen: Collection[TableName], restored: Sequence[Table]) -> Iterator[Related]:
+        if oids := large_objects.existing(self._old, self._absent_objects):
+            statements = large_objects.recreate(self._old, self._live, oids)
+            yield Related(f"{counted(len(oids), 'large object')} that the rows refer to", statements)
+        names = {each.name for each in restored}
+        for before, current in sequences.rewound(self._old, self._new, self._live, chosen, names):
+            yield Related(f"the position of the sequence {before.name}", [sequences.advance(before, current)])
+
+    def inexact_values(self, table: Table) -> Iterator[str]:
+        return self._old.inexact_values(table)

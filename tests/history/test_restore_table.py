@@ -45,6 +45,7 @@ def test_a_copy_stands_beside_its_original(postgres, restore) -> None:
 
 def test_only_names_that_are_taken_change(postgres, restore) -> None:
     postgres.run("CREATE TABLE by_note ()")
-    [notice] = restore(_NAME)
-    assert "the view s.notes" in notice
+    renamed, missing = restore(_NAME)
+    assert "s.by_note is restored as" in renamed
+    assert missing.startswith("not restored: the view s.notes.")
     assert postgres.rows("SELECT id FROM late") == [(3,)]
