@@ -97,6 +97,8 @@ class UpgradeCheck(NamedTuple):
     obstacles: tuple[str, ...] = ()
     """Each one says what prevents the upgrade, and what to do."""
     changes_collation: bool = False
+    warnings: tuple[str, ...] = ()
+    """Each one says what will behave differently after the upgrade, and what to do."""
 
 
 class SessionDetails(NamedTuple):

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/upgrades.proto\x12\x10sixfold.upgrades\"`\n\x13StartUpgradeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x16\n\x0eskip_rehearsal\x18\x04 \x01(\x08\"$\n\x11GetUpgradeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\"\'\n\x14\x43\x61ncelUpgradeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\"\xc1\x02\n\x07Upgrade\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x14\n\x0c\x66rom_version\x18\x02 \x01(\t\x12\x12\n\nto_version\x18\x03 \x01(\t\x12\x0c\n\x04step\x18\x04 \x01(\t\x12\x10\n\x08is_major\x18\x05 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\x06 \x01(\x08\x12\x11\n\tstarted_s\x18\x07 \x01(\x01\x12\x18\n\x0brehearsal_s\x18\x08 \x01(\x01H\x00\x88\x01\x01\x12\x17\n\nswitched_s\x18\t \x01(\x01H\x01\x88\x01\x01\x12\x17\n\ndowntime_s\x18\n \x01(\x01H\x02\x88\x01\x01\x12\x19\n\x11\x63hanges_collation\x18\x0b \x01(\x08\x12\x0f\n\x07problem\x18\x0c \x01(\t\x12\x11\n\twaits_for\x18\r \x01(\tB\x0e\n\x0c_rehearsal_sB\r\n\x0b_switched_sB\r\n\x0b_downtime_s2\xfe\x01\n\x08Upgrades\x12P\n\x0cStartUpgrade\x12%.sixfold.upgrades.StartUpgradeRequest\x1a\x19.sixfold.upgrades.Upgrade\x12L\n\nGetUpgrade\x12#.sixfold.upgrades.GetUpgradeRequest\x1a\x19.sixfold.upgrades.Upgrade\x12R\n\rCancelUpgrade\x12&.sixfold.upgrades.CancelUpgradeRequest\x1a\x19.sixfold.upgrades.Upgradeb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14proto/upgrades.proto\x12\x10sixfold.upgrades\"`\n\x13StartUpgradeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x16\n\x0eskip_rehearsal\x18\x04 \x01(\x08\"$\n\x11GetUpgradeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\"\'\n\x14\x43\x61ncelUpgradeRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\"\xd3\x02\n\x07Upgrade\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x14\n\x0c\x66rom_version\x18\x02 \x01(\t\x12\x12\n\nto_version\x18\x03 \x01(\t\x12\x0c\n\x04step\x18\x04 \x01(\t\x12\x10\n\x08is_major\x18\x05 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\x06 \x01(\x08\x12\x11\n\tstarted_s\x18\x07 \x01(\x01\x12\x18\n\x0brehearsal_s\x18\x08 \x01(\x01H\x00\x88\x01\x01\x12\x17\n\nswitched_s\x18\t \x01(\x01H\x01\x88\x01\x01\x12\x17\n\ndowntime_s\x18\n \x01(\x01H\x02\x88\x01\x01\x12\x19\n\x11\x63hanges_collation\x18\x0b \x01(\x08\x12\x0f\n\x07problem\x18\x0c \x01(\t\x12\x11\n\twaits_for\x18\r \x01(\t\x12\x10\n\x08warnings\x18\x0e \x03(\tB\x0e\n\x0c_rehearsal_sB\r\n\x0b_switched_sB\r\n\x0b_downtime_s2\xfe\x01\n\x08Upgrades\x12P\n\x0cStartUpgrade\x12%.sixfold.upgrades.StartUpgradeRequest\x1a\x19.sixfold.upgrades.Upgrade\x12L\n\nGetUpgrade\x12#.sixfold.upgrades.GetUpgradeRequest\x1a\x19.sixfold.upgrades.Upgrade\x12R\n\rCancelUpgrade\x12&.sixfold.upgrades.CancelUpgradeRequest\x1a\x19.sixfold.upgrades.Upgradeb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,7 +38,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CANCELUPGRADEREQUEST']._serialized_start=178
   _globals['_CANCELUPGRADEREQUEST']._serialized_end=217
   _globals['_UPGRADE']._serialized_start=220
-  _globals['_UPGRADE']._serialized_end=541
-  _globals['_UPGRADES']._serialized_start=544
-  _globals['_UPGRADES']._serialized_end=798
+  _globals['_UPGRADE']._serialized_end=559
+  _globals['_UPGRADES']._serialized_start=562
+  _globals['_UPGRADES']._serialized_end=816
 # @@protoc_insertion_point(module_scope)

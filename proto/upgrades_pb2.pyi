@@ -3,8 +3,10 @@
 isort:skip_file
 Upgrades of a cluster's engine. The control plane serves this at its usual address."""
 
+from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -110,6 +112,7 @@ class Upgrade(_message.Message):
     CHANGES_COLLATION_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     from_version: _builtins.str
     to_version: _builtins.str
@@ -124,6 +127,8 @@ class Upgrade(_message.Message):
     problem: _builtins.str
     waits_for: _builtins.str
     """what the current step is waiting for"""
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -140,10 +145,11 @@ class Upgrade(_message.Message):
         changes_collation: _builtins.bool = ...,
         problem: _builtins.str = ...,
         waits_for: _builtins.str = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_downtime_s", b"_downtime_s", "_rehearsal_s", b"_rehearsal_s", "_switched_s", b"_switched_s", "downtime_s", b"downtime_s", "rehearsal_s", b"rehearsal_s", "switched_s", b"switched_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_downtime_s", b"_downtime_s", "_rehearsal_s", b"_rehearsal_s", "_switched_s", b"_switched_s", "changes_collation", b"changes_collation", "cluster", b"cluster", "downtime_s", b"downtime_s", "dry_run", b"dry_run", "from_version", b"from_version", "is_major", b"is_major", "problem", b"problem", "rehearsal_s", b"rehearsal_s", "started_s", b"started_s", "step", b"step", "switched_s", b"switched_s", "to_version", b"to_version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_downtime_s", b"_downtime_s", "_rehearsal_s", b"_rehearsal_s", "_switched_s", b"_switched_s", "changes_collation", b"changes_collation", "cluster", b"cluster", "downtime_s", b"downtime_s", "dry_run", b"dry_run", "from_version", b"from_version", "is_major", b"is_major", "problem", b"problem", "rehearsal_s", b"rehearsal_s", "started_s", b"started_s", "step", b"step", "switched_s", b"switched_s", "to_version", b"to_version", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__downtime_s: _TypeAlias = _typing.Literal["downtime_s"]  # noqa: Y015
     _WhichOneofArgType__downtime_s: _TypeAlias = _typing.Literal["_downtime_s", b"_downtime_s"]  # noqa: Y015

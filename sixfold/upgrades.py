@@ -52,12 +52,13 @@ def target_version(status: ClusterStatus, typed: str | None) -> str:
 
 def follow(client: ControlClient, upgrade: Upgrade) -> Upgrade:
     """Show the upgrade's progress, and return it once it has ended, even if it has failed."""
-    has_told_rehearsal = has_told_collation = False
+    has_told_rehearsal, told = False, set[str]()
     with console.status(step_text(upgrade)) as spinner:
         while True:
-            if upgrade.changes_collation and not has_told_collation:
-                has_told_collation = True
-                console.out(COLLATION_NOTE)
+            for warning in [COLLATION_NOTE] * upgrade.changes_collation + list(upgrade.warnings):
+                if warning not in told:
+                    told.add(warning)
+                    console.out(warning)
             if upgrade.HasField("rehearsal_s") and not has_told_rehearsal:
                 has_told_rehearsal = True
                 console.out(

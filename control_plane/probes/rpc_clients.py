@@ -198,7 +198,7 @@ class RpcClients:
         reply = await INSTANCE.ask(
             self._transport, address, request, instance_pb2.CheckUpgradeReply, timeout_s
         )
-        return UpgradeCheck(tuple(reply.obstacles), reply.changes_collation)
+        return UpgradeCheck(tuple(reply.obstacles), reply.changes_collation, tuple(reply.warnings))
 
     async def catch_up(self, address: str, volume: VolumeId, timeout_s: float) -> None:
         request = instance_pb2.CatchUpRequest(volume=volume)

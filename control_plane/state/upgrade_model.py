@@ -53,6 +53,8 @@ class Upgrade:
     rehearses: bool = True
     changes_collation: bool = False
     """The new binaries have another ICU version, so indexes on text must be rebuilt afterwards."""
+    warnings: tuple[str, ...] = ()
+    """What will behave differently after the upgrade."""
     rehearsal: str = ""
     """The name of the rehearsal's clone."""
     rehearsal_s: float | None = None

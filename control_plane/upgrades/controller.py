@@ -109,8 +109,10 @@ class UpgradeController:
 async def _prepare(context: UpgradeContext, upgrade: Upgrade) -> None:
     await context.download(upgrade)
     reply = await context.check_writer(upgrade)
-    if upgrade.changes_collation != reply.changes_collation:
-        await context.metadata.change(upgrades.advance, upgrade, changes_collation=reply.changes_collation)
+    if (upgrade.changes_collation, upgrade.warnings) != (reply.changes_collation, reply.warnings):
+        await context.metadata.change(
+            upgrades.advance, upgrade, changes_collation=reply.changes_collation, warnings=reply.warnings
+        )
     elif upgrade.rehearses:
         await context.metadata.change(upgrades.advance, upgrade, step=Step.REHEARSING)
     elif upgrade.is_major or upgrade.dry_run:

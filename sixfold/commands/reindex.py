@@ -1,4 +1,4 @@
-"""`sixfold reindex`: rebuilds the indexes that were built with another collation version."""
+"""`sixfold reindex`: rebuilds the indexes that were built with another collation version, or other case folding."""
 
 import time
 

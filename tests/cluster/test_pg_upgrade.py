@@ -16,6 +16,11 @@ from tests.harness.plain_servers import plain_server
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
+_CARELESS = (
+    "CREATE FUNCTION one() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 1';"
+    " CREATE FUNCTION careless(n int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN n + one(); END'"
+)
+
 
 def _binaries(version):
     package = package_of("postgres", version)
@@ -61,6 +66,15 @@ async def test_a_crashed_database_with_unusual_roles_and_settings_is_upgraded(tm
             '"buffers_backend" does not exist',
         ),
         ("ALTER SYSTEM SET old_snapshot_threshold = 10", "old_snapshot_threshold"),
+        (
+            "CREATE FUNCTION waits() RETURNS SETOF bigint LANGUAGE sql STABLE"
+            " AS 'SELECT buffers_backend FROM pg_stat_bgwriter'; CREATE VIEW waits AS SELECT * FROM waits()",
+            'the view public.waits in main fails: column "buffers_backend"',
+        ),
+        (
+            f"{_CARELESS}; CREATE TABLE t AS SELECT 1 AS n; CREATE INDEX by_number ON t (careless(n))",
+            r"rebuilding public.by_number in main fails: function one\(\) does not exist",
+        ),
     ],
 )
 async def test_a_failure_has_the_engines_reason_and_its_remains_do_not_start(tmp_path, statement, reason):
@@ -74,6 +88,53 @@ async def test_a_failure_has_the_engines_reason_and_its_remains_do_not_start(tmp
         print(raised.value)
         with pytest.raises(EngineError, match="within an upgrade"):
             await host.start()
+
+
+async def test_the_check_accepts_what_was_broken_before_and_runs_nothing_as_a_superuser(tmp_path):
+    async with EngineHost(tmp_path) as host:
+        host.binaries = _binaries("16")
+        await host.start()
+        await host.sql(
+            f"{_CARELESS}; CREATE MATERIALIZED VIEW total AS SELECT careless(n) FROM generate_series(1, 2) n;"
+            " CREATE ROLE app CREATEROLE; CREATE VIEW broken AS SELECT 1 / 0;"
+            " CREATE FUNCTION who() RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN"
+            "   ASSERT current_user = 'app' OR current_setting('server_version') ~ '^16'; RETURN 1; END $$;"
+            " CREATE VIEW who AS SELECT who(); ALTER VIEW who OWNER TO app"
+        )
+        [warning] = (await host.engine.check_upgrade(_binaries("17"), is_major=True)).warnings
+        assert "main.public.careless(integer)" in warning
+        await host.kill()
+        await _upgrade(host, "17")
+
+
+async def test_version_18_names_and_disables_the_indexes_that_fold_case(tmp_path):
+    schema = """
+        CREATE EXTENSION pg_trgm;
+        CREATE TABLE places (name text PRIMARY KEY, lexemes tsvector);
+        CREATE FUNCTION words(text) RETURNS text[] IMMUTABLE RETURN tsvector_to_array(to_tsvector('simple', $1));
+        CREATE FUNCTION first_word(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT (public.words($1))[1]';
+        CREATE INDEX by_function ON places (first_word(name));
+        CREATE INDEX by_predicate ON places (name) WHERE similarity(name, 'x') > 0;
+        CREATE INDEX by_trigram ON places USING gist (name gist_trgm_ops);
+        CREATE INDEX by_word ON places USING gin (to_tsvector('simple', name));
+        CREATE INDEX unaffected ON places (lower(name))
+    """
+    stale = ["by_function", "by_predicate", "by_trigram", "by_word"]
+    invalid = "SELECT indexrelid::regclass::text FROM pg_index WHERE NOT indisvalid ORDER BY 1"
+    async with EngineHost(tmp_path) as host:
+        host.binaries = _binaries("17")
+        await host.start()
+        await host.sql("CREATE DATABASE libc TEMPLATE template0 LOCALE_PROVIDER libc LOCALE 'C'")
+        for database in ("main", "libc"):
+            await host.sql(schema, dbname=database)
+        indexes, columns = (await host.engine.check_upgrade(_binaries("18"), is_major=True)).warnings
+        assert f"indexes {', '.join(f'main.public.{each}' for each in stale)} until" in indexes
+        assert "columns main.public.places.lexemes:" in columns
+        await host.kill()
+        await _upgrade(host, "18")
+        await host.start()
+        assert await host.sql(invalid) == [(each,) for each in stale]
+        assert await host.sql(invalid, dbname="libc") == []
 
 
 async def test_an_admin_from_version_15_regains_the_right_to_grant_iam_tokens():

@@ -92,7 +92,6 @@ def upgrade(folder: Path, seeds: range) -> None:
         before = [_observe(cluster, each, new) for each in workloads]
         output = _run(cluster, "upgrade", new)
         if "sixfold reindex" in output:
-            cluster.until(lambda: "sixfold reindex" in " ".join(cluster.must("status").split()))
             _run(cluster, "reindex")
         for workload, state in zip(workloads, before, strict=True):
             wrong = differences(state, _observe(cluster, workload, new))

@@ -3,24 +3,34 @@
 This runs only on a temporary fork (db_instance/roles/upgrader.py), so an interrupted upgrade is never resumed.
 """
 
+import asyncio
 import re
 import shlex
-from collections.abc import Mapping
+import signal
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from typing import Final
 
+import psycopg
+
+from cluster.engine import Login
 from db_instance.engines.data_directory import output_of
 from db_instance.engines.engine import EngineEnvironment, EngineError, EngineKilled
 from db_instance.engines.paths import DATA, LOCAL, VOLUME
 from db_instance.engines.postgres import aurora
 from db_instance.engines.postgres.binaries import Binaries
+from db_instance.engines.postgres.collation import CASE_FOLDING_MAJOR, mark_case_folding_indexes
 from db_instance.engines.postgres.data import DataDirectory
 from db_instance.engines.postgres.extensions import without_missing_libraries
 from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.sessions import Sessions
 from db_instance.engines.postgres.settings import configuration, options
 from db_instance.engines.postgres.single_user import run_single_user
 from db_instance.engines.postgres.statistics import MISSING_STATISTICS
 from db_instance.engines.postgres.topology import EDITION, INSTALL, INSTALLED
+from db_instance.engines.postgres.upgrade_result import failures, refuse_new_failures
 from runtime.cgroups import usable_cpus
+from runtime.clock import Clock
 
 _UNFINISHED: Final = "upgrade"
 """A marker file that exists while `pg_upgrade` changes the volume."""
@@ -31,6 +41,8 @@ _ERRORS: Final = "from TOC entry|^ERROR: |error: |FATAL: "
 _JOBS_MAX: Final = 8
 _LOCKS_MIN: Final = 1024
 _REASON_MAX: Final = 800
+_STATUS_S: Final = 0.01
+_CONFIGURED: Final = f"-c config_file={LOCAL}/upgrade.conf"
 
 _WRITE_SUPERUSER: Final = (
     f"COPY (SELECT encode(namesend(rolname), 'hex') FROM pg_authid WHERE oid = 10) TO '{LOCAL}/superuser'"
@@ -69,25 +81,41 @@ class PgUpgrade:
     """One upgrade of the database on a volume. `sandbox` is that of the new binaries."""
 
     def __init__(
-        self, env: EngineEnvironment, data: DataDirectory, sandbox: PostgresSandbox, *, aurora_defaults: bool
+        self,
+        env: EngineEnvironment,
+        data: DataDirectory,
+        sandbox: PostgresSandbox,
+        clock: Clock,
+        *,
+        aurora_defaults: bool,
     ) -> None:
         self._aurora_defaults = aurora_defaults
         self._env = env
         self._data = data
         self._sandbox = sandbox
+        self._clock = clock
 
     async def run(self, old: Binaries, chosen: Mapping[str, str], parameters: Mapping[str, str]) -> None:
         """Replace the data directory with an upgraded one. `chosen` are the settings of --set. Raises EngineError."""
-        superuser = await self._recover(old, chosen)
+        env, major = self._env, self._sandbox.binaries.major
+        old_sandbox = PostgresSandbox(old, env.volume, env.local, env.owner, env.lease, env.device)
+        superuser = await self._recover(old_sandbox, chosen)
         control = await self._data.control_data(old)
         parameters, _ = without_missing_libraries(self._sandbox.binaries, parameters)
         libraries = preloaded_libraries(parameters, await self._data.altered(), chosen)
-        await self._data.write_marker(_UNFINISHED, str(self._sandbox.binaries.major))
+        await self._data.write_marker(_UNFINISHED, str(major))
         await self._create_new(superuser, control)
         # `pg_dump` locks all tables of a database in one transaction.
         locks = max(_LOCKS_MIN, 5 * int(control["max_locks_per_xact setting"]))
         settings = {"max_locks_per_transaction": str(locks), "shared_preload_libraries": libraries}
-        await self._run_pg_upgrade(old, superuser, {**_OF_BOTH_SERVERS, **settings})
+        await self._configure({**_OF_BOTH_SERVERS, **settings})
+        async with self._server(old_sandbox, "data", superuser) as sessions:
+            failed_before = await failures(sessions)
+        await self._run_pg_upgrade(old, superuser)
+        async with self._server(self._sandbox, "new", superuser) as sessions:
+            refuse_new_failures(failed_before, await failures(sessions), major)
+            if old.major < CASE_FOLDING_MAJOR <= major:
+                await mark_case_folding_indexes(sessions)
         # Without an edition, the next writer installs everything again, including the privileges of Aurora's roles.
         edition = "" if self._aurora_defaults else EDITION
         await self._sandbox.run(
@@ -96,10 +124,8 @@ class PgUpgrade:
             f" && echo all >{MISSING_STATISTICS} && postgres -C port -D {DATA} >/dev/null && rm {_UNFINISHED}"
         )
 
-    async def _recover(self, old: Binaries, chosen: Mapping[str, str]) -> str:
+    async def _recover(self, sandbox: PostgresSandbox, chosen: Mapping[str, str]) -> str:
         """Recover if the last shutdown was not clean. Return the present name of the first superuser."""
-        env = self._env
-        sandbox = PostgresSandbox(old, env.volume, env.local, env.owner, env.lease, env.device)
         await run_single_user(sandbox, self._data, chosen, _WRITE_SUPERUSER)
         return bytes.fromhex((sandbox.folder.path / "superuser").read_text()).decode()
 
@@ -124,18 +150,49 @@ class PgUpgrade:
         await self._env.copy_in(folder.path / "new", "new")
         await output_of("rm", "-rf", folder.path / "new")
 
-    async def _run_pg_upgrade(self, old: Binaries, superuser: str, settings: Mapping[str, str]) -> None:
-        """Run `pg_upgrade` without the settings of ALTER SYSTEM, which may need files or standbys that it lacks."""
+    async def _configure(self, settings: Mapping[str, str]) -> None:
+        """Leave out the settings of ALTER SYSTEM, which may need files or standbys that the upgrade lacks."""
+        self._sandbox.folder.write("upgrade_hba.conf", b"local all all trust\n")
+        self._sandbox.folder.write("upgrade.conf", configuration(settings).encode())
+        altered = f"{DATA}/postgresql.auto.conf"
+        await self._sandbox.run(f"touch {altered} && mv {altered} {VOLUME}/kept.auto.conf")
+
+    @asynccontextmanager
+    async def _server(self, sandbox: PostgresSandbox, name: str, superuser: str) -> AsyncIterator[Sessions]:
+        """Run a server on this directory of the volume as `pg_upgrade` does: without clients or background workers."""
+        env = self._env
+        data = DataDirectory(env.volume / name, env.read)
+        server = f"postgres -b -D {VOLUME}/{name} {_CONFIGURED} -h '' -k {LOCAL}/run -p {env.port}"
+        process = await sandbox.launch(f"exec {server}", {})
+        try:
+            while await data.status() != "ready":
+                if process.ended.done():
+                    raise sandbox.start_error(sandbox.describe_exit(process.ended.result()))
+                await self._clock.sleep(_STATUS_S)
+            sessions = Sessions(sandbox.folder, data, env.port, sandbox.binaries.major)
+            sessions.hint = Login(superuser, "template1")
+            try:
+                yield sessions
+            except psycopg.Error as error:
+                await asyncio.wait([process.ended], timeout=1)
+                is_killed = process.ended.done() and abs(process.ended.result()) % 128 == signal.SIGKILL
+                raise (EngineKilled if is_killed else EngineError)(
+                    f"cannot check the upgrade: {error}"
+                ) from error
+            process.signal(signal.SIGINT)
+            if status := await asyncio.shield(process.ended):
+                raise sandbox.start_error(sandbox.describe_exit(status))
+        finally:
+            process.kill()
+
+    async def _run_pg_upgrade(self, old: Binaries, superuser: str) -> None:
         folder, major = self._sandbox.folder, self._sandbox.binaries.major
-        folder.write("upgrade_hba.conf", b"local all all trust\n")
-        folder.write("upgrade.conf", configuration(settings).encode())
-        server = f"-c config_file={LOCAL}/upgrade.conf"
         command = ["pg_upgrade", "-b", str(old.folder), "-d", DATA, "-D", _NEW, "-U", superuser]
-        command += ["-s", f"{LOCAL}/run", "-o", server, "-O", server, "--no-sync"]
+        command += ["-s", f"{LOCAL}/run", "-o", _CONFIGURED, "-O", _CONFIGURED, "--no-sync"]
         command += ["--swap" if major >= 18 else "--link", f"--jobs={min(usable_cpus(), _JOBS_MAX)}"]
         logs = f"{_NEW}/pg_upgrade_output.d/*"
         script = (
-            f"cd {LOCAL} && touch {DATA}/postgresql.auto.conf && mv {DATA}/postgresql.auto.conf {VOLUME}/kept.auto.conf"
+            f"cd {LOCAL}"
             f" && PGOPTIONS={shlex.quote(' '.join(options(_OF_SESSIONS)))} {shlex.join(command)} >{_OUTPUT} 2>&1"
             f" || {{ head -qn 20 {logs}/*.txt; grep -hE '{_ERRORS}' {logs}/log/*.log"
             f" | grep -v terminating | head -n 3; exit 1; }} >>{_OUTPUT} 2>/dev/null"
