@@ -20,15 +20,21 @@ PASSFILE: Final = "/sixfold/local/import-passfile"
 AUTHORITY_FILE: Final = "/sixfold/local/import-ca.crt"
 """Where the writer's engine finds the source's password and CA certificates. A subscription stores these paths."""
 
-RESET_SEARCH_PATHS: Final = f"""
-DO $$ DECLARE function regprocedure; BEGIN
+INPUT_SETTINGS: Final = {"array_nulls": "on", "xmloption": "content"}
+"""PostgreSQL only: the settings without which a subscription would misread values."""
+
+UNDO_OVERRIDES: Final = f"""
+DO $$ DECLARE function regprocedure; name text; BEGIN
   FOR function IN SELECT oid FROM pg_proc, unnest(proconfig) AS setting WHERE setting ~ '^search_path=.*{ID_PREFIX}' LOOP
     EXECUTE format('ALTER FUNCTION %s RESET search_path', function);
   END LOOP;
+  FOREACH name IN ARRAY ARRAY{list(INPUT_SETTINGS)} LOOP
+    EXECUTE format('ALTER ROLE CURRENT_USER IN DATABASE %I RESET %I', current_database(), name);
+  END LOOP;
 END $$
 """
-"""PostgreSQL only: removes the search_path that an import has given to functions. The import's end and each clone
-run it."""
+"""PostgreSQL only: removes the search_path that an import has given to functions, and the INPUT_SETTINGS of the
+subscription's owner. The import's end and each clone run it."""
 
 
 class ImportPhase(StrEnum):

@@ -27,6 +27,7 @@ from volume.errors import NotAllowed
 from volume.typed_json import as_json
 
 _POLL_S: Final = 0.05
+_LOGIN_S_MAX: Final = 5.0
 _ERROR_S_MAX: Final = 15.0
 """How long a writer may report an error before a command gives up. The engines retry within this time."""
 
@@ -114,6 +115,14 @@ class ImportingCluster:
                     f"no writer of {self.name} reports on the import: see `sixfold status`. Every machine must run"
                     " a release that has `sixfold import`"
                 )
+            time.sleep(_POLL_S)
+
+    def wait_for_database(self, name: str) -> None:
+        """Wait until commands connect to the imported database. The writer reports it a moment after the copy."""
+        deadline_s = time.monotonic() + _LOGIN_S_MAX
+        while login_of(status_with_retry(self.client, self.name).instances).database != name:
+            if time.monotonic() > deadline_s:  # it prefers a database that a user has created
+                return
             time.sleep(_POLL_S)
 
     def target(self) -> Server:

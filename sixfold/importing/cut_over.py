@@ -141,10 +141,7 @@ def _equalize(
                     for it in inventory
                     if it.handling is Handling.REFUSED
                 ),
-                *(
-                    Difference(*it.partition(": ")[::2]) if isinstance(it, str) else it
-                    for it in importer.differences(target)
-                ),
+                *importer.differences(target),
             ]
         result = CutOver(inventory, differences, copied_s - started_s, time.monotonic() - copied_s)
         check_unchanged()

@@ -62,6 +62,7 @@ def start_import(cluster: ImportingCluster, options: ImportOptions) -> Sequence[
                 inventory += _copy(cluster, importer, job)
     if cluster.job:
         cluster.wait_for_phase(ImportPhase.FOLLOWING)
+    cluster.wait_for_database(source.database)
     return inventory
 
 

@@ -72,11 +72,12 @@ class Importer(Protocol):
     def copy_unreplicated(self, job: Import, target: Server) -> AbstractContextManager[None] | None:
         """Copy what replication does not carry, such as sequences.
 
-        `differences` runs in the block and sees the copy. If the block raises, the target stays as it was.
+        `differences` runs in the block and sees the copy. If the block raises, the target stays as it was. None means
+        that nothing is copied before `finish`.
         """
 
-    def differences(self, target: Server) -> Sequence[Difference | str]:
-        """Compare both sides in both directions. A string stands for a difference, as "NAME: DETAIL"."""
+    def differences(self, target: Server) -> Sequence[Difference]:
+        """Compare both sides in both directions."""
 
     def finish(self, target: Server) -> None:
         """Make the target ready for the application. Both sides were equal, and replication has stopped."""

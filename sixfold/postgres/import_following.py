@@ -3,8 +3,9 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from psycopg.sql import SQL, Literal
+from psycopg.sql import SQL, Identifier, Literal
 
+from cluster.imports import INPUT_SETTINGS
 from sixfold.display.output import some_of
 from sixfold.importing.findings import Handling, Item
 from sixfold.postgres.extensions import Session
@@ -105,13 +106,21 @@ def create_publications(source: Session, id: str, keyed: Sequence[str], referrin
 def pin_search_paths(source: Session, target: Session, id: str, settings: Settings) -> None:
     """Give the functions that run for each row the application's search_path.
 
-    pg_restore and the subscription have an empty one. The last entry marks the path for `RESET_SEARCH_PATHS`.
+    pg_restore and the subscription have an empty one. The last entry marks the path for `UNDO_OVERRIDES`.
     """
     paths = [settings["search_path"].value, *(path for (path,) in source.execute(_PATHS_OF_ROLES))]
     schemas = [name for path in paths for name in list_items(path)]
     for function, own, _ in source.execute(_CALLED).fetchall():
         path = SQL(", ").join(map(Literal, dict.fromkeys([own, *schemas, id])))
         target.execute(SQL("ALTER FUNCTION {} SET search_path = {}").format(SQL(function), path))
+
+
+def pin_input_settings(target: Session, of_target: Settings) -> None:
+    """Override the defaults that the subscription would otherwise get from the source's database."""
+    for name, value in INPUT_SETTINGS.items():
+        if of_target[name].value != value:
+            alter = SQL("ALTER ROLE CURRENT_USER IN DATABASE {} SET {} = {}")
+            target.execute(alter.format(Identifier(target.info.dbname), Identifier(name), value))
 
 
 def restricted_functions(source: Session, target: Session) -> Iterator[Item]:

@@ -1,14 +1,24 @@
 """Lists the relations of a PostgreSQL database that store data, and hashes their rows as they are stored."""
 
-from collections.abc import Collection
+import re
+from collections.abc import Collection, Iterator
+from itertools import compress
 from typing import Final, NamedTuple
 
+from sixfold.importing.findings import Handling, Item
 from sixfold.postgres.extensions import Session
 
 Checksum = tuple[int, int] | None
 """The number of rows and the sum of their hashes; None for a view that is not populated."""
 
 CRON_JOBS: Final = "cron.job"
+
+LOST_IN_TEXT: Final = (
+    "values travel as text, which has no form for the sign of a NaN, or for a tsquery's redundant parentheses"
+)
+
+_FLOAT: Final = re.compile(r"(real|double precision)(\[\])?")
+_OTHER_INEXACT: Final = re.compile(r"(tsquery|point|line|lseg|box|path|polygon|circle)(\[\])?")
 
 _RELATIONS: Final = """
 SELECT format('%%I.%%I', nspname, relname), relkind, relispopulated, coalesce(extname || ' ' || extversion, ''),
@@ -19,7 +29,7 @@ SELECT format('%%I.%%I', nspname, relname), relkind, relispopulated, coalesce(ex
                           -- The binary form of other types has OIDs, or depends on the client's encoding.
                           CASE WHEN item.oid < 10000 AND item.typsend <> 0 AND item.typname !~ '^reg'
                                 AND (item.typcategory IN ('B', 'D', 'G', 'I', 'N', 'R', 'T', 'V')
-                                     OR item.typname IN ('bytea', 'uuid', 'macaddr', 'macaddr8', 'pg_lsn'))
+                                     OR item.typname IN ('bytea', 'uuid', 'macaddr', 'macaddr8', 'pg_lsn', 'tsquery'))
                                THEN format_type(base.oid, -1) ELSE '' END]
                FROM pg_attribute JOIN pg_type AS own ON own.oid = atttypid
                JOIN pg_type AS base ON base.oid = CASE own.typtype WHEN 'd' THEN own.typbasetype ELSE own.oid END
@@ -59,6 +69,9 @@ class Relation(NamedTuple):
     def with_columns(self, names: Collection[str]) -> "Relation":
         return self._replace(columns={name: each for name, each in self.columns.items() if name in names})
 
+    def as_text(self) -> "Relation":
+        return self._replace(columns={name: it._replace(binary_type="") for name, it in self.columns.items()})
+
     def value_of(self, column: str) -> str:
         """Return the expression for what the cluster stores in a column. Jobs run only at the source."""
         return "false" if (self.name, column) == (CRON_JOBS, "active") else column
@@ -85,6 +98,27 @@ def column_checksums(session: Session, relation: Relation) -> dict[str, object]:
     sums = ", ".join(f"sum({_hash(relation.with_columns([name]))})" for name in relation.columns)
     (row,) = session.execute(f"SELECT {sums} FROM ONLY {relation.name}")
     return dict(zip(relation.columns, row, strict=True))
+
+
+def inexact_columns(session: Session) -> Iterator[Item]:
+    """Name the columns with a value that differs from what its own text stands for."""
+    for relation in relations_of(session).values():
+        tests = {
+            name: test for name, it in relation.columns.items() if (test := _loses_bits(name, it.binary_type))
+        }
+        if tests and relation.is_populated and relation.is_readable:
+            (row,) = session.execute(f"SELECT {', '.join(tests.values())} FROM ONLY {relation.name}")
+            for name in compress(tests, row):
+                advice = f"{LOST_IN_TEXT}; if they matter, copy the table with binary COPY"
+                yield Item("column", f"{relation.name}.{name}", Handling.NAMED, advice)
+
+
+def _loses_bits(column: str, type: str) -> str:
+    """Return an aggregate that tests a column; empty if the text of its type is exact."""
+    changes = f"record_send(ROW({column}::{type})) <> record_send(ROW({column}::text::{type}))"
+    if found := _FLOAT.fullmatch(type):
+        return f"bool_or('NaN' = {'ANY' if found[2] else ''}({column}) AND {changes})"
+    return f"bool_or({changes})" if _OTHER_INEXACT.fullmatch(type) else ""
 
 
 def _hash(relation: Relation) -> str:

@@ -11,7 +11,14 @@ from psycopg.sql import SQL
 
 from sixfold.importing.findings import Difference
 from sixfold.postgres.extensions import Session
-from sixfold.postgres.import_relations import Checksum, Relation, checksum, column_checksums, relations_of
+from sixfold.postgres.import_relations import (
+    LOST_IN_TEXT,
+    Checksum,
+    Relation,
+    checksum,
+    column_checksums,
+    relations_of,
+)
 
 _CHUNK_BYTES: Final = 256 * 1024
 _SEQUENCES_PER_QUERY: Final = 200
@@ -74,7 +81,7 @@ class RowCopy:
         ]
         return [
             *self.failures(),
-            *(Difference(f"rows of {it}", self._describe(it)) for it in self._unequal(names)),
+            *map(self._describe, self._unequal(names)),
         ]
 
     def _unequal(self, names: list[str]) -> list[str]:
@@ -104,15 +111,21 @@ class RowCopy:
         for each in (self._source, self._target):
             each.execute("SET LOCAL TimeZone TO DEFAULT")
 
-    def _describe(self, name: str) -> str:
+    def _describe(self, name: str) -> Difference:
         (old, new), sums = self.pairs[name], (self._of_source[name], self._of_target[name])
         there, here = (each[0] if each else "no" for each in sums)
         if there != here:
-            return f"the source has {there} rows, and the cluster has {here}"
+            return Difference(f"rows of {name}", f"the source has {there} rows, and the cluster has {here}")
         with self._in_utc():
             theirs, ours = column_checksums(self._source, old), column_checksums(self._target, new)
+            has_same_text = checksum(self._source, old.as_text()) == checksum(self._target, new.as_text())
         columns = ", ".join(column for column in theirs if theirs[column] != ours[column])
-        return f"the values differ in {columns}" if columns else "the same values are in other rows"
+        if has_same_text:  # it has its own name, so that accepting it hides no other difference
+            return Difference(
+                f"binary form of {name}", f"only the stored bits differ in {columns}: {LOST_IN_TEXT}"
+            )
+        detail = f"the values differ in {columns}" if columns else "the same values are in other rows"
+        return Difference(f"rows of {name}", detail)
 
     def _replace(self, name: str) -> None:
         old, new = self.pairs[name]

@@ -15,7 +15,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from cluster.engine import Login
-from cluster.imports import AUTHORITY_FILE, ID_PREFIX, PASSFILE, RESET_SEARCH_PATHS, Import, ImportSource
+from cluster.imports import AUTHORITY_FILE, ID_PREFIX, PASSFILE, UNDO_OVERRIDES, Import, ImportSource
 from db_instance.engines.programs import POSTGRES
 from runtime.addresses import host_and_port
 from sixfold.client_programs import client_program
@@ -31,7 +31,7 @@ from sixfold.postgres.import_copy import FirstCopy, ServerPrograms
 from sixfold.postgres.import_extensions import extension_substitutes
 from sixfold.postgres.import_following import TRUNCATE_SUFFIX
 from sixfold.postgres.import_large_objects import copy_large_objects, large_objects_checksum
-from sixfold.postgres.import_relations import relations_of
+from sixfold.postgres.import_relations import inexact_columns, relations_of
 from sixfold.postgres.import_roles import copy_roles
 from sixfold.postgres.import_rows import RowCopy, common_relations, sequence_states
 from sixfold.postgres.import_schemas import Definitions
@@ -232,8 +232,9 @@ class PostgresImporter:
             if job.follows:
                 self._subscribe(job, target, spellings)
             else:
-                session.execute(RESET_SEARCH_PATHS)
-        self._uncopied = [
+                session.execute(UNDO_OVERRIDES)
+                self._uncopied += inexact_columns(self._session)
+        self._uncopied += [
             Item(
                 "difference in",
                 each.name,
@@ -312,6 +313,7 @@ class PostgresImporter:
         self._session.execute(
             "SELECT pg_copy_logical_replication_slot(%s, %s, false)", [f"{job.id}_copy", job.id]
         )
+        import_following.pin_input_settings(session, self._settings_in(target))
         session.execute(create.format(Identifier(job.id), conninfo, " ".join(sorted(spellings))))
 
     def position(self) -> str:
@@ -405,7 +407,7 @@ def release_target(job: Import, target: Server) -> None:
         databases = session.execute(query, [job.id]).fetchall()
     for (database,) in databases:
         with _target_session(target, database) as session:
-            session.execute(RESET_SEARCH_PATHS)
+            session.execute(UNDO_OVERRIDES)
             for statement in (
                 "ALTER SUBSCRIPTION {} DISABLE",
                 "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",

@@ -291,7 +291,9 @@ def test_the_comparison_sees_bits_that_text_loses(moving):
     with moving("CREATE TABLE t (id int PRIMARY KEY, value float8); INSERT INTO t VALUES (1, 'NaN')") as move:
         move.start()
         psql(move.new, "UPDATE t SET value = -value")
-        assert move.differences() == {"rows of public.t": "the values differ in value"}
+        assert "bits differ in value" in move.differences()["binary form of public.t"]
+        psql(move.new, "UPDATE t SET id = 2")
+        assert move.cut_over("binary form of public.t")["follows"]
 
 
 @pytest.mark.parametrize("version", ["12", "13", "14", "15", "16"])

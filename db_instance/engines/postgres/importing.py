@@ -7,7 +7,7 @@ from typing import Final
 
 import psycopg
 
-from cluster.imports import ID_PREFIX, RESET_SEARCH_PATHS, Import, ImportPhase, ImportStatus
+from cluster.imports import ID_PREFIX, UNDO_OVERRIDES, Import, ImportPhase, ImportStatus
 from db_instance.engines.engine import EngineError
 from db_instance.engines.paths import IMPORT_AUTHORITY, IMPORT_PASSFILE
 from db_instance.engines.postgres.monitor import MUST_LEAVE, Monitor
@@ -70,7 +70,7 @@ DO $end$ DECLARE import name; each record; BEGIN
       CASE WHEN each.ascends THEN 'max' ELSE 'min' END, each.attname, each.relation, each.sequence,
       CASE WHEN each.ascends THEN '>=' ELSE '<=' END) USING each.sequence, each.seqmin, each.seqmax;
   END LOOP;
-  EXECUTE $reset${RESET_SEARCH_PATHS}$reset$;
+  EXECUTE $reset${UNDO_OVERRIDES}$reset$;
   EXECUTE format('DROP SUBSCRIPTION %I', import);
 END $end$
 """
