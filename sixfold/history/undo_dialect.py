@@ -34,6 +34,8 @@ class TableRules(NamedTuple):
     """The object, such as a trigger, that rules out INSERT, UPDATE or DELETE."""
     recomputed: Sequence[str] = ()
     """Generated columns. If there are any, the script verifies that the restored rows equal the old ones."""
+    may_adjust: bool = False
+    """Whether the engine may store another value instead of failing. The script then verifies the rows too."""
 
 
 class Related(NamedTuple):
@@ -96,7 +98,7 @@ class RestoresRelated(Protocol):
 
     @property
     def around_writes(self) -> tuple[str, str]:
-        """The statements before and after all UPDATEs and INSERTs."""
+        """The statements before and after all UPDATEs and INSERTs; empty for none."""
 
     def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
         """Learn of some old rows that the script restores. Only the live database may be queried meanwhile."""

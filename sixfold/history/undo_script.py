@@ -105,7 +105,7 @@ class UndoScript:
     def _add_related(
         self, dialect: RestoresRelated, chosen: Collection[TableName], tables: list[Table]
     ) -> None:
-        if tables:
+        if tables and all(dialect.around_writes):
             self._write(_Section.BEFORE_WRITES, dialect.around_writes[0])
             self._write(_Section.AFTER_WRITES, dialect.around_writes[1])
         self.notices += [each for table in tables for each in dialect.inexact_values(table)]
@@ -222,7 +222,7 @@ class _Batch:
         if any(updates):
             yield _Section.UPDATE, ";\n".join(filter(None, updates))
         yield from ((_Section.INSERT, each) for each in self._inserts(inserted))
-        if self._rules.recomputed and self.old_rows():
+        if (self._rules.recomputed or self._rules.may_adjust) and self.old_rows():
             yield _Section.RESULT_CHECKS, self._result_check()
 
     def old_rows(self) -> list[Row]:
@@ -273,8 +273,12 @@ class _Batch:
         return self._require_rows(rows, f"a row of {self._table.name} has changed since")
 
     def _result_check(self) -> str:
+        rows = [(each.old, each.kept + each.copies) for each in self._changes if each.old]
+        if not self._rules.recomputed:
+            problem = "would not get their old values, as when a column has become NOT NULL"
+            return self._require_rows(rows, f"rows of {self._table.name} {problem}")
         return self._require_rows(
-            [(each.old, each.kept + each.copies) for each in self._changes if each.old],
+            rows,
             f"the generated column {' or '.join(self._rules.recomputed)} of {self._table.name} would not get its old"
             " values, because its expression now gives others. Copy the rows with `sixfold restore-table --as`, or"
             " choose other tables with --table",
