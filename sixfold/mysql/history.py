@@ -74,7 +74,7 @@ def reader(server: Server) -> Iterator[MysqlReader]:
 
 
 def undo_dialect(old: MysqlReader, new: MysqlReader, live: MysqlReader) -> MysqlUndo:
-    return MysqlUndo(live)
+    return MysqlUndo(old, live)
 
 
 def other_databases(reader: MysqlReader) -> list[str]:

@@ -1,11 +1,11 @@
 """The MySQL implementation of `UndoDialect` (sixfold/history/undo_dialect.py)."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import groupby
 from typing import Any, Final
 
-from sixfold.comparison.tables import Column, Table, TableName
-from sixfold.history.undo_dialect import ForeignKey, KeyEnd, TableRules
+from sixfold.comparison.tables import Column, Row, Table, TableName
+from sixfold.history.undo_dialect import ForeignKey, KeyEnd, Related, TableRules
 from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.table_reader import SETTINGS, MysqlReader, checksum_of, key_hash_of
 from sixfold.mysql.values import literal
@@ -33,6 +33,22 @@ def foreign_keys(query: Callable[[str], list[Any]]) -> list[ForeignKey]:
     return keys
 
 
+def _zone(*, has_expressions: bool) -> str:
+    return "time_zone = " + ("@@global.time_zone" if has_expressions else "'+00:00'")
+
+
+def _counter(query: Callable[[str], list[Any]], table: TableName) -> tuple[str, int] | None:
+    """Return the table's AUTO_INCREMENT column, and its next value."""
+    query("SET information_schema_stats_expiry = 0")
+    schema, name = map(quote_text, table)
+    found = query(
+        "SELECT column_name, coalesce(auto_increment, 1) FROM information_schema.tables JOIN"
+        f" information_schema.columns USING (table_schema, table_name) WHERE table_schema = {schema}"
+        f" AND table_name = {name} AND extra LIKE '%auto_increment%'"
+    )
+    return found[0] if found else None
+
+
 class MysqlUndo:
     """The SQL for one undo."""
 
@@ -44,8 +60,12 @@ class MysqlUndo:
     key_hash = staticmethod(key_hash_of)
     checksum = staticmethod(checksum_of)
 
-    def __init__(self, live: MysqlReader) -> None:
+    around_writes = ("", "")
+
+    def __init__(self, old: MysqlReader, live: MysqlReader) -> None:
         self.query = live.query
+        self._old = old
+        self._has_expressions = False
 
     def foreign_keys(self) -> list[ForeignKey]:
         return foreign_keys(self.query)
@@ -70,11 +90,49 @@ class MysqlUndo:
                 ("INSERT", "UPDATE", "DELETE"), f"ENGINE={engine}, which cannot roll back"
             )
         has_expression = (None,) in unique
+        self._choose_zone(table)
         return TableRules(
             table.names if has_expression else {each for (each,) in unique},
             {each for (each,) in automatic},
             obstacles,
+            [each.name for each in table.columns if each.generated],
+            may_adjust=True,
         )
+
+    def _choose_zone(self, table: Table) -> None:
+        """Choose the time zone of the queries that follow, which are about this table.
+
+        Expressions need the cluster's own zone: in another one, a write corrupts their indexes. All else gets UTC,
+        where no two keys have the same local time.
+        """
+        schema, name = map(quote_text, table.name)
+        where = f"WHERE table_schema = {schema} AND table_name = {name}"
+        has_expressions = any(each.generated for each in table.columns) or bool(
+            self.query(
+                f"SELECT 1 FROM information_schema.statistics {where} AND column_name IS NULL UNION ALL"
+                f" SELECT 1 FROM information_schema.table_constraints {where} AND constraint_type = 'CHECK'"
+            )
+        )
+        self._has_expressions |= has_expressions
+        self.query(f"SET {_zone(has_expressions=has_expressions)}")
+
+    def note_restored(self, table: Table, rows: Sequence[Row]) -> None:
+        """Do nothing: rows refer only to other rows."""
+
+    def related(self, chosen: Collection[TableName], restored: Sequence[Table]) -> list[Related]:
+        return []
+
+    def inexact_values(self, table: Table) -> Iterator[str]:
+        """Name an AUTO_INCREMENT counter that stays behind, as after TRUNCATE. Setting it would commit the script."""
+        before, now = (_counter(query, table.name) for query in (self._old.query, self.query))
+        if before and now and before[1] > now[1]:
+            relation = self.relation(table)
+            [(highest,)] = self._old.query(f"SELECT max({quote_name(before[0])}) FROM {relation}")
+            if before[1] > (highest or 0) + 1:
+                yield (
+                    f"{table.name} will use ids again that it had used before. To prevent that, run: ALTER TABLE"
+                    f" {relation} AUTO_INCREMENT = {before[1]}"
+                )
 
     def relation(self, table: Table) -> str:
         return quote_name(*table.name)
@@ -90,6 +148,7 @@ class MysqlUndo:
         limits = ("innodb_lock_wait_timeout = 10", "lock_wait_timeout = 10", "sql_safe_updates = 0")
         settings = (
             *SETTINGS,
+            _zone(has_expressions=self._has_expressions),
             *limits,
             "foreign_key_checks = 0",
             "TRANSACTION ISOLATION LEVEL REPEATABLE READ",
