@@ -274,7 +274,7 @@ class MysqlImporter:
             *self._schema_differences(definitions(self._session, database), target),
             *account_differences(self._session, self._session_in(target), database),
             *(
-                Difference(f"rows {each.name}", summary)
+                Difference(f"rows of {each.name}", summary)
                 for each in tables
                 if not each.only_in and (summary := replace(each, columns_differ=False).summary)
             ),

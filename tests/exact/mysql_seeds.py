@@ -32,18 +32,21 @@ def importer_of(source):
     return closing(importing.open_source(ImportSource("127.0.0.1", source.port, "app", DATABASE, PASSWORD)))
 
 
-def copy(source, target, *, follows=True):
+def copy(source, target):
     """Make an import's first copy, and return the differences that a cut-over would find."""
     with importer_of(source) as importer:
-        importer.copy(Import("test", importer.inspect().source, follows=follows), as_server(target))
+        importer.copy(Import("test", importer.inspect().source), as_server(target))
         importer.finish(as_server(target))
         return importer.differences(as_server(target))
 
 
-def undo(plain, mistake):
-    """Run the mistake and undo it. Open snapshots stand for the clones that the command reads."""
+def undo(plain, mistake, clone=None):
+    """Run the mistake and undo it. Open snapshots stand for the clones that the command reads.
+
+    A snapshot would block a schema change, so that needs another server as `clone`.
+    """
     server = as_server(plain)
-    with history.reader(server) as old:
+    with history.reader(as_server(clone or plain)) as old:
         plain.run(*mistake)
         with history.reader(server) as new, history.reader(server) as live:
             script = UndoScript(history.undo_dialect(old, new, live), live)

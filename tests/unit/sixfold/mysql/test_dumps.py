@@ -134,3 +134,17 @@ def test_a_script_in_utf_16_must_not_declare_another_encoding(declared) -> None:
     assert b"".join(decoded_script([saved])) == (declared % "UTF8").encode()
     with pytest.raises(CommandFailed, match="UTF-16LE, but declares the encoding latin1"):
         next(decoded_script([(declared % "latin1").encode("utf-16")]))
+
+
+@pytest.mark.parametrize(
+    ("version", "added"), [(b"5.7.44-log", b" COLLATE utf8mb4_general_ci"), (b"8.0.33", b"")]
+)
+def test_utf8mb4_keeps_the_default_collation_of_an_old_server(version, added) -> None:
+    dump = (
+        b"-- Server version\t%s\n/*!40101 SET NAMES utf8mb4 */;\n"
+        % version
+        + b"CREATE DATABASE /*!32312 IF NOT EXISTS*/ `d` /*!40100 DEFAULT CHARACTER SET utf8mb4@ */;\n"
+        b"CREATE TABLE `t` (\n  `a` text CHARACTER SET utf8mb4@ COMMENT 'CHARSET=utf8mb4',\n"
+        b"  `b` text CHARACTER SET utf8mb4 COLLATE utf8mb4_bin\n) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4@;\n"
+    )
+    assert _adapted(dump.replace(b"@", b"")) == dump.replace(b"@", added)

@@ -16,6 +16,8 @@ _AS_ROOT = "CREATE DEFINER=`root`@`localhost`"
         (1305, "other", "drop procedure q", True),
         (1049, "shop", "CREATE DEFINER=`a b`@`%` FUNCTION `other`.`f`() RETURNS int RETURN 1", True),
         (1045, "shop", "GRANT ALL PRIVILEGES ON *.* TO 'owner'@'%'", True),
+        (1397, "shop", "XA COMMIT X'79',X'',1", True),
+        (3898, "shop", "XA END X'79',X'',1", True),
         (1227, "", "FLUSH ERROR LOGS", True),
         (1227, "shop", f"{_AS_ROOT} PROCEDURE `p`()\nDO 0", False),
         (1227, "shop", f"{_AS_ROOT} PROCEDURE `other.p`()\nDO 0", False),

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster.engine import EngineUpgrade
+from cluster.mysql_functions import removed_functions
 from cluster.volume_names import USER_NAME
 from db_instance.engines.engine import EngineError
 from db_instance.engines.mysql.binaries import MysqlBinaries, MysqlVersion
@@ -53,3 +54,15 @@ async def test_an_earlier_series_is_refused():
 @pytest.mark.parametrize("volume", ["main@db2", "x" * 63])
 def test_every_volume_gets_a_valid_snapshot_name(volume):
     assert USER_NAME.fullmatch(snapshot_name(volume, EngineUpgrade("8.4.2", "9.6.0"), 0))
+
+
+@pytest.mark.parametrize(
+    ("definition", "old", "found"),
+    [
+        ("unhex(sha1(`url`)), MD5 (1), sha(2)", (8, 4), ["MD5()", "SHA()", "SHA1()"]),
+        ("sha2(`md5`, 256), my_md5(1), `shop`.`md5`(1), shop.sha(1)", (8, 4), []),
+        ("md5(1)", (9, 6), []),
+    ],
+)
+def test_removed_functions_are_found(definition, old, found):
+    assert removed_functions(definition, old, (9, 6)) == found
