@@ -53,6 +53,8 @@ _INSIGNIFICANT: Final = (
 """What differs between equal tables: a counter, clauses that `_COLLATIONS` covers, and the spelling of versions."""
 _INTRODUCER: Final = r"\b_(?:utf8\w*|latin1|ascii)(?=\\?')"
 """MySQL rewrites these in expressions with each ALTER TABLE."""
+_ADDED_COLLATION: Final = r" COLLATE utf8mb4_general_ci\b"
+"""A routine of MySQL 5.7 gets this (other_servers.py)."""
 _EVENT_STATUS: Final = r"(?<=PRESERVE) (?:ENABLE|DISABLE(?: ON \w+)?)"
 """The cut-over sets it."""
 
@@ -92,9 +94,9 @@ def _lines(session: "pymysql.Connection[Any]", kind: str, name: str, admin: str)
         text = _without(_INTRODUCER, re.sub(r"\b(charset|using) utf8\b", r"\1 utf8mb3", text))
     elif kind == "event":
         text = _without(_EVENT_STATUS, text)
-    else:  # a function's result is its second line
-        head, *rest = text.split("\n", 1)
-        text = "\n".join([_without("|".join(_INSIGNIFICANT), head), *rest])
+    else:
+        text = _without(_ADDED_COLLATION, text)
+        text = re.sub(r"\) RETURNS .*", lambda it: _without("|".join(_INSIGNIFICANT), it[0]), text, count=1)
     yield from text.rstrip("; \r\n\t").splitlines()
 
 

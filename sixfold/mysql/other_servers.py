@@ -44,9 +44,10 @@ _COLLATIONS: Final = {
 """By MariaDB's name without `_nopad`."""
 
 _OLD_SERVER: Final = re.compile(rb"-- Server version\s+(?:5\.|10\.\S*MariaDB)")
-_BARE_UTF8MB4: Final = rb"(?i:\b(CHARSET[= ]|CHARACTER SET )utf8mb4\b(?! COLLATE))"
-_DEFINES_TYPES: Final = re.compile(rb"CREATE (?:DATABASE|DEFINER=)|ALTER DATABASE ")
 """These servers omit utf8mb4_general_ci, which is their default. MySQL 8 has another one."""
+_BARE_UTF8MB4: Final = rb"\b(?:CHARSET[= ]|CHARACTER SET )utf8mb4\b(?!\s+COLLATE)"
+_DATABASE: Final = re.compile(rb"(?:CREATE|ALTER) DATABASE ")
+_ROUTINE: Final = re.compile(rb"CREATE DEFINER=\S+ (?:FUNCTION|PROCEDURE) ")
 
 _INSERT: Final = re.compile(rb"(?:INSERT|REPLACE) +(?:IGNORE )?INTO (%s) (\(.*?`\) )?VALUES" % _NAME)
 _ROW: Final = re.compile(rb"\(((?:%s|[^'()])*+)\)" % _STRING)
@@ -62,6 +63,8 @@ class OtherServerDump:
         self._notify = notify
         self._is_dump = False
         self._omits_collation = False
+        self._open_parentheses = 0
+        """More than 0 within the parameters of a routine."""
         self._in_definition = False
         self._table = b""
         self._is_generated: dict[bytes, bool] = {}
@@ -88,9 +91,21 @@ class OtherServerDump:
         self._generated_values = []
         if line.startswith(_NO_KEY_CHECKS):
             return line.replace(_NO_KEY_CHECKS, _NO_KEY_CHECKS + _ANY_FOREIGN_KEY)
-        if self._omits_collation and (self._in_definition or _DEFINES_TYPES.match(line)):
-            line = sub_in_code(_BARE_UTF8MB4, _with_old_collation, line)
+        if self._omits_collation:
+            line = self._with_collations(line)
         return sub_in_code(_COLLATION, self._collation, self._definition(line))
+
+    def _with_collations(self, line: bytes) -> bytes:
+        def with_collation(charset: re.Match[bytes]) -> bytes:
+            return charset[0] + b" COLLATE utf8mb4_general_ci"
+
+        if self._open_parentheses > 0 or _ROUTINE.match(line):
+            code = re.sub(_NAME + b"|" + _STRING + rb"|(?:#|-- ).*", b"", line)
+            self._open_parentheses += code.count(b"(") - code.count(b")")
+            return sub_in_code(rb"(?i:%s)" % _BARE_UTF8MB4, with_collation, line)
+        # The charset of a CAST, which takes no collation, is in lower case.
+        has_types = self._in_definition or _DATABASE.match(line)
+        return sub_in_code(_BARE_UTF8MB4, with_collation, line) if has_types else line
 
     def _modes(self, modes: list[bytes]) -> bytes:
         kept = [mode for mode in modes if mode.upper() not in REMOVED_MODES]
@@ -151,10 +166,6 @@ class OtherServerDump:
             )
 
         return _ROW.sub(with_defaults, rows) if self._generated_values else rows
-
-
-def _with_old_collation(charset: re.Match[bytes]) -> bytes:
-    return charset[0] + b" COLLATE utf8mb4_general_ci"
 
 
 def sub_in_code(pattern: bytes, replace: Callable[[re.Match[bytes]], bytes], line: bytes) -> bytes:

@@ -5,7 +5,7 @@ mysqldump cannot do that: it rounds FLOAT, converts text to one character set, a
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from struct import pack
 from typing import Any, Final
@@ -54,7 +54,7 @@ def _inserts(source: MysqlReader, table: Table, into: TableName) -> Generator[by
     names = ", ".join(quote_name(each.name) for each in (*by_server, *by_client))
     head = f"INSERT INTO {quote_name(*into)} ({names}) VALUES (".encode()
     rows, size = list[bytes](), 0
-    with closing(source.fields(table.name, selected)) as found:
+    with _scan(source, table.name, selected) as found:
         for row, *rest in found:
             if row is None:
                 raise CommandFailed("a row is too large to read: raise the server's max_allowed_packet")
@@ -68,6 +68,19 @@ def _inserts(source: MysqlReader, table: Table, into: TableName) -> Generator[by
             size += len(row) + len(b"),(")
     if rows:
         yield head + b"),(".join(rows) + b")"
+
+
+@contextmanager
+def _scan(source: MysqlReader, table: TableName, selected: list[str]) -> Iterator[Iterator[Any]]:
+    """Yield the rows. After a failure, disconnect instead of reading the rest of the table."""
+    found = source.fields(table, selected)
+    try:
+        yield found
+    except BaseException:
+        source.cancel()
+        with suppress(pymysql.Error):
+            found.close()
+        raise
 
 
 def verify_rows(

@@ -62,7 +62,7 @@ class Database:
             "CREATE TABLE audit (n int)",
             "CREATE TABLE parents (id int PRIMARY KEY)",
             "INSERT INTO parents VALUES (0), (1), (2)",
-            "CREATE FUNCTION twice(x int) RETURNS varchar(20) CHARSET utf8mb4 DETERMINISTIC RETURN 2 * x",
+            "CREATE FUNCTION twice(\n  x int -- (\n) RETURNS varchar(20) CHARSET utf8mb4 DETERMINISTIC RETURN 2 * x",
         ]
         types = self._random.sample(sorted(self._types), len(self._types))
         for at, name in enumerate(self._random.sample(_NAMES, tables)):
@@ -112,6 +112,7 @@ class Database:
             "ratio float DEFAULT 1234567",
             "label varchar(9) CHARSET utf8mb4 DEFAULT 'é''\\\\' COMMENT 'a\\nb'",
             "doubled bigint AS (m * 2) VIRTUAL, m int DEFAULT 7",
+            "spelled char(9) AS (cast(y AS char CHARSET utf8mb4)) STORED, y int DEFAULT 3",
             "ratio2 double AS (1 / z) STORED, z int DEFAULT 0",
         ]
         newer = ["hidden int DEFAULT 5 INVISIBLE", "q int DEFAULT (1 + 1), CHECK (q > 0), KEY ((q + 1))"]
@@ -150,7 +151,7 @@ class Database:
             f"DELETE FROM {prefix}_orders WHERE n = 9",
             f"CREATE VIEW {prefix}_view AS SELECT twice(n) AS m, 'é' AS e FROM {table} WHERE n > 1",
             f"SET sql_mode = '{self._random.choice(['', 'ANSI', 'NO_BACKSLASH_ESCAPES'])}'",
-            f"CREATE PROCEDURE {prefix}_call(a char(2) CHARSET utf8mb4) BEGIN\n-- why\nSELECT 'a' || a; DO 0; END",
+            f"CREATE PROCEDURE {prefix}_call(\na char(2) charset utf8mb4\n) BEGIN\n-- why\nSELECT 'a' || a; DO 0; END",
             f"CREATE EVENT {prefix}_event ON SCHEDULE EVERY 1 YEAR STARTS '2037-01-01' {status}"
             " DO BEGIN DELETE FROM audit; DO 0; END",
             SESSION,
