@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import pymysql
-import pytz
+import pytz  # type: ignore[import-untyped]
 
 from sixfold.importing.findings import Difference, Handling, Item
 from sixfold.mysql.connections import rows_of

@@ -175,7 +175,7 @@ class MysqlImporter:
     def _copy_tables(
         self, job: Import, snapshot: MysqlReader, tables: Iterable[Table], target: Server
     ) -> None:
-        is_mariadb = "MariaDB" in self._session.get_server_info()  # type: ignore[no-untyped-call]
+        is_mariadb = "MariaDB" in self._session.get_server_info()
         snapshot.query("SAVEPOINT unlocked")
         with _connect_to_target(target) as session:
             prepare_to_load(session)
@@ -269,7 +269,8 @@ class MysqlImporter:
     def differences(self, target: Server) -> list[Difference]:
         database, json_types = self._source.database, lists_json_types(self._session)
         with _connect_to_source(self._source) as old, connections.connect(target) as new:
-            tables = compare(*(MysqlReader(it, [database], json_types=json_types) for it in (old, new)))
+            readers = [MysqlReader(each, [database], json_types=json_types) for each in (old, new)]
+            tables = compare(readers[0], readers[1])
         return [
             *self._schema_differences(definitions(self._session, database), target),
             *account_differences(self._session, self._session_in(target), database),

@@ -119,7 +119,8 @@ def test_each_difference_is_found_in_both_directions(source, target):
     assert seeds.copy(source, target) == []
     target.run(
         "ALTER TABLE t MODIFY name varchar(9) COLLATE utf8mb3_bin, ALTER f SET DEFAULT 1234570",
-        "UPDATE documents SET j = '[19.99]'",
+        "DELETE FROM documents",
+        "INSERT INTO documents VALUES ('[19.99]')",
         "UPDATE legacy SET s = _sjis X'8741'",
         "DROP TRIGGER g",
         "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW SET @a = 'a'",
@@ -171,11 +172,11 @@ def test_a_value_that_cannot_be_written_is_refused_with_its_column(source, targe
 
 
 def test_a_single_copy_runs_no_event(source, target):
-    source.run("CREATE EVENT ` PRESERVE ENABLE ` ON SCHEDULE EVERY 1 SECOND DO DO 0")
+    source.run("CREATE EVENT ` PRESERVE ENABLE x` ON SCHEDULE EVERY 1 SECOND DO DO 0")
     with seeds.importer_of(source) as importer:
         importer.copy(Import("test", importer.inspect().source, follows=False), seeds.as_server(target))
     found = _query(target, "SELECT event_name, status, last_executed FROM information_schema.events")
-    assert found == [(" PRESERVE ENABLE ", "DISABLED", None)]
+    assert found == [(" PRESERVE ENABLE x", "DISABLED", None)]
 
 
 def test_diff_sees_changes_that_have_the_same_text(source):
