@@ -22,7 +22,7 @@ Definitions = Mapping[tuple[str, str], list[str]]
 """The lines of each object, by its kind and name."""
 
 _OBJECTS: Final = """
-SELECT IF(table_type = 'VIEW', 'view', 'table'), table_name FROM information_schema.tables WHERE table_schema = database()
+SELECT 'table', table_name FROM information_schema.tables WHERE table_schema = database() AND table_type <> 'VIEW'
 UNION ALL SELECT lower(routine_type), routine_name FROM information_schema.routines WHERE routine_schema = database()
 UNION ALL SELECT 'event', event_name FROM information_schema.events WHERE event_schema = database()
 """
@@ -32,6 +32,11 @@ SELECT trigger_name, definer, action_timing, event_manipulation, event_object_ta
 FROM information_schema.triggers WHERE trigger_schema = database()
 """
 """SHOW CREATE TRIGGER omits the order of a table's triggers."""
+_VIEWS: Final = """
+SELECT table_name, definer, security_type, check_option, collation_connection, view_definition
+FROM information_schema.views WHERE table_schema = database()
+"""
+"""SHOW CREATE VIEW fails while the definer of a function that the view calls is missing."""
 _COLLATIONS: Final = (
     "SELECT 'database', schema_name, '', default_collation_name FROM information_schema.schemata"
     " WHERE schema_name = database()",
@@ -71,6 +76,12 @@ def definitions(session: "pymysql.Connection[Any]", database: str, admin: str = 
             _context([mode, collation, of_database]),
             *body.rstrip("; \r\n\t").splitlines(),
         ]
+    for name, definer, security, check, collation, query in rows_of(session, _VIEWS):
+        found["view", name] = [
+            f"DEFINER={_account(definer, admin)} SQL SECURITY {security} CHECK OPTION {check}",
+            _context([collation]),
+            _without(_INTRODUCER, re.sub(r"\b(charset|using) utf8\b", r"\1 utf8mb3", query)),
+        ]
     collations = defaultdict[tuple[str, str], list[str]](list)
     for kind, name, part, collation in (row for query in _COLLATIONS for row in rows_of(session, query)):
         if collation and (kind, name) in found:
@@ -90,9 +101,7 @@ def _lines(session: "pymysql.Connection[Any]", kind: str, name: str, admin: str)
     yield _context([each for each in fields if each is not text])
     definer = r"""DEFINER=[`"]([^`"]*)[`"]@[`"]([^`"]*)[`"]"""
     text = re.sub(definer, lambda it: f"DEFINER={_account(f'{it[1]}@{it[2]}', admin)}", text, count=1)
-    if kind == "view":
-        text = _without(_INTRODUCER, re.sub(r"\b(charset|using) utf8\b", r"\1 utf8mb3", text))
-    elif kind == "event":
+    if kind == "event":
         text = _without(_EVENT_STATUS, text)
     else:
         text = _without(_ADDED_COLLATION, text)

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 import pymysql
 from pymysql.constants import ER
@@ -11,7 +11,7 @@ from pymysql.constants import ER
 from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
 from sixfold.mysql.connections import connect as connect
 from sixfold.mysql.connections import execute as execute
-from sixfold.mysql.quoting import quote_name
+from sixfold.mysql.quoting import quote_name, quote_text
 from sixfold.mysql.restore_table import restore_table as restore_table
 from sixfold.mysql.table_reader import MysqlReader
 from sixfold.mysql.undo_dialect import MysqlUndo
@@ -91,6 +91,18 @@ def schema_text(server: Server) -> str:
 def _definitions(reader: MysqlReader) -> Iterator[str]:
     for schema, name, kind in sorted(reader.query(_OBJECTS)):
         if reader.sees(schema):
-            [row] = reader.query(f"SHOW CREATE {kind} {quote_name(*filter(None, [schema, name]))}")
+            [row] = _show_create(reader, kind, schema, name)
             definition = next(each for each in reversed(row) if str(each).startswith("CREATE "))
             yield re.sub(r"(?m)^(\) .*ENGINE=\w+) AUTO_INCREMENT=\d+", r"\1", definition)
+
+
+def _show_create(reader: MysqlReader, kind: str, schema: str, name: str) -> list[Any]:
+    try:
+        return reader.query(f"SHOW CREATE {kind} {quote_name(*filter(None, [schema, name]))}")
+    except pymysql.Error as error:
+        if error.args[0] != ER.NO_SUCH_USER:  # a view calls a function whose definer is missing
+            raise
+    return reader.query(
+        f"SELECT concat({quote_text(f'CREATE VIEW {quote_name(schema, name)} AS ')}, view_definition)"
+        f" FROM information_schema.views WHERE table_schema = {quote_text(schema)} AND table_name = {quote_text(name)}"
+    )

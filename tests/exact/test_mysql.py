@@ -36,7 +36,7 @@ def test_each_version_on_plain_servers(version):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("seed", "version"), enumerate(VERSIONS))
+@pytest.mark.parametrize(("seed", "version"), list(enumerate(VERSIONS)))
 def test_each_version_through_the_commands(tmp_path, seed, version):
     with seeds.deployment(tmp_path) as cluster, plain_mysql(version) as source:
         seeds.commands(cluster, source, seed)
