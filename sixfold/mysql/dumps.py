@@ -27,6 +27,11 @@ _ROOT_AS_DEFINER: Final = re.compile(
 )
 _SQL_MODE: Final = re.compile(rb"(?:/\*!\d+ )?SET (?:SESSION |@@)?sql_mode\s*=(.*)", re.I)
 
+_BODY_ENDS: Final = (b" */;;\n", b" */ ;;\n")
+_LAST_SEMICOLON: Final = re.compile(rb";(?=\s+\*/ ?;;\n)")
+"""A trigger or an event that was sent together with further statements keeps its semicolon. mysqldump puts that into
+a version comment, where it is a syntax error."""
+
 _OPENING: Final = re.compile(rb"""['"`]|/\*""")
 
 
@@ -35,8 +40,10 @@ def adapted(chunks: Iterable[bytes], notify: Callable[[str], None]) -> Iterator[
     quotes, dump = _Quotes(), _Dump(cache(notify))
     for block in whole_lines(chunks):
         for line in BytesIO(block):
-            yield dump.adapted(line, is_code=not quotes.opened)
+            rewritten = dump.adapted(line, is_code=not quotes.opened)
             quotes.follow(line)
+            ends_body = not quotes.opened and line.endswith(_BODY_ENDS)
+            yield _LAST_SEMICOLON.sub(b"", rewritten) if ends_body else rewritten
 
 
 class _Dump:

@@ -146,6 +146,9 @@ def inventory(
     for rule in (*_RULES, *(() if lists_json_types(session) else _BEFORE_8_0)):
         for (name,) in sorted(readable_rows(session, rule.query)):
             yield Item(rule.kind, name, rule.handling, rule.advice)
+    if "MariaDB" in variables["version"]:
+        advice = "MariaDB prints its definitions and doubles in its own way, so those are not compared. Review them"
+        yield Item("database", database, Handling.NAMED, advice)
     yield from account_items(session, database)
     for (name,) in readable_rows(session, "SHOW TABLES FROM mysql"):
         if f"mysql.{name}".lower() not in CATALOGS:

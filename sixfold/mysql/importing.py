@@ -108,6 +108,7 @@ class MysqlImporter:
         except pymysql.OperationalError as error:
             kind = LoginRefused if error.args[0] == _ACCESS_DENIED else CommandFailed
             raise kind(f"cannot connect to the source: {error.args[-1]}") from None
+        self._is_mariadb = "MariaDB" in self._session.get_server_info()
         self._target_session: pymysql.Connection[Any] | None = None
         self._log_sizes: dict[str, int] = {}
         self._changes = 0
@@ -129,17 +130,8 @@ class MysqlImporter:
         return rows_of(self._session, "SELECT get_lock(%s, 0)", id) == [(1,)]
 
     def copy(self, job: Import, target: Server) -> str:
-        with _connect_to_target(target) as session:
-            # An earlier attempt may have replicated an XA PREPARE, whose locks would block the DROP.
-            for format, length, _, data in rows_of(session, "XA RECOVER CONVERT XID"):
-                xid = bytes.fromhex(data[2:])
-                rows_of(session, f"XA ROLLBACK X'{xid[:length].hex()}', X'{xid[length:].hex()}', {format:d}")
-            for name in (
-                self._source.database,
-                Login().database,
-            ):  # commands then connect to the imported one
-                rows_of(session, f"DROP DATABASE IF EXISTS {quote_name(name)}")
         database = self._source.database
+        _empty(target, database)
         with _connect_to_source(self._source) as reading:
             rows_of(reading, "SET lock_wait_timeout = 3600")
             before = definitions(reading, database)
@@ -175,7 +167,6 @@ class MysqlImporter:
     def _copy_tables(
         self, job: Import, snapshot: MysqlReader, tables: Iterable[Table], target: Server
     ) -> None:
-        is_mariadb = "MariaDB" in self._session.get_server_info()
         snapshot.query("SAVEPOINT unlocked")
         with _connect_to_target(target) as session:
             prepare_to_load(session)
@@ -186,8 +177,13 @@ class MysqlImporter:
                     copy_rows(snapshot, table, session, table.name)
                     # A cut-over compares all tables, but only after the application has stopped.
                     if not job.follows or any(each.generated for each in table.columns):
-                        verify_rows(snapshot, _comparable(table, is_mariadb), session, table.name)
+                        verify_rows(snapshot, self._comparable(table), session, table.name)
                 snapshot.query("ROLLBACK TO SAVEPOINT unlocked")  # releases the table's metadata lock
+
+    def _comparable(self, table: Table) -> Table:
+        """Leave out MariaDB's floating-point columns, because it prints the same values in another way."""
+        omitted = ("float", "double") if self._is_mariadb else ()
+        return replace(table, columns=tuple(it for it in table.columns if not it.type.startswith(omitted)))
 
     def _report_copy(self, job: Import, of_source: Definitions, target: Server) -> None:
         """Say what a copy lacks that the inventory could not foresee."""
@@ -203,7 +199,8 @@ class MysqlImporter:
     def _schema_differences(self, of_source: Definitions, target: Server) -> Iterator[Difference]:
         session, database = self._session_in(target), self._source.database
         [(admin,)] = rows_of(session, "SELECT current_user()")
-        yield from definition_differences(of_source, definitions(session, database, admin), database)
+        if not self._is_mariadb:  # the inventory says so
+            yield from definition_differences(of_source, definitions(session, database, admin), database)
         yield from setting_differences(self._session, session)
 
     def _try_to_lock(self) -> bool:
@@ -308,18 +305,23 @@ class MysqlImporter:
         self._stack.close()
 
 
+def _empty(target: Server, database: str) -> None:
+    """Drop an earlier copy, and the default database, so that commands connect to the imported one."""
+    with _connect_to_target(target) as session:
+        # An earlier attempt may have replicated an XA PREPARE, whose locks would block the DROP.
+        for format, length, _, data in rows_of(session, "XA RECOVER CONVERT XID"):
+            xid = bytes.fromhex(data[2:])
+            rows_of(session, f"XA ROLLBACK X'{xid[:length].hex()}', X'{xid[length:].hex()}', {format:d}")
+        for name in (database, Login().database):
+            rows_of(session, f"DROP DATABASE IF EXISTS {quote_name(name)}")
+
+
 @contextmanager
 def _naming(table: Table) -> Iterator[None]:
     try:
         yield
     except (CommandFailed, pymysql.Error) as error:
         raise CommandFailed(f"cannot copy {table.name}: {error.args[-1]}") from error
-
-
-def _comparable(table: Table, is_mariadb: bool) -> Table:
-    """Leave out MariaDB's floating-point columns, because it prints the same values in another way."""
-    kept = (it for it in table.columns if not (is_mariadb and it.type.startswith(("float", "double"))))
-    return replace(table, columns=tuple(kept))
 
 
 def open_source(source: ImportSource) -> MysqlImporter:

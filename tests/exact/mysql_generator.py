@@ -28,7 +28,7 @@ _SETTINGS = {
 _SHAPES = ("auto_increment", "typed key", "typed key", "unique index", "no key", "partitioned", "child")
 _TRIGGER_BODIES = (
     "INSERT INTO audit VALUES (NEW.n)",
-    "INSERT INTO audit VALUES (NEW.n);",
+    "INSERT INTO audit VALUES (NEW.n); DO 0",
     "BEGIN INSERT INTO audit VALUES (NEW.n); INSERT INTO audit VALUES (-NEW.n); END",
     "BEGIN\r\n  DECLARE x int; -- it's a comment\n  SET x = length('a;\r\nb'); /* ; */\n  INSERT INTO audit VALUES (x);\nEND;",
     "BEGIN IF NEW.n > 0 THEN INSERT INTO audit VALUES (twice(NEW.n)); END IF; SET @a = 'é'; END -- the end",
@@ -153,7 +153,7 @@ class Database:
             f"SET sql_mode = '{self._random.choice(['', 'ANSI', 'NO_BACKSLASH_ESCAPES'])}'",
             f"CREATE PROCEDURE {prefix}_call(\na char(2) charset utf8mb4\n) BEGIN\n-- why\nSELECT 'a' || a; DO 0; END",
             f"CREATE EVENT {prefix}_event ON SCHEDULE EVERY 1 YEAR STARTS '2037-01-01' {status}"
-            " DO BEGIN DELETE FROM audit; DO 0; END",
+            " DO BEGIN DELETE FROM audit; DO 0; END; DO 0",
             SESSION,
         ]
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pymysql
 import pytz
+from pymysql.constants import CLIENT
 
 from db_instance.engines.programs import MYSQL, package_of
 from tests.exact.mysql_generator import DATABASE, SESSION
@@ -40,7 +41,14 @@ def bindir(version):
 
 def connect(address, user, password=""):
     host, _, port = address.partition(":")
-    return pymysql.connect(host=host, port=int(port), user=user, password=password, autocommit=True)
+    return pymysql.connect(
+        host=host,
+        port=int(port),
+        user=user,
+        password=password,
+        autocommit=True,
+        client_flag=CLIENT.MULTI_STATEMENTS,
+    )
 
 
 def run(session, *statements):
@@ -48,6 +56,8 @@ def run(session, *statements):
         for each in statements:
             try:
                 cursor.execute(each)
+                while cursor.nextset():
+                    pass
             except pymysql.Error as error:
                 error.add_note(each[:2000])
                 raise

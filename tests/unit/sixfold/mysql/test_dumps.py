@@ -148,3 +148,8 @@ def test_utf8mb4_keeps_the_default_collation_of_an_old_server(version, added) ->
         b"  `b` text CHARACTER SET utf8mb4 COLLATE utf8mb4_bin\n) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4@;\n"
     )
     assert _adapted(dump.replace(b"@", b"")) == dump.replace(b"@", added)
+
+
+def test_a_trigger_loses_its_last_semicolon_and_a_string_keeps_it() -> None:
+    trigger = b"/*!50003 CREATE*/ /*!50003 TRIGGER g BEFORE INSERT ON t FOR EACH ROW BEGIN SET @a = '; */;;\n'; END%s */;;\n"
+    assert _adapted(trigger % b";") == trigger % b""
