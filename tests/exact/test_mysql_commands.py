@@ -9,6 +9,7 @@ from tests.exact import mysql_judge as judge
 from tests.exact import mysql_seeds as seeds
 from tests.exact.mysql_servers import plain_mysql, run
 from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -35,8 +36,8 @@ def test_the_advice_works_and_a_refused_cut_over_changes_nothing(cluster):
         arguments = seeds.import_arguments(cluster, source, "shop")
         assert "event forgotten" in cluster.must(*arguments)
         source.run("XA START 'x'", "INSERT INTO t VALUES (2)", "XA END 'x'", "XA PREPARE 'x'")
-        source.run("CREATE TABLE unsafe (n int) ENGINE=MyISAM")
-        cluster.until(lambda: "Convert or drop" in _error(cluster, "shop"))
+        source.run("SET sql_mode = NO_ENGINE_SUBSTITUTION", "CREATE TABLE unsafe (n int) ENGINE=MyISAM")
+        wait_until(lambda: "Convert or drop" in _error(cluster, "shop"), lambda: _error(cluster, "shop"), 60)
         source.run("DROP TABLE unsafe")
         with source.root() as root:
             run(root, "XA COMMIT 'x'")
@@ -53,7 +54,7 @@ def test_the_advice_works_and_a_refused_cut_over_changes_nothing(cluster):
             assert judge.query(session, "SELECT n FROM t ORDER BY n") == [(1,), (2,), (51,)]
             assert judge.settings(session)["event_scheduler"] == "OFF"
             assert judge.query(session, "SELECT user FROM mysql.user WHERE user = 'app'") == []
-    cluster.must("delete", "shop", "--yes")
+    cluster.must("delete", "shop")
 
 
 def test_an_upgrade_names_what_it_would_break(cluster):
