@@ -16,7 +16,9 @@ from sixfold.importing.findings import Difference, Handling, Item, difference_li
 from sixfold.importing.importer import Importer, substitutes_of
 
 _QUIET_S: Final = 1.0
-"""How long the source must stay unchanged before the cut-over begins its work."""
+"""How long the source must stay unchanged before the cut-over succeeds."""
+_FIRST_CHECK_S: Final = 0.2
+"""A source that changes within this time is refused before the work that grows with the data."""
 _CATCH_UP_S_MAX: Final = 120.0
 _POLL_S: Final = 0.02
 _REPORT_S: Final = 1.0
@@ -127,7 +129,8 @@ def _equalize(
 
     with console.status("catching up"):
         marker = current_marker()
-        time.sleep(_QUIET_S)
+        quiet_at_s = time.monotonic() + _QUIET_S
+        time.sleep(_FIRST_CHECK_S)
         check_unchanged()
     started_s = time.monotonic()
     with ExitStack() as uncommitted:
@@ -144,6 +147,7 @@ def _equalize(
                 *importer.differences(target),
             ]
         result = CutOver(inventory, differences, copied_s - started_s, time.monotonic() - copied_s)
+        time.sleep(max(0.0, quiet_at_s - time.monotonic()))
         check_unchanged()
         if refused := [each for each in differences if each.name not in accepted]:
             print_lines(["Differences:", *difference_lines(refused)])

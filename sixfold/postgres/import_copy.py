@@ -45,7 +45,7 @@ class ServerPrograms(NamedTuple):
             self.dump_all.with_args("--roles-only", "--no-role-passwords"),
         )
         return [
-            Program([*it.args, "--encoding=SQL_ASCII"], {**it.variables, "PGTZ": "UTC"}) for it in programs
+            Program([*it.args, "--encoding=SQL_ASCII"], {**it.variables, "PGTZ": "GMT"}) for it in programs
         ]
 
 

@@ -106,7 +106,7 @@ class RowCopy:
     def _in_utc(self) -> Iterator[None]:
         """A time in a composite value is hashed as text. Writes keep the zone, because constraints may use it."""
         for each in (self._source, self._target):
-            each.execute("SET LOCAL TimeZone = 'UTC'")
+            each.execute("SET LOCAL TimeZone = 'GMT'")  # it needs no time zone files
         yield
         for each in (self._source, self._target):
             each.execute("SET LOCAL TimeZone TO DEFAULT")

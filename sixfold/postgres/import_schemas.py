@@ -42,14 +42,19 @@ _HAS_SECRETS: Final = ("user mapping ", "server ")
 _CUSTOM_VALUE: Final = re.compile(r'( SET "[^"]*\.[^"]*" TO ).*', re.S)
 
 
-def schema_definitions(dump: str, own_role: str) -> Definitions:
-    """Parse the output of `pg_dump --schema-only --create`, without what the import itself has added."""
+def schema_definitions(dump: str, own_role: str, *, has_maintain: bool = True) -> Definitions:
+    """Parse the output of `pg_dump --schema-only --create`, without what the import itself has added.
+
+    Without `has_maintain`, one side is older than version 17, which gives each table's owner that new privilege.
+    """
     found: dict[str, list[str]] = {}
     parts = _HEADER.split(dump.rpartition(_TRAILER)[0])[1:]
     for tag, type, schema, text in zip(*(parts[start::4] for start in range(4)), strict=True):
         lines = _BETWEEN_OBJECTS.sub("", _PINNED_PATH.sub("", text)).lstrip("\n").split("\n")
         if type.startswith("DATABASE"):
             type, lines = "DATABASE", [it for it in _statements(text) if _is_property(it, own_role)]
+        elif type.endswith("ACL") and not has_maintain:
+            lines = [_without_maintain(it) for it in lines if not re.search(r"\bGRANT MAINTAIN ON TABLE", it)]
         if not (type.startswith("PUBLICATION") and ID_PREFIX in tag):
             found.setdefault(_name(tag, type, schema), []).extend(lines)
     return {name: sorted(lines) if name.startswith("database ") else lines for name, lines in found.items()}
@@ -62,6 +67,16 @@ def _statements(script: str) -> list[str]:
 def _is_property(statement: str, own_role: str) -> bool:
     is_withheld = _NOT_OF_DATABASE.match(statement) or _PRELOADS.match(statement)
     return not (is_withheld or statement.startswith(f"ALTER ROLE {own_role} IN "))
+
+
+def _without_maintain(line: str) -> str:
+    line = re.sub(
+        r"\b(GRANT|REVOKE) ALL ON TABLE",
+        r"\1 SELECT,INSERT,REFERENCES,DELETE,TRIGGER,TRUNCATE,UPDATE ON TABLE",
+        line,
+        count=1,
+    )
+    return re.sub(r"\bMAINTAIN,(?=UPDATE ON TABLE)|,MAINTAIN(?= ON TABLE)", "", line, count=1)
 
 
 def _name(tag: str, type: str, schema: str) -> str:

@@ -47,12 +47,13 @@ ERRORS: Final = psycopg.Error
 WHILE_FOLLOWING: Final[Mapping[str, str]] = {}
 
 _APPLICATION: Final = "sixfold import"
-_SESSION: Final = """SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off;
+_NO_TIMEOUTS: Final = """SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
+ WHERE name ~ '^(statement|lock|transaction|idle_session|idle_in_transaction_session)_timeout$'"""
+_SESSION: Final = f"""SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off;
 SET default_transaction_isolation = 'read committed'; SET synchronous_commit = local; SET row_security = off; SET jit = off;
 SET standard_conforming_strings = on; SET quote_all_identifiers = off; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = postgres;
 SET extra_float_digits = 3; SET bytea_output = hex; SET lc_monetary = 'C'; SET xmloption = content; SET array_nulls = on;
-SELECT set_config(name, '0', false) FROM pg_settings
- WHERE name ~ '^(statement|lock|transaction|idle_session|idle_in_transaction_session)_timeout$'"""
+{_NO_TIMEOUTS}"""
 """With these settings, each value has the same text on both sides. Only the comparison sets the time zone, because
 constraints may depend on it."""
 _PSQL: Final = ("--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1")
@@ -149,11 +150,6 @@ class PostgresImporter:
 
     def _open(self, **more: str) -> Session:
         return _open(self._conninfo, password=self._source.password, application_name=_APPLICATION, **more)
-
-    def _connect(self, **more: str) -> Session:
-        session = self._open(**more)
-        session.execute(_SESSION)
-        return session
 
     def _in_target(self, target: Server) -> Session:
         """Return the one session with the target. If the writer restarts, the command fails instead of mixing states."""
@@ -258,10 +254,11 @@ class PostgresImporter:
     def _row_copy(self, target: Server, snapshot: str = "") -> Iterator[tuple[Session, RowCopy]]:
         """Yield a session that reads one snapshot of the source. The target commits if the block succeeds."""
         session = self._in_target(target)
-        with self._connect() as reader, reader.transaction(), session.transaction():
+        with self._open() as reader, reader.transaction(), session.transaction():
             reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY")
             if snapshot:
                 reader.execute(SQL("SET TRANSACTION SNAPSHOT {}").format(snapshot))
+            reader.execute(_SESSION)
             for each in (reader, session):
                 each.execute(f"SET LOCAL lock_timeout = '{_LOCK_S_MAX}s'")
             yield reader, RowCopy(reader, session)
@@ -274,11 +271,14 @@ class PostgresImporter:
             for it in outputs_of([*old.definitions(*of_source), *new.definitions()])
         ]
         ((own,),) = self._session.execute("SELECT quote_ident(%s)", [target.login.user])
-        has_options = self._session.info.server_version >= 16_00_00
+        version = self._session.info.server_version
 
         def parsed(schema: str, roles: str) -> Definitions:
-            of_roles = import_schemas.role_definitions(roles, own, has_grant_options=has_options)
-            return {**import_schemas.schema_definitions(schema, own), **of_roles}
+            of_roles = import_schemas.role_definitions(roles, own, has_grant_options=version >= 16_00_00)
+            return {
+                **import_schemas.schema_definitions(schema, own, has_maintain=version >= 17_00_00),
+                **of_roles,
+            }
 
         return parsed(*dumps[:2]), parsed(*dumps[2:])
 
@@ -293,7 +293,10 @@ class PostgresImporter:
     @contextmanager
     def _snapshot(self, job: Import) -> Iterator[str]:
         """Yield the name of a snapshot. If the import follows, its temporary slot starts exactly there."""
-        with self._connect(**({"replication": "database"} if job.follows else {})) as holder:
+        with self._open(**({"replication": "database"} if job.follows else {})) as holder:
+            holder.execute(
+                _NO_TIMEOUTS
+            )  # a replication session of an old release takes one statement at a time
             if job.follows:
                 yield _create_temporary_slot(holder, f"{job.id}_copy")
             else:

@@ -8,17 +8,20 @@ import subprocess
 import sys
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 
 import psycopg
 import pytest
 
 from db_instance.engines.programs import POSTGRES
 from tests.harness.postgres_sources import binaries, postgres_source, psql, stored_rows
+from tests.harness.real_cluster import Cluster
 from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 _NUMBERS = count()
+_DEBIAN = Path("/usr/lib/postgresql/15")
 
 
 class Move:
@@ -302,6 +305,7 @@ def test_an_en_us_source_works_first_time(moving, version):
       CREATE TABLE words (word varchar(9) PRIMARY KEY CHECK (word NOT IN ('a', 'b')), at timestamptz DEFAULT now());
       INSERT INTO words VALUES ('apple'), ('Zebra'); GRANT ALL ON words TO app; SELECT lo_from_bytea(5000, 'x');
       GRANT SELECT ON LARGE OBJECT 5000 TO app; REVOKE TRUNCATE ON words FROM postgres;
+      CREATE TABLE locked (); REVOKE ALL ON locked FROM postgres;
       CREATE VIEW years AS SELECT word, extract(year FROM at AT TIME ZONE 'UTC') FROM words WHERE word > 'a' UNION SELECT 'x', 1;
       CREATE TABLE parts (id serial PRIMARY KEY, word text REFERENCES words) PARTITION BY RANGE (id);
       CREATE TABLE part PARTITION OF parts DEFAULT; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO team"""
@@ -340,3 +344,25 @@ def test_extensions_are_added_and_their_tables_copied(moving):
         assert move.differences() == {}
         move.assert_same_rows("spatial_ref_sys", "places")
         assert psql(move.new, "SELECT count(*) > 0 FROM pg_stat_statements") == "t"
+
+
+@pytest.mark.skipif(not (_DEBIAN / "lib/pg_cron.so").exists(), reason="needs Debian's postgresql-15-cron")
+def test_a_job_runs_only_at_the_source(tmp_path):
+    cluster, options = Cluster(tmp_path), ("--shared_preload_libraries=pg_cron", "--cron.database_name=shop")
+    with postgres_source(_DEBIAN / "bin", *options, locale="en_US.UTF-8") as old:
+        psql(old, "CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 30 2 *', 'SELECT 1')")
+        try:
+            cluster.up("--postgres", str(_DEBIAN / "bin"), "--readers", "0")
+            move = Move(cluster, old)
+            assert "pg_cron job 1" in _named(move.start())
+            psql(old, "SELECT cron.schedule('0 0 31 2 *', 'SELECT 2')")
+            printed = move.cut_over()
+            assert printed["equal"] and "pg_cron job 2" in _named(printed)
+            assert psql(move.new, "SELECT count(*), bool_or(active) FROM cron.job") == "2|f"
+            psql(move.new, "SELECT cron.alter_job(1, active := true)")
+            move.assert_same(
+                "SELECT cron.schedule('0 0 31 4 *', 'SELECT 3')",
+                "SELECT active FROM cron.job WHERE jobid = 1",
+            )
+        finally:
+            cluster.down()
