@@ -154,44 +154,51 @@ class _Restore:
         return reader.query(with_descendants(self._name, query))
 
     def run(self, *, is_copy: bool) -> None:
-        self._advance_shared_sequences()
-        self._create()
+        before, after = self._dump("pre-data"), self._dump("post-data")
+        # A new role has no default privileges, which would be added to those of the table.
+        role = f"sixfold_restore_{secrets.token_hex(8)}"
+        self._as_application(
+            f"CREATE ROLE {role} SUPERUSER; SET LOCAL ROLE {role}; {before}\nRESET ROLE; DROP ROLE {role}"
+        )
         for table in self._tables:
-            self.notices += restore_rows.check_rows(self._old, self._live, table)
-            for oids in restore_rows.deleted_large_objects(self._old, self._live, table):
-                for statement in large_objects.recreate(self._old, self._live, oids):
-                    self._execute(statement)
+            self._fill(table)
         for (sequence,) in self._about(self._old, _OWN_SEQUENCES):
             [(last, is_called)] = self._old.query(f"SELECT last_value, is_called FROM {sequence}")
             self._execute(f"SELECT setval({quote_text(sequence)}, {last}, {is_called})")
-        for (publication,) in self._about(self._live, _PUBLICATIONS):
-            self.notices.append(
-                f"the publication {publication} includes new tables, so it sends the restored rows as inserts"
-            )
-        # Subscribers still have the rows, so the table joins its publications only now.
-        for (statement,) in self._about(self._old, _NOT_DUMPED):
-            with suppress(psycopg.ProgrammingError), self._live.connection.transaction():  # named below
-                self._execute(statement)
+        # The remaining steps lock other objects until the commit.
+        self._as_application(after)
+        for name in (each for each, kind in self._kinds.items() if kind != "f"):
+            self._as_application(f"ANALYZE {quote_name(*name)}")
+        self._add_undumped_objects()
+        self._advance_shared_sequences()
         then, now = (
             objects_of(each.connection, self._name, with_dependents=not is_copy)
             for each in (self._old, self._live)
         )
         if missing := sorted(then - now):
             self.notices.append(f"not restored: {_listed(missing)}. `sixfold diff` shows their definitions")
-        self._execute(APPLICATION_SETTINGS)
-        for name in (each for each, kind in self._kinds.items() if kind != "f"):
-            self._execute(f"ANALYZE {quote_name(*name)}")
 
-    def _create(self) -> None:
-        """Create the tables with their rows, as a new role, which has no default privileges to add to theirs."""
-        before, after = self._dump("pre-data"), self._dump("post-data")
-        role = f"sixfold_restore_{secrets.token_hex(8)}"
-        self._execute(f"CREATE ROLE {role} SUPERUSER; SET LOCAL ROLE {role}; {APPLICATION_SETTINGS}")
-        self._execute(before)
-        for table in self._tables:
-            restore_rows.copy_rows(self._old, self._live, table)
-        self._execute(after)
-        self._execute(f"RESET ROLE; DROP ROLE {role}; {OWN_SETTINGS}")
+    def _as_application(self, statements: str) -> None:
+        self._execute(f"{APPLICATION_SETTINGS}; {statements}\n; {OWN_SETTINGS}")
+
+    def _fill(self, table: Table) -> None:
+        self._execute(APPLICATION_SETTINGS)
+        restore_rows.copy_rows(self._old, self._live, table)
+        self._execute(OWN_SETTINGS)
+        self.notices += restore_rows.check_rows(self._old, self._live, table)
+        for oids in restore_rows.deleted_large_objects(self._old, self._live, table):
+            for statement in large_objects.recreate(self._old, self._live, oids):
+                self._execute(statement)
+
+    def _add_undumped_objects(self) -> None:
+        """Add extended statistics and publications. Subscribers still have the rows, so this follows the load."""
+        for (publication,) in self._about(self._live, _PUBLICATIONS):
+            self.notices.append(
+                f"the publication {publication} includes new tables, so it sends the restored rows as inserts"
+            )
+        for (statement,) in self._about(self._old, _NOT_DUMPED):
+            with suppress(psycopg.ProgrammingError), self._live.connection.transaction():  # `run` names it
+                self._execute(statement)
 
     def _dump(self, section: str) -> str:
         words = [*program_words("pg_dump", self._clone, SETTINGS), "--encoding=UTF8", f"--section={section}"]
