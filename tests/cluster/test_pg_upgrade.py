@@ -127,6 +127,7 @@ async def test_version_18_names_and_disables_the_indexes_that_fold_case(tmp_path
         await host.sql("CREATE DATABASE libc TEMPLATE template0 LOCALE_PROVIDER libc LOCALE 'C'")
         for database in ("main", "libc"):
             await host.sql(schema, dbname=database)
+        await host.sql("ALTER DATABASE main SET standard_conforming_strings = off")
         indexes, columns = (await host.engine.check_upgrade(_binaries("18"), is_major=True)).warnings
         assert f"indexes {', '.join(f'main.public.{each}' for each in stale)} until" in indexes
         assert "columns main.public.places.lexemes:" in columns

@@ -210,7 +210,7 @@ class Workload:
             )
         ending = " PARTITION BY RANGE (n)" * (shape == "partitioned")
         self.setup += [f"CREATE TABLE {table.sql} ({', '.join(parts)}){ending}", *self._children(table)]
-        if has_files:
+        if has_files and not table.parent:  # in a cascade, the table's owner could not unlink the file
             self.setup.append(
                 f"CREATE TRIGGER files AFTER DELETE ON {table.sql} FOR EACH ROW EXECUTE FUNCTION lo_manage(file)"
             )

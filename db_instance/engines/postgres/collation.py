@@ -12,10 +12,10 @@ from typing import Final
 from cluster.engine import StaleIndex
 from db_instance.engines.postgres.sessions import Sessions
 
-_MARK: Final = r"""
+_MARK: Final = """
 WITH used AS MATERIALIZED (
     SELECT indexrelid, unnest(indcollation::oid[] || ARRAY(
-             SELECT (regexp_matches(concat(indexprs, indpred), ':inputcollid (\d+)', 'g'))[1]::oid)) AS rules
+             SELECT (regexp_matches(concat(indexprs, indpred), ':inputcollid ([0-9]+)', 'g'))[1]::oid)) AS rules
       FROM pg_index WHERE indexrelid >= 16384
 ), of_database AS (
     UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
@@ -44,7 +44,7 @@ CASE_FOLDING_MAJOR: Final = 18
 FOLDS_DIFFERENTLY: Final = (
     "(SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database())"
 )
-CASE_FOLDING_INDEXES: Final = rf"""
+CASE_FOLDING_INDEXES: Final = f"""
 WITH RECURSIVE folding AS (
     SELECT oid, proname FROM pg_proc
      WHERE prorettype IN ('tsvector'::regtype, 'tsquery'::regtype) OR probin ~ 'pg_trgm'
@@ -58,7 +58,7 @@ WITH RECURSIVE folding AS (
 SELECT indexrelid FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
  WHERE indexrelid >= 16384 AND relkind = 'i' AND relpersistence <> 't' AND {FOLDS_DIFFERENTLY}
    AND (indclass::oid[] && ARRAY(SELECT oid FROM pg_opclass WHERE opcname ~ '_(trgm|ltree)_ops$')
-        OR ARRAY(SELECT (regexp_matches(concat(indexprs, indpred), ':(?:op)?funcid (\d+)', 'g'))[1]::oid)
+        OR ARRAY(SELECT (regexp_matches(concat(indexprs, indpred), ':(?:op)?funcid ([0-9]+)', 'g'))[1]::oid)
            && ARRAY(SELECT oid FROM folding))
 """
 """The indexes whose entries depend on that, also through users' functions."""
