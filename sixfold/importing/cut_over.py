@@ -56,6 +56,10 @@ def cut_over_import(cluster: ImportingCluster, accepted: Collection[str] = ()) -
         result = CutOver([*report.inventory, *substitutes_of(importer, target)])
         if job.phase is ImportPhase.FOLLOWING:
             result = _equalize(cluster, importer, job, target, result.inventory, accepted)
+        else:  # an interrupted run has compared both sides
+            result = result._replace(
+                differences=[Difference(it, "accepted before the interruption") for it in accepted]
+            )
         _stop_following(cluster, job)
         engine.release_target(job, target)
         importer.finish(target)

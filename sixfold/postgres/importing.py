@@ -4,7 +4,6 @@ The first copy reads the snapshot of a temporary slot, so an interrupted command
 then does the import get a permanent slot at the same position, and a subscription.
 """
 
-import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -175,12 +174,14 @@ class PostgresImporter:
             )
 
         # A connection pooler may refuse options, so the source gets one only if it needs it.
-        money = "" if formats_like_c(self._settings["lc_monetary"].value) else " -c lc_monetary=C"
+        money = (
+            {} if formats_like_c(self._settings["lc_monetary"].value) else {"PGOPTIONS": "-c lc_monetary=C"}
+        )
         return (
             connected(
                 self._conninfo,
                 PGPASSWORD=self._source.password,
-                PGOPTIONS=os.environ.get("PGOPTIONS", "") + money,
+                **money,
             ),
             connected(_conninfo_of(target, self._source.database), PGOPTIONS=_LOADING),
         )
