@@ -173,6 +173,7 @@ class LogPrograms:
         for error in await asyncio.gather(*work, return_exceptions=True):
             if error is not None:
                 raise error
+        self.model.table.synced(self.model.table.done)  # tables precede the logs
         if self._rng.random() < 0.1:
             await self._sync(redo)
 
