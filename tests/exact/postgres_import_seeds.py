@@ -42,6 +42,12 @@ def _truncates(workload: Workload) -> list[str]:
     return [f"TRUNCATE {it.sql} CASCADE" for it in workload.tables if it.sql not in spared][:2]
 
 
+def _refreshes(workload: Workload) -> list[str]:
+    """Refresh every other materialized view. The rest keep rows that their queries no longer return."""
+    views = re.findall(r"^CREATE MATERIALIZED VIEW (.*) AS SELECT", "\n".join(workload.setup), re.M)
+    return [f"REFRESH MATERIALIZED VIEW {each}" for each in views[::2]]
+
+
 def _cut_over(cluster: Cluster, name: str) -> str:
     """Cut over, and accept only what text cannot carry. Return those differences."""
     done = cluster.run("cut-over", name, "--json")
@@ -68,6 +74,7 @@ def import_seed(cluster: Cluster, seed: int) -> None:
             else:
                 cluster.must(*start)
                 workload.run(server, [*workload.changes(20), *_truncates(workload), *workload.changes(20)])
+                workload.run(server, _refreshes(workload))
                 named = _cut_over(cluster, name)
             new = f"postgresql://sixfold@{cluster.spec().endpoint_of(name)}/postgres"
             found = differences(_observe(server, workload.database), _observe(new, workload.database))
