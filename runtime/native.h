@@ -9,6 +9,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* With the headers of Python 3.12 these take no reference, which a module that also runs on 3.11 needs. */
+#undef Py_RETURN_NONE
+#undef Py_RETURN_TRUE
+#undef Py_RETURN_FALSE
+#undef Py_RETURN_NOTIMPLEMENTED
+#undef Py_RETURN_RICHCOMPARE
+#pragma GCC poison Py_RETURN_NONE Py_RETURN_TRUE Py_RETURN_FALSE Py_RETURN_NOTIMPLEMENTED Py_RETURN_RICHCOMPARE
+
 #if __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
 #error "the C modules need a little-endian machine"
 #endif
@@ -35,6 +43,10 @@ static inline void *function_of(const char *path, const char *name) {
     void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
     return library ? dlsym(library, name) : NULL;
 }
+
+/* Returns XXH3 from the Python package xxhash, or NULL. The first function exists only on x86-64, where it selects the widest
+ * SIMD instructions of the CPU. */
+static inline void *xxh3_in(const char *path) { return function_of(path, "XXH3_64bits_dispatch") ?: function_of(path, "XXH3_64bits"); }
 
 /* CRC-32C, as volume/page.py computes it */
 
