@@ -418,11 +418,11 @@ def commits_in_halves() -> None:
 
     commit = Volume.commit
 
-    def twice(self: Any, pages: Any) -> Any:
+    def twice(self: Any, pages: Any, keep: Any = ()) -> Any:
         half = dict(list(pages.items())[: len(pages) // 2])
         if half:
-            commit(self, half)
-        return commit(self, pages)
+            commit(self, half, keep)
+        return commit(self, pages, keep)
 
     Volume.commit = twice  # type: ignore[method-assign]
 

@@ -162,9 +162,7 @@ def _summary(ours, theirs):
     comparison = Comparison("peer")
     sides = []
     for rates, has_nodes in ((theirs, False), (ours, True)):
-        intervals = [
-            Interval(10 * at, tps, at * 2e6 if has_nodes else None) for at, tps in enumerate(rates, 1)
-        ]
+        intervals = [Interval(10 * at, tps, at * 2 if has_nodes else None) for at, tps in enumerate(rates, 1)]
         sides.append(
             [Sample(mean(rates), latencies_ms=(1, 2, 3), lags_ms=range(1, 101), intervals=intervals)]
         )

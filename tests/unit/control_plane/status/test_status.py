@@ -150,6 +150,7 @@ def test_json_has_the_fields_of_a_report_only_while_the_instance_answers() -> No
             "without_effect",
         ),
         "local_cache",
+        "excess_deltas",
         "member",
         "capacity",
         "upgrade",
