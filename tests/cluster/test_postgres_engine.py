@@ -107,7 +107,7 @@ async def test_no_client_is_admitted_after_a_crash_until_the_old_writer_is_fence
     starting = asyncio.create_task(engine.start(wait))
 
     async def is_standby():
-        return await engine._data.status() == "standby"
+        return await engine._server.data.status() == "standby"
 
     await wait_until_async(is_standby, interval_s=0.01)  # it has recovered, or is about to
     with pytest.raises(psycopg.OperationalError, match="not accepting connections"):

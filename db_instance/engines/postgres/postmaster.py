@@ -1,0 +1,170 @@
+"""Starts, signals and stops PostgreSQL's processes, whatever the server's role.
+
+They run below a watchdog (watchdog.py), which kills all of them before the instance's lease expires.
+"""
+
+import asyncio
+import shlex
+import signal
+from collections.abc import Coroutine, Mapping
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+
+from db_instance.engines.engine import (
+    EngineEnvironment,
+    EngineExit,
+)
+from db_instance.engines.listening import ip_addresses_of, until_free
+from db_instance.engines.paths import DATA
+from db_instance.engines.postgres.applying import PostgresParameters
+from db_instance.engines.postgres.binaries import Binaries
+from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.monitor import Monitor
+from db_instance.engines.postgres.sandbox import PostgresSandbox
+from db_instance.engines.postgres.sessions import Sessions, has_rows
+from db_instance.engines.postgres.settings import alters_ssl
+from db_instance.engines.postgres.shipping import WalShipping
+from db_instance.engines.process import EngineProcess
+from runtime.clock import Clock
+
+ICU: Final = "icu"
+"""A marker file with the ICU version that the last writer has used for collation."""
+
+_POLL_S: Final = 0.02
+_STATUS_S: Final = 0.005
+"""How often the status of a starting server is polled. Clients are waiting meanwhile, and the file is in memory."""
+_ASK_AGAIN_S: Final = 0.5
+
+_SESSIONS: Final = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+
+
+class Postmaster:
+    """The processes of one run of a server, with its files, settings and sessions."""
+
+    def __init__(
+        self, env: EngineEnvironment, binaries: Binaries, settings: Mapping[str, str], clock: Clock
+    ) -> None:
+        self.ended: Final[asyncio.Future[EngineExit]] = asyncio.get_running_loop().create_future()
+        self.env = env
+        self.binaries: Final = binaries
+        self.settings = settings
+        """Those of --set."""
+        self.clock: Final = clock
+        self.data: Final = DataDirectory(env.volume / "data", env.read)
+        self.sandbox: Final = PostgresSandbox(
+            binaries, env.volume, env.local, env.owner, env.lease, env.device
+        )
+        self.sandbox.folder.memory_bytes = env.memory_bytes
+        self.sessions: Final = Sessions(self.sandbox.folder, self.data, env.port, binaries.major)
+        self.parameters: Final = PostgresParameters(env, self.sandbox, self.sessions, settings, clock)
+        self.ended.add_done_callback(lambda _: self.parameters.close())
+        self.restrictions: Final = ExitStack()
+        """Restrictions on a starting writer, which are lifted once it has prepared the database with SQL."""
+        self.on_exit: Final = ExitStack()
+        """Closed when the server's processes have exited."""
+        self.shipping: Final = WalShipping(self.data, self.sandbox, Monitor(self.sessions, clock))
+        self.on_exit.callback(self.shipping.close)
+        self._process: EngineProcess | None = None
+
+    def new_monitor(self) -> Monitor:
+        """Return a monitor with a session of its own, which is closed when the server exits."""
+        return self.on_exit.enter_context(closing(Monitor(self.sessions, self.clock)))
+
+    def run_beside(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run this in a task until the server exits."""
+        self.on_exit.callback(asyncio.create_task(work).cancel)
+
+    def signal(self, number: signal.Signals) -> None:
+        assert self._process is not None
+        self._process.signal(number)
+
+    async def control(self) -> dict[str, str]:
+        return await self.data.control_data(self.binaries)
+
+    async def has_new_icu(self) -> bool:
+        return await self.data.read_marker(ICU) not in ("", self.binaries.icu)
+
+    async def start(self, fixed: Mapping[str, str], *, stops_subscriptions: bool = False) -> None:
+        """Start the server. `fixed` are the settings of its role, which override all others."""
+        env, folder = self.env, self.sandbox.folder
+        await until_free(ip_addresses_of(env.addresses), env.port)
+        if env.identity is not None:
+            env.identity.write(folder.write)
+        if alters_ssl(await self.data.altered()):
+            folder.make_certificate()
+        chosen = {"ssl": "on", **self.settings} if env.identity else self.settings
+        options = folder.write_settings(ip_addresses_of(env.addresses), env.port, chosen, fixed)
+        if await self.has_new_icu():
+            self.restrictions.enter_context(folder.clients_refused())
+        server = shlex.join([self.binaries.program("postgres"), "-D", DATA, *options])
+        folders = {
+            f"{DATA}/base/pgsql_tmp": env.scratch or folder.temporary,
+            **self.parameters.trusted_extensions(),
+        }
+        if stops_subscriptions:
+            folders |= self._hold_back_subscriptions()
+        self._process = await self.sandbox.launch(f"exec {server}", folders)
+        self.shipping.server_runs = True
+        self._process.ended.add_done_callback(self._on_ended)
+        self.run_beside(self.sandbox.limit_log(self.clock))
+        if env.identity is not None:
+            self.run_beside(env.identity.keep_written(folder.write, self._reload))
+
+    async def _reload(self) -> None:
+        while not self.ended.done() and await self.data.status() not in ("ready", "standby"):
+            await self.clock.sleep(_ASK_AGAIN_S)
+        if self._process is not None and not self.ended.done():
+            self._process.signal(signal.SIGHUP)
+
+    def _hold_back_subscriptions(self) -> dict[str, Path]:
+        """Keep subscriptions from connecting until SQL has disabled them.
+
+        Until then, the server sees an unreadable copy of the library that connects them to other servers.
+        """
+        library = self.binaries.library("libpqwalreceiver")
+        copy = self.sandbox.folder.write(library.name, library.read_bytes())
+        copy.chmod(0)
+        self.restrictions.callback(copy.chmod, 0o500)
+        return {str(library): copy}
+
+    async def until(self, status: str) -> None:
+        """Wait until the server reports this status, or has exited."""
+        while not self.ended.done() and await self.data.status() != status:
+            await self.clock.sleep(_STATUS_S)
+
+    async def checkpoint(self) -> None:
+        try:
+            async with await self.sessions.connect() as connection:
+                await connection.execute("CHECKPOINT")
+        except psycopg.OperationalError:
+            pass  # the server has exited
+
+    async def stop(self, *, within_s: float) -> None:
+        if self._process is not None:
+            self._process.signal(signal.SIGINT)  # disconnects clients and writes a checkpoint
+            await asyncio.wait([self.ended], timeout=within_s)
+        self.kill()
+
+    async def disconnect_and_kill(self, *, within_s: float) -> None:
+        try:
+            async with asyncio.timeout(within_s), await self.sessions.connect() as connection:
+                await connection.execute(f"SELECT pg_terminate_backend(pid) {_SESSIONS}")
+                while await has_rows(connection, f"SELECT 1 {_SESSIONS} LIMIT 1"):
+                    await self.clock.sleep(_POLL_S)
+        except (psycopg.Error, TimeoutError):
+            pass  # PostgreSQL has not started yet, or a session has not exited in time
+        self.kill()
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+        elif not self.ended.done():
+            self.ended.set_result(EngineExit(0, "it was not started"))
+
+    def _on_ended(self, process: asyncio.Future[int]) -> None:
+        self.on_exit.close()
+        if not process.cancelled():  # else the event loop is shutting down
+            self.ended.set_result(self.sandbox.describe_exit(process.result()))

@@ -1,0 +1,162 @@
+"""PostgreSQL as a hot standby: a reader, or the writer of a secondary region."""
+
+import asyncio
+import signal
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from db_instance.engines.engine import (
+    Activity,
+    EngineError,
+    NotYet,
+    Upstream,
+)
+from db_instance.engines.identity import AUTHORITY
+from db_instance.engines.paths import LOCAL
+from db_instance.engines.postgres import copies
+from db_instance.engines.postgres.batching import WalBatching
+from db_instance.engines.postgres.driver_sessions import SEARCH_S_MAX, has_searchers, until_all_have_asked
+from db_instance.engines.postgres.monitor import Monitor
+from db_instance.engines.postgres.postmaster import ICU, Postmaster
+from db_instance.engines.postgres.settings import READER, SECONDARY
+from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS, slot_of
+from db_instance.engines.postgres.start import (
+    like_writer,
+    serves_readers,
+    sizes_of_writer,
+)
+from db_instance.engines.postgres.takeover import Takeover
+from runtime.addresses import host_and_port
+from volume.limits import READER_STALL_S
+
+_POLL_S: Final = 0.02
+
+
+class Standby:
+    """Starts a server that replicates another one, and reports how it follows. `engine.Engine` describes the methods."""
+
+    def __init__(self, server: Postmaster, takeover: Takeover, monitor: Monitor) -> None:
+        self.upstream: Upstream | None = None
+        """The server that this one replicates from; None unless it has started as a standby."""
+        self._server = server
+        self._data = server.data
+        self._clock = server.clock
+        self._takeover = takeover
+        self._monitor = monitor
+        self._reader_name = ""
+        self._is_secondary = False
+        self._reconnecting = asyncio.Lock()
+        self._batching: WalBatching | None = None
+        """Set once a reader is ready."""
+        self._sizes: Mapping[str, int] = {}
+        """Its values of the settings that must not be smaller than the writer's."""
+
+    async def start_reader(self, writer: Upstream, name: str) -> None:
+        control = await self._server.control()
+        if not serves_readers(control):
+            raise NotYet("the writer has not written its first checkpoint after its promotion yet")
+        if await self._server.has_new_icu():
+            raise NotYet(
+                f"the writer collates with ICU {await self._data.read_marker(ICU)}: install the same version here"
+            )
+        if await self._takeover.was_copied():
+            self._server.settings = copies.inherited(self._server.settings)
+        self.upstream, self._server.sessions.hint, self._reader_name = writer, writer.login, name
+        await self._data.prepare_reader(self._to_writer(writer, name))
+        self._sizes = sizes_of_writer(control)
+        await self._server.start({**READER, **self._like_writer(control)})
+
+    async def start_secondary(self, primary: Upstream, region: str) -> None:
+        control = await self._server.control()
+        if await self._server.has_new_icu():
+            raise EngineError(
+                f"the primary collates with ICU {await self._data.read_marker(ICU)}: install the same version here"
+            )
+        if await self._takeover.was_copied():
+            self._server.settings = copies.inherited(self._server.settings)
+        self.upstream, self._server.sessions.hint, self._is_secondary = primary, primary.login, True
+        self._sizes = sizes_of_writer(control)
+        await self._takeover.note_secondary()
+        await self._data.run(DELETE_SLOTS_OF_USERS)
+        await self._data.prepare(standby=True)
+        await self._server.env.make_durable()
+        # The password must appear neither on the volume nor on the command line.
+        escaped = self._server.env.password.replace("\\", "\\\\").replace(":", "\\:")
+        self._server.sandbox.folder.write("passfile", f"*:*:*:*:{escaped}\n".encode())
+        slot = slot_of(region)
+        connection = _connection(primary, slot, passfile=f"{LOCAL}/passfile")
+        source = {"primary_conninfo": connection, "primary_slot_name": slot}
+        await self._server.start({**SECONDARY, **self._like_writer(control), **source})
+
+    def _to_writer(self, writer: Upstream, name: str) -> str:
+        """Return a reader's `primary_conninfo`. It verifies the writer's certificate, unless the user has chosen
+        another or none."""
+        identity, chosen = self._server.env.identity, {each.lower() for each in self._server.settings}
+        verifies = identity and identity.peers_have_one and not chosen & {"ssl_cert_file", "ssl"}
+        checks = {"sslmode": "verify-ca", "sslrootcert": AUTHORITY} if verifies else {}
+        return _connection(writer, name, password=self._server.env.password or None, **checks)
+
+    def _like_writer(self, control: Mapping[str, str]) -> dict[str, str]:
+        return like_writer(control, {**self._server.parameters.at_start, **self._server.settings})
+
+    async def follow(self, writer: Upstream, name: str) -> None:
+        assert self.upstream is not None
+        before, self.upstream, self._server.sessions.hint = self.upstream, writer, writer.login
+        if (writer.address, writer.login.user) != (before.address, before.login.user):
+            await self._reconnect()
+
+    async def _reconnect(self) -> None:
+        async with self._reconnecting:
+            assert self.upstream is not None
+            await self._data.follow(self._to_writer(self.upstream, self._reader_name))
+            self._server.signal(signal.SIGHUP)
+
+    async def announce_promotion(self) -> None:
+        with suppress(psycopg.Error, TimeoutError):
+            async with asyncio.timeout(SEARCH_S_MAX):
+                if await has_searchers(self._monitor):
+                    self._server.parameters.name_as_writer()
+                    self._server.signal(signal.SIGHUP)
+                    self._server.signal(signal.SIGTERM)  # sessions continue, and new ones are refused
+                    await until_all_have_asked(self._monitor, self._clock)
+
+    async def until_streaming(self) -> None:
+        while (await self._monitor.of_reader(0)).silent_s < READER_STALL_S:
+            if self._monitor.follows or self._is_secondary:
+                return
+            await self._clock.sleep(_POLL_S)
+        raise NotYet(f"it gets no WAL from the writer: {self._server.sandbox.exit_reason()}")
+
+    def on_ready(self, process: int) -> None:
+        if not self._is_secondary:
+            self._batching = WalBatching(process, self._clock)
+            self._server.on_exit.callback(self._batching.close)
+
+    async def on_new_password(self) -> None:
+        if not self._is_secondary:
+            await self._reconnect()
+
+    async def activity(self) -> Activity:
+        assert self.upstream is not None
+        activity = await self._monitor.of_reader(self.upstream.position)
+        if self._batching is not None:
+            self._batching.follow(self._monitor.receiver)
+        if self._monitor.paused:
+            for setting, size in sizes_of_writer(await self._server.control()).items():
+                if size > self._sizes[setting]:
+                    return activity._replace(trouble=f"the writer has raised {setting} to {size}")
+        if activity.silent_s > READER_STALL_S:
+            return activity._replace(silence_reason=self._server.sandbox.last_error())
+        return activity
+
+
+def _connection(writer: Upstream, name: str, **secret: str | None) -> str:
+    """Return a standby's `primary_conninfo` for this writer."""
+    host, port = host_and_port(writer.address)
+    return make_conninfo(
+        "", host=host, port=port, user=writer.login.user, application_name=name, connect_timeout=2, **secret
+    )
