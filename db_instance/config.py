@@ -80,11 +80,24 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m db_instance", description="A Sixfold db instance: PostgreSQL or MySQL on the volume."
     )
+    _add_identity_options(parser)
+    _add_address_options(parser)
+    _add_engine_options(parser)
+    _add_cache_options(parser)
+    _add_security_options(parser)
+    return parser
+
+
+def _add_identity_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--id", required=True, help="name of this instance in the cluster")
     parser.add_argument("--az", required=True, help="availability zone; its storage nodes are read first")
     parser.add_argument(
         "--dir", required=True, type=Path, help="directory for logs, sockets and temporary files"
     )
+    parser.add_argument("--volume", default="main", help="the volume of its cluster (default %(default)s)")
+
+
+def _add_address_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--control", required=True, type=control_argument, metavar="HOST:PORT", help="the control plane"
     )
@@ -100,7 +113,9 @@ def _parser() -> argparse.ArgumentParser:
         metavar="HOST:PORT",
         help="the cluster endpoint, where the writer listens too; its port is that of --sql",
     )
-    parser.add_argument("--volume", default="main", help="the volume of its cluster (default %(default)s)")
+
+
+def _add_engine_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--engine",
         type=EngineName,
@@ -130,6 +145,9 @@ def _parser() -> argparse.ArgumentParser:
         help="a setting of the engine; may be repeated",
     )
     parser.add_argument("--locale", default="", help="collation of a new database: an ICU locale, or C")
+
+
+def _add_cache_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cache-mib",
         type=int,
@@ -142,6 +160,9 @@ def _parser() -> argparse.ArgumentParser:
         default=LOCAL_CACHE_BYTES // MIB,
         help="disk space in --dir for pages that were read or written; 0 turns the cache off (default %(default)s)",
     )
+
+
+def _add_security_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--password-file",
         type=Path,
@@ -158,7 +179,6 @@ def _parser() -> argparse.ArgumentParser:
     add_tls_option(parser)
     add_deployment_option(parser)
     add_encryption_option(parser)
-    return parser
 
 
 def _password(file: Path | None) -> str:

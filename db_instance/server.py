@@ -11,6 +11,7 @@ from cluster.regions import Progress
 from cluster.software import Software, check_software
 from cluster.writer_group import MemberState
 from db_instance.engines.engine import (
+    Activity,
     AdmitsGateways,
     ChecksTables,
     EngineError,
@@ -33,6 +34,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.limits import PAGE_SIZE_BYTES
 from volume.typed_json import as_object
 from volume_client.local.cache import LocalCache
+from volume_client.volume import Volume
 
 _FETCH_WAIT_S: Final = 1.0
 
@@ -226,42 +228,11 @@ class InstanceService:
             reply.capacity.why_not = capacity_controller.why_not
         if (role := instance.current_role) is not None:
             reply.serves = instance.serves
-            reply.connections = role.activity.connections
-            reply.busy_with = role.activity.busy_with
-            reply.wal_bytes = role.activity.redo_bytes
-            reply.lag_bytes = role.activity.lag_bytes
-            reply.lag_ms = round(1000 * role.activity.lag_s)
-            reply.login.user, reply.login.database = role.activity.login
-            for index in role.activity.stale_indexes:
-                reply.stale_indexes.add(**index._asdict())
-            reply.disabled.extend(pb.Disabled(**each._asdict()) for each in role.activity.disabled)
-        if isinstance(role, Writer) and (importing := role.importing.status):
-            reply.importing.CopyFrom(pb.ImportStatus(**importing._asdict()))
-            reply.busy_with = "an import"
-        if isinstance(role, MemberWriter):
-            reply.member.CopyFrom(_member_status(role))
-        if isinstance(role, Upgrader):
-            reply.upgrade_progress.CopyFrom(pb.UpgradeProgress(**role.progress._asdict()))
+            _add_activity(reply, role.activity)
+        if isinstance(role, Writer):
+            _add_writer_status(reply, role)
         if isinstance(role, Reader):
-            reply.stands_by = role.stands_by
-            reply.fell_behind = role.fell_behind
-            reply.private_bytes = role.private_bytes
-            reply.is_large = role.is_large
-        if isinstance(role, Writer) and (volume := role.volume) is not None:
-            reply.follows = role.database.region_state.follows
-            reply.epoch = volume.epoch
-            if upgrade := role.upgrade:
-                reply.upgrade.from_version, reply.upgrade.to_version, reply.upgrade.snapshot, _ = upgrade
-            reply.timeline = role.activity.history
-            reply.vdl = volume.vdl
-            reply.cache_bytes = volume.cache_bytes
-            reply.excess_deltas = volume.excess_deltas
-            if role.files is not None:
-                use = role.files.tree.space.use()
-                reply.used_bytes = use.pages * PAGE_SIZE_BYTES
-                reply.used_up_to = use.last_page * PAGE_SIZE_BYTES
-            for node in volume.nodes_seen():
-                reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
+            _add_reader_status(reply, role)
         return reply
 
 
@@ -272,6 +243,55 @@ def _engine_errors_as_busy() -> Iterator[None]:
         yield
     except EngineError as error:
         raise VolumeBusy(str(error)) from error
+
+
+def _add_activity(reply: pb.StatusReply, activity: Activity) -> None:
+    reply.connections = activity.connections
+    reply.busy_with = activity.busy_with
+    reply.wal_bytes = activity.redo_bytes
+    reply.lag_bytes = activity.lag_bytes
+    reply.lag_ms = round(1000 * activity.lag_s)
+    reply.login.user, reply.login.database = activity.login
+    for index in activity.stale_indexes:
+        reply.stale_indexes.add(**index._asdict())
+    reply.disabled.extend(pb.Disabled(**each._asdict()) for each in activity.disabled)
+
+
+def _add_reader_status(reply: pb.StatusReply, role: Reader) -> None:
+    reply.stands_by = role.stands_by
+    reply.fell_behind = role.fell_behind
+    reply.private_bytes = role.private_bytes
+    reply.is_large = role.is_large
+
+
+def _add_writer_status(reply: pb.StatusReply, role: Writer) -> None:
+    if importing := role.importing.status:
+        reply.importing.CopyFrom(pb.ImportStatus(**importing._asdict()))
+        reply.busy_with = "an import"
+    if isinstance(role, MemberWriter):
+        reply.member.CopyFrom(_member_status(role))
+    if isinstance(role, Upgrader):
+        reply.upgrade_progress.CopyFrom(pb.UpgradeProgress(**role.progress._asdict()))
+    if role.volume is not None:
+        _add_volume_status(reply, role, role.volume)
+
+
+def _add_volume_status(reply: pb.StatusReply, role: Writer, volume: Volume) -> None:
+    """Add what a writer knows once it has opened the volume."""
+    reply.follows = role.database.region_state.follows
+    reply.epoch = volume.epoch
+    if upgrade := role.upgrade:
+        reply.upgrade.from_version, reply.upgrade.to_version, reply.upgrade.snapshot, _ = upgrade
+    reply.timeline = role.activity.history
+    reply.vdl = volume.vdl
+    reply.cache_bytes = volume.cache_bytes
+    reply.excess_deltas = volume.excess_deltas
+    if role.files is not None:
+        use = role.files.tree.space.use()
+        reply.used_bytes = use.pages * PAGE_SIZE_BYTES
+        reply.used_up_to = use.last_page * PAGE_SIZE_BYTES
+    for node in volume.nodes_seen():
+        reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
 
 
 def _member_status(role: MemberWriter) -> pb.MemberStatus:
