@@ -20,10 +20,15 @@ from proto import regions_pb2
 from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
+from volume.limits import CALL_TIMEOUT_S
 from volume.read_point import ReadPoint
 from volume.typed_json import typed
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
+
+
+_REBASE_POINT_S: Final = 10.0
+"""For a rebase, the writer first syncs its files and queries its engine."""
 
 
 class WriterState(NamedTuple):
@@ -37,11 +42,20 @@ class WriterState(NamedTuple):
     refuses_readers: str
     last_cut: str
     allows_skipping: bool
+    redo: int = 0
 
 
-async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> WriterState:
+async def ask_writer(
+    transport: Transport, writer: str, volume: VolumeId, *, for_rebase: bool = False
+) -> WriterState:
     """Fetch the writer's read point. Raises VolumeError, also if the writer has another volume."""
-    point = await INSTANCE.ask(transport, writer, pb.GetReadPointRequest(), pb.ReadPoint)
+    point = await INSTANCE.ask(
+        transport,
+        writer,
+        pb.GetReadPointRequest(for_rebase=for_rebase),
+        pb.ReadPoint,
+        _REBASE_POINT_S if for_rebase else CALL_TIMEOUT_S,
+    )
     if point.volume != volume:
         raise VolumeBusy(f"the writer at {writer} has not taken over volume {volume} yet")
     if len(point.group) != len(point.group_end):
@@ -55,6 +69,7 @@ async def ask_writer(transport: Transport, writer: str, volume: VolumeId) -> Wri
         point.refuses_readers,
         point.last_cut,
         point.allows_skipping,
+        point.redo,
     )
 
 

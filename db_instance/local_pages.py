@@ -3,10 +3,12 @@
 import errno
 import os
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 from runtime.encryption.ciphers import AEAD_OVERHEAD_BYTES, AeadCipher, Key
 from runtime.fast_path import NO_PAGE_FILE, PageFile
+from runtime.linux import punch_hole
 from volume.limits import PAGE_SIZE_BYTES
 
 
@@ -35,6 +37,12 @@ class LocalPages:
             pages = tuple(self._cipher.seal(data, at.to_bytes(8)) for at, data in enumerate(pages, number))
         if os.pwritev(fd, pages, number * slot_bytes) < len(pages) * slot_bytes:
             raise OSError(errno.ENOSPC, f"the disk of {self._folder} is full")
+
+    def release(self, numbers: range) -> None:
+        """Return the space of these pages to the disk, if its file system can do that."""
+        fd, slot_bytes, _ = self.file
+        with suppress(OSError):
+            punch_hole(fd, numbers.start * slot_bytes, len(numbers) * slot_bytes)
 
     def _open(self) -> None:
         # This also works without O_TMPFILE, which overlayfs lacks before Linux 6.10.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from db_instance.files.file_names import FileNames
-from db_instance.local_overlay import TransientStore
+from db_instance.overlay.store import TransientStore
 from volume.ids import Lsn, PageNumber
 from volume.limits import PAGE_SIZE_BYTES
 from volume.page import ZERO_PAGE

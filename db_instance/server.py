@@ -79,7 +79,12 @@ class InstanceService:
         role = self._instance.current_role
         if not isinstance(role, Writer) or role.volume is None or not role.serves:
             raise VolumeBusy(f"{self._instance.config.id} is not the writer now")
+        redo = role.activity.position - role.activity.redo_bytes
+        if request.for_rebase and role.files is not None:
+            await role.files.sync_all()  # an index that is being built is synced only at the end
         point = role.volume.read_point()
+        if request.for_rebase and not (role.engine and await role.refresh_activity(role.engine)):
+            raise VolumeBusy(f"the engine of {self._instance.config.id} does not answer")
         return pb.ReadPoint(
             lsn=point.lsn,
             volume=role.volume.id,
@@ -92,6 +97,7 @@ class InstanceService:
             refuses_readers=role.activity.refuses_readers,
             last_cut=role.database.region_state.last_cut,
             allows_skipping=not role.activity.forbids_skipping,
+            redo=max(0, redo),
         )
 
     async def survey(self, request: pb.SurveyRequest) -> regions_pb2.Progress:

@@ -14,7 +14,7 @@ typedef struct {
     u64 size, write_alignment, blocks_max, holes_max;
     int precedes_log, needs_old_content;
     PyObject *extents, *written, *frozen;
-    PyObject *memory, *overlay;
+    PyObject *memory, *overlay, *shared;
     PageFile overlay_file, cache_file;
     u64 slots;
     PyObject *tags, *hashes, *used;
@@ -56,10 +56,11 @@ static bool book_tables(Tables *tables) {
 }
 
 static bool parse_table(Table *it) {
-    return PyArg_Parse(it->grant, "((KO!O!O!)KKKpp(O!O!O&(O&KOOO)))", &it->size, &PyList_Type, &it->extents, &PyDict_Type, &it->written,
+    return PyArg_Parse(it->grant, "((KO!O!O!)KKKpp(O!O!O&(O&KOOO)O))", &it->size, &PyList_Type, &it->extents, &PyDict_Type, &it->written,
                        &PyDict_Type, &it->frozen, &it->write_alignment, &it->blocks_max, &it->holes_max, &it->precedes_log, &it->needs_old_content,
                        &PyDict_Type, &it->memory, &PyDict_Type, &it->overlay, parse_page_file, &it->overlay_file, parse_page_file,
-                       &it->cache_file, &it->slots, &it->tags, &it->hashes, &it->used);
+                       &it->cache_file, &it->slots, &it->tags, &it->hashes, &it->used, &it->shared) &&
+           (it->shared == Py_None || PyList_Check(it->shared) || PyErr_Format(PyExc_TypeError, "the shared pages are no list"));
 }
 
 /* Returns the file's grant, for which it asks Python once. Returns NULL if there is none. */
@@ -95,16 +96,20 @@ static u64 number_in(PyObject *tuple, Py_ssize_t index) {
 }
 
 /* Extents.find. Returns 0 for a hole. */
-static u64 page_of(const Table *file, u64 block) {
-    for (Py_ssize_t low = 0, high = PyList_Size(file->extents); low < high;) {
+static u64 find_in(PyObject *extents, u64 block) {
+    for (Py_ssize_t low = 0, high = PyList_Size(extents); low < high;) {
         Py_ssize_t middle = (low + high) / 2;
-        PyObject *extent = PyList_GetItem(file->extents, middle);
+        PyObject *extent = PyList_GetItem(extents, middle);
         u64 first = number_in(extent, 0);
         if (block < first) high = middle;
         else if (block - first >= number_in(extent, 2)) low = middle + 1;
         else return number_in(extent, 1) + block - first;
     }
     return 0;
+}
+
+static u64 page_of(const Table *file, u64 block) {
+    return find_in(file->extents, block);
 }
 
 /* Copies an array's item to `value`, or with `stores` from it. Returns false if the array is shorter. */
@@ -140,6 +145,7 @@ static bool find_block(const Table *file, u64 block, Read *read, int at) {
             u64 slot = PyLong_AsUnsignedLongLong(found);
             return !PyErr_Occurred() && load_slots(file->overlay_file, slot, 1, to, 0) == LOADED;
         }
+        if (file->shared != Py_None && !(page = find_in(file->shared, page))) return memset(to, 0, PAGE), true;
         if (!(found = item(file->memory, page))) return find_cached(file, page, read, at);
         content = PyTuple_GetItem(found, 1);
     }

@@ -982,12 +982,17 @@ class GetReadPointRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    FOR_REBASE_FIELD_NUMBER: _builtins.int
+    for_rebase: _builtins.bool
+    """the point contains all that the engine has written, and `position` is not older than it"""
     def __init__(
         self,
+        *,
+        for_rebase: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_rebase", b"for_rebase"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1008,6 +1013,7 @@ class ReadPoint(_message.Message):
     REFUSES_READERS_FIELD_NUMBER: _builtins.int
     LAST_CUT_FIELD_NUMBER: _builtins.int
     ALLOWS_SKIPPING_FIELD_NUMBER: _builtins.int
+    REDO_FIELD_NUMBER: _builtins.int
     lsn: _builtins.int
     timeline_epoch: _builtins.int
     volume: _builtins.int
@@ -1021,6 +1027,8 @@ class ReadPoint(_message.Message):
     """the last promotion of another region that the writer knows of"""
     allows_skipping: _builtins.bool
     """no commit waits for a reader, so one may stop replicating during a bulk load"""
+    redo: _builtins.int
+    """the point contains every change before this position of the engine's log; 0 if unknown"""
     @_builtins.property
     def group(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -1043,10 +1051,11 @@ class ReadPoint(_message.Message):
         refuses_readers: _builtins.str = ...,
         last_cut: _builtins.str = ...,
         allows_skipping: _builtins.bool = ...,
+        redo: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_skipping", b"allows_skipping", "group", b"group", "group_end", b"group_end", "last_cut", b"last_cut", "login", b"login", "lsn", b"lsn", "position", b"position", "refuses_readers", b"refuses_readers", "stalled", b"stalled", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_skipping", b"allows_skipping", "group", b"group", "group_end", b"group_end", "last_cut", b"last_cut", "login", b"login", "lsn", b"lsn", "position", b"position", "redo", b"redo", "refuses_readers", b"refuses_readers", "stalled", b"stalled", "timeline_epoch", b"timeline_epoch", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

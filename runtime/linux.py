@@ -1,5 +1,5 @@
 """Linux calls that Python's standard library lacks: namespaces, mounts, the parent-death signal,
-pidfds and POSIX timers."""
+pidfds, holes in files and POSIX timers."""
 
 import ctypes
 import os
@@ -32,6 +32,8 @@ _BIND: Final = 4096
 _RECURSIVE: Final = 16384
 _SLAVE: Final = 1 << 19
 _DETACH: Final = 2
+
+_PUNCH_HOLE_KEEP_SIZE: Final = 3
 
 _PR_SET_PDEATHSIG: Final = 1
 _CLOCK_BOOTTIME: Final = 7
@@ -73,6 +75,12 @@ def release_free_memory() -> None:
     """Return the free pages of the heap to the kernel. By itself, glibc returns only those at the heap's end."""
     if hasattr(_libc, "malloc_trim"):
         _libc.malloc_trim(ctypes.c_size_t(0))
+
+
+def punch_hole(file: int, offset: int, size: int) -> None:
+    """Free a part of a file on the disk. It then reads as zeros."""
+    result = _libc.fallocate(file, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_int64(offset), ctypes.c_int64(size))
+    _check(result, "punch a hole")
 
 
 def pidfd_open(pid: int) -> int:

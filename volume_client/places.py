@@ -1,6 +1,6 @@
 """Where a fast path finds the newest committed content of pages without asking storage (db_instance/fast_tables.py)."""
 
-from collections.abc import Mapping, MutableSequence
+from collections.abc import Mapping, MutableSequence, Sequence
 from typing import Final, NamedTuple
 
 from runtime.fast_path import NO_PAGE_FILE, PageFile
@@ -29,6 +29,9 @@ class PagePlaces(NamedTuple):
     """For a reader: the slot of each changed page in `overlay_file`."""
     overlay_file: PageFile
     cache: LentCache
+    shared: Sequence[tuple[int, int, int]] | None = None
+    """For a reader: a sorted list of runs of its pages (the first one, its number in memory and the cache, the length).
+    A page that is neither there nor in the overlay holds zeros."""
 
 
 NO_PLACES: Final = PagePlaces({}, {}, NO_PAGE_FILE, NO_CACHE)

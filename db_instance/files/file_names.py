@@ -36,3 +36,6 @@ class FileNames(NamedTuple):
     """The path of the directory in which the engine keeps old log files for reuse; empty if it has none."""
     is_recycled: Callable[[bytes, int, bytes], bool] = lambda name, size, head: False
     """True if the engine will never read a file's current content. `head` is the file's first page."""
+    is_shared: Callable[[bytes], object] | None = None
+    """True for the path of a file whose blocks a reader's replay changes as the writer does, and that a checkpoint
+    syncs (overlay/rebase.py). None if the engine's readers have no such files."""

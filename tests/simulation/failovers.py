@@ -33,7 +33,7 @@ import volume_client.writing.lease_renewal
 from control_plane.state import model
 from db_instance.config import InstanceConfig
 from db_instance.instance import DbInstance
-from db_instance.local_overlay import LocalOverlay
+from db_instance.overlay.store import LocalOverlay
 from db_instance.server import InstanceService
 from proto import control_pb2
 from tests.simulation import control, faults
@@ -161,7 +161,7 @@ class FailoverWorld(UncheckedWorld):
             mount = self.site.mounts.get(machine.folder / "volume")
             if mount is not None and mount is not judged and cache.state is CacheState.OK:
                 judged = mount
-                store = mount.store._snapshot if isinstance(mount.store, LocalOverlay) else mount.store
+                store = mount.store.snapshot if isinstance(mount.store, LocalOverlay) else mount.store
                 if store.runs.local is cache:
                     with suppress(VolumeError):
                         await compare_with_storage(cache, store)

@@ -29,7 +29,7 @@ from db_instance.engines.engine import (
     Upstream,
 )
 from db_instance.engines.postgres.file_names import FILE_NAMES
-from db_instance.local_overlay import LocalOverlay
+from db_instance.overlay.store import LocalOverlay
 from db_instance.volume_files import VolumeFiles
 from runtime.clock import Clock
 from tests.simulation.process import Process, current_process
@@ -127,7 +127,7 @@ class LogServer:
 
     @property
     def volume(self) -> VolumeId:
-        return self._store._snapshot.id if isinstance(self._store, LocalOverlay) else self._store.id
+        return self._store.snapshot.id if isinstance(self._store, LocalOverlay) else self._store.id
 
     # The engine interface
 

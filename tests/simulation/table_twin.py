@@ -21,7 +21,10 @@ _TABLES_MAX: Final = 8
 
 
 def _page_of(grant: TableGrant, block: int) -> int:
-    extents = grant.file.extents
+    return _find_in(grant.file.extents, block)
+
+
+def _find_in(extents, block: int) -> int:
     if at := bisect_right(extents, block, key=lambda extent: extent[0]):
         first, page, count = extents[at - 1]
         return page + block - first if block < first + count else 0
@@ -113,6 +116,8 @@ class TableTwin:
             return ZERO_PAGE
         if page in places.overlay:
             return self._load(places.overlay_file, places.overlay[page])
+        if places.shared is not None and not (page := _find_in(places.shared, page)):
+            return ZERO_PAGE
         return places.memory[page].data if page in places.memory else _cached_slot(grant, page)
 
     def _write(self, grant: TableGrant, header: protocol.Header, blocks: range, data: bytes) -> Outcome:

@@ -77,6 +77,9 @@ class _Machine:
             {page: slot for slot, page in enumerate(rng.sample(pages, 10))},
             _page_file(stack, [_page(rng) for _ in range(10)], decrypt),
             cache if rng.random() < 0.9 else NO_CACHE,
+            rng.choice(
+                [None, [(first, rng.choice(pages[:-4]), rng.choice([4, 4, 3])) for first in pages[::4]]]
+            ),
         )
         self.grants = {ino: self._grant() for ino in range(1, 1 + rng.choice([1, 2, 12]))}
         first, *others = [self._request(unique) for unique in range(1, rng.randint(2, 20))]

@@ -8,8 +8,8 @@ import pytest
 
 from db_instance.engines.postgres.file_names import FILE_NAMES
 from db_instance.files import ROOT
-from db_instance.local_overlay import LocalOverlay
 from db_instance.local_pages import LocalPages
+from db_instance.overlay.store import LocalOverlay
 from db_instance.volume_files import VolumeFiles
 from tests.simulation.sim_cache import SimCacheFiles, until_checked
 from tests.simulation.sim_clock import SimClock

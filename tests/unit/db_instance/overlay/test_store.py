@@ -1,12 +1,13 @@
 """A reader's changes are visible only to that reader, on top of an unchanged read snapshot."""
 
 import asyncio
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from db_instance.local_overlay import LocalOverlay
+from db_instance.overlay.store import LocalOverlay
 from tests.unit.db_instance.snapshot_in_memory import ViewInMemory, padded_page
 from volume.ids import PageNumber
 from volume.limits import PAGE_SIZE_BYTES
@@ -59,3 +60,19 @@ async def test_every_commit_is_durable_at_once(layer: LocalOverlay) -> None:
     await layer.durable(lsn)
     assert called == ["durable"]
     assert layer.vdl == lsn
+
+
+async def test_discarded_pages_return_their_space_and_their_slots(layer: LocalOverlay) -> None:
+    pages = [PageNumber(page) for page in range(100, 1100)]
+    layer.commit({page: padded_page(b"%d" % page) for page in pages})
+    file = layer._pages.local.file.fd
+    os.fsync(file)
+    full = os.fstat(file)
+    layer.discard(pages[10:])
+    while layer.release_space():
+        pass
+    assert layer.size_bytes == 10 * PAGE_SIZE_BYTES
+    assert os.fstat(file).st_blocks < full.st_blocks // 10
+    layer.commit({PageNumber(page + 5000): padded_page(b"new") for page in pages[10:]})
+    assert os.fstat(file).st_size == full.st_size
+    assert await layer.read(pages[:10]) == [padded_page(b"%d" % page) for page in pages[:10]]

@@ -1,0 +1,68 @@
+"""The pages of a reader's overlay on the instance's disk, each in a slot of one file."""
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from db_instance.local_pages import LocalPages
+from volume.ids import PageNumber
+
+_RUN_SLOTS_MAX: Final = 256
+_RELEASED_SLOTS: Final = 512
+"""How many slots one step returns to the disk. The event loop waits meanwhile."""
+
+
+def _runs(slots: Iterable[int]) -> Iterator[range]:
+    """Join slots that follow each other."""
+    first = end = 0
+    for slot in slots:
+        if slot != end or end - first == _RUN_SLOTS_MAX:
+            if end > first:
+                yield range(first, end)
+            first = slot
+        end = slot + 1
+    if end > first:
+        yield range(first, end)
+
+
+class OverlayPages:
+    """Pages by their number. The slots of dropped pages are reused."""
+
+    def __init__(self, folder: Path, *, encrypted: bool) -> None:
+        self.slots: Final[dict[PageNumber, int]] = {}
+        self.local: Final = LocalPages(folder, encrypted=encrypted)
+        self._end = 0
+        self._dropped: deque[int] = deque()
+        """Unused slots that still take space on the disk."""
+        self._released: deque[int] = deque()
+
+    def get(self, page: PageNumber) -> bytes | None:
+        slot = self.slots.get(page)
+        return None if slot is None else self.local.get(slot)
+
+    def put(self, pages: Mapping[PageNumber, bytes]) -> None:
+        """Store pages. After an OSError, no page has been added."""
+        known, contents, at = self.slots, list(pages.values()), 0
+        slots = [known[page] if page in known else self._unused_slot() for page in pages]
+        for run in _runs(slots):
+            self.local.put(run.start, *contents[at : at + len(run)])
+            at += len(run)
+        known.update(zip(pages, slots, strict=True))
+
+    def _unused_slot(self) -> int:
+        if unused := self._dropped or self._released:
+            return unused.popleft()
+        self._end += 1
+        return self._end - 1
+
+    def drop(self, pages: Iterable[PageNumber]) -> None:
+        self._dropped.extend(self.slots.pop(page) for page in pages if page in self.slots)
+
+    def release_space(self) -> bool:
+        """Return the space of some dropped pages to the disk. False if there are none."""
+        slots = sorted(self._dropped.popleft() for _ in range(min(_RELEASED_SLOTS, len(self._dropped))))
+        self._released += slots
+        for run in _runs(slots):
+            self.local.release(run)
+        return bool(slots)

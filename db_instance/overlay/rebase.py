@@ -1,0 +1,153 @@
+"""Moves a reader's files to a newer read snapshot while its engine runs, and so shrinks its overlay.
+
+Only the content of *shared* files (`FileNames.is_shared`) comes from the new snapshot. Reader and writer change those
+by the same log, and a checkpoint syncs them. Everything else, such as names, sizes and the engine's log, is copied to
+the overlay once and stays the reader's own.
+
+The caller (roles/rebasing.py) ensures two things:
+
+1. The snapshot has a checkpoint that began after the last change that the overlay had at its mark. So for each block
+   that was not written since the mark, the snapshot has the reader's version or a later one.
+2. The engine has replayed all log that the snapshot has. So if the snapshot's version is later, the engine has it in
+   its buffers, and does not read the block.
+
+The writer's version may still differ in bits that no log describes. The kernel caches the pages of a block
+separately, and halves of two versions would fail the engine's checksum. So the shared files leave the kernel's cache
+before the exchange, and each block that is read meanwhile stays in the overlay.
+"""
+
+import asyncio
+import os
+import stat
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from db_instance.engines.engine import EngineError
+from db_instance.files import ROOT, Entry, FileSystem
+from db_instance.files.extents import Extent, Extents
+from db_instance.files.file_names import Purpose
+from db_instance.files.free_space import bitmap_page, free_runs, used_bits
+from db_instance.files.pages import GROUP_PAGES, PAGE
+from db_instance.local_pages import LocalPages
+from db_instance.overlay import evict
+from db_instance.overlay.shared import SharedPages, common_runs
+from db_instance.overlay.store import LocalOverlay
+from db_instance.volume_files import VolumeFiles
+from runtime.clock import Clock
+from volume.ids import PageNumber
+from volume_client.view import ReadSnapshot
+
+_FILES_AT_ONCE: Final = 64
+_PORTION_PAGES: Final = 1024
+
+Evict = Callable[[Sequence[bytes]], Awaitable[None]]
+"""Syncs the files with these paths, and drops them from every cache above the file system. Raises EngineError."""
+
+
+class _SharedFile(NamedTuple):
+    path: bytes
+    ino: int
+    parent: int
+
+
+async def rebase(
+    files: VolumeFiles, overlay: LocalOverlay, snapshot: ReadSnapshot, evict: Evict, clock: Clock
+) -> None:
+    """Put this snapshot below the overlay of these files. After an error, the overlay has one snapshot or the other."""
+    tree = files.tree
+    base = LocalOverlay(snapshot, Path())  # it is only read, and so creates no file
+    other = VolumeFiles(base, clock, LocalPages(Path()), tree.file_names)
+    shared_files, runs = await _find_shared(files, ROOT, b""), list[Extent]()
+    for at in range(0, len(shared_files), _FILES_AT_ONCE):
+        portion = shared_files[at : at + _FILES_AT_ONCE]
+        for found in await asyncio.gather(*(_runs_of(each.path, files, other) for each in portion)):
+            runs += found
+    shared = SharedPages(runs, tree.file_names.block_bytes // PAGE)
+    await _copy_unshared(files, overlay, shared)
+    with overlay.keeping_reads(shared):
+        await evict([each.path for each in shared_files if _may_be_cached(tree, each)])
+        await overlay.exchange(snapshot, shared)
+
+
+async def evict_from_kernel(mount: Path, paths: Sequence[bytes]) -> None:
+    """An `Evict` for the files below a mount point."""
+    program = await asyncio.create_subprocess_exec(
+        sys.executable,
+        "-I",
+        "-S",
+        evict.__file__,
+        stdin=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
+    _, errors = await program.communicate(
+        b"".join(os.fsencode(mount) + b"/" + path + b"\0" for path in paths)
+    )
+    if program.returncode:
+        reason = errors.decode(errors="replace").strip().rpartition("\n")[2]
+        raise EngineError(f"cannot drop the reader's files from the kernel's page cache: {reason}")
+
+
+def _may_be_cached(tree: FileSystem, file: _SharedFile) -> bool:
+    """In a directory of tables, a file has that purpose from the moment at which a program uses its name."""
+    return tree.purpose_of(file.ino) is Purpose.TABLE or tree.purpose_of(file.parent) is not Purpose.TABLE
+
+
+def _find(tree: FileSystem, path: bytes) -> int | None:
+    """Return the inode with this path now. A number from an earlier step may belong to another file by then."""
+    ino: int | None = ROOT
+    for name in filter(None, path.split(b"/")):
+        if ino is not None:
+            ino = tree.names.find(ino, name) if stat.S_ISDIR(tree.attributes(ino).mode) else None
+    return ino
+
+
+def _entries(tree: FileSystem, path: bytes) -> list[Entry]:
+    ino = _find(tree, path)
+    return tree.names.entries(ino) if ino and stat.S_ISDIR(tree.attributes(ino).mode) else []
+
+
+async def _find_shared(files: VolumeFiles, ino: int, folder: bytes) -> list[_SharedFile]:
+    is_shared, found = files.tree.file_names.is_shared, []
+    assert is_shared is not None
+    for entry in await files.call(_entries, files.tree, folder):
+        if stat.S_ISDIR(entry.mode):
+            found += await _find_shared(files, entry.ino, folder + entry.name + b"/")
+        elif stat.S_ISREG(entry.mode) and is_shared(folder + entry.name):
+            found.append(_SharedFile(folder + entry.name, entry.ino, ino))
+    await asyncio.sleep(0)
+    return found
+
+
+def _extents(tree: FileSystem, path: bytes) -> Extents:
+    ino = _find(tree, path)
+    return tree.extents_of(ino) if ino else Extents()
+
+
+async def _runs_of(path: bytes, files: VolumeFiles, other: VolumeFiles) -> list[Extent]:
+    theirs = await other.call(_extents, other.tree, path)
+    block_pages = files.tree.file_names.block_bytes // PAGE
+    return await files.call(lambda: list(common_runs(_extents(files.tree, path), theirs, block_pages)))
+
+
+async def _copy_unshared(files: VolumeFiles, overlay: LocalOverlay, shared: SharedPages) -> None:
+    """Copy every used page that is not shared to the overlay. A page that is allocated later is written there."""
+    await files.sync_all()  # or the pages of a table that was just dropped would count as used
+    for group in range(overlay.size_pages // GROUP_PAGES + 1):
+        (bitmap,) = await overlay.read([bitmap_page(group)])
+        pages = [
+            PageNumber(page)
+            for used in _used_runs(group, bitmap)
+            for part, in_snapshot in shared.split(used)
+            if not in_snapshot
+            for page in part
+        ]
+        for at in range(0, len(pages), _PORTION_PAGES):
+            await overlay.copy_up(pages[at : at + _PORTION_PAGES])
+            await asyncio.sleep(0)
+
+
+def _used_runs(group: int, bitmap: bytes) -> Iterator[range]:
+    inverted = used_bits(group, bitmap) ^ (1 << GROUP_PAGES) - 1
+    return (range(run.page, run.end) for run in free_runs(group, inverted))
