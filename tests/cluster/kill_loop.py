@@ -3,6 +3,10 @@
 There is one cluster, and a line for each round. In a round clients transfer money, build indexes and rewrite a table
 that is larger than the buffers. Then processes are killed, the cluster serves again, and everything is compared with what the clients were told; readers must be equal to the writer. The engine's
 own checker looks at every table and index: MySQL's after each round, PostgreSQL's now and then and after the last round.
+With PostgreSQL, another client uses VACUUM, TRUNCATE, unlogged tables and prepared transactions.
+
+`--kill writer` fails over among three instances, whose readers rebase often. In every third round, it also kills the next
+writer at a random time of its start.
 """
 
 import argparse
@@ -16,15 +20,19 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from cluster.engine import EngineName
 from launcher import pids
+from tests.harness import postgres_churn
 from tests.harness.dialects import DIALECTS, add_engine_option, add_version_option
 from tests.harness.large_table import LargeTable
 from tests.harness.ledger import Ledger, Verdict, run_clients
 from tests.harness.real_cluster import Cluster
 from tests.harness.schema_builder import SchemaBuilder
+from tests.harness.waiting import wait_until
 
 _CLIENTS: Final = 4
 _LOAD_S: Final = (0.3, 1.5)
+_START_S: Final = (0.0, 1.2)
 _ACKNOWLEDGED_MIN: Final = 20
 _DEADLINE_S: Final = 240.0
 _ROUNDS_WITHOUT_CHECK: Final = 10
@@ -35,7 +43,7 @@ def _victims(cluster: Cluster, kind: str, rng: random.Random) -> Callable[[], li
     running, writer = cluster.pids(), cluster.status()["writer"]
     if kind == "all":
         return lambda: list(running.values())
-    if kind == "instance":
+    if kind in ("instance", "twice"):
         return lambda: [running[writer]]
     return lambda: [rng.choice(cluster.dialect.PROCESSES[kind](running[writer]))]
 
@@ -53,11 +61,21 @@ def run_round(cluster: Cluster, ledger: Ledger, rng: random.Random, kind: str = 
     cluster.until(under_load)
     victims = _victims(cluster, kind, rng)
     time.sleep(rng.uniform(*_LOAD_S))
+    writer = cluster.status()["writer"] if kind == "twice" else ""
     cluster.kill_at_once(victims())
+    if writer:
+        _kill_successor(cluster, writer, rng)
     for client in clients:
         client.wait_until_cut_off()
     start(cluster)
     return ledger.verify()
+
+
+def _kill_successor(cluster: Cluster, writer: str, rng: random.Random) -> None:
+    wait_until(lambda: cluster.status()["writer"] != writer, "another writer", _DEADLINE_S, 0.01)
+    victims = _victims(cluster, "instance", rng)
+    time.sleep(rng.uniform(*_START_S))
+    cluster.kill_at_once(victims())
 
 
 def start(cluster: Cluster) -> None:
@@ -74,21 +92,28 @@ def main() -> int:
     add_version_option(parser)
     processes = [kind for dialect in DIALECTS.values() for kind in dialect.PROCESSES]
     parser.add_argument(
-        "--kill", choices=["all", "instance", *processes, "any"], default="all", help="default: %(default)s"
+        "--kill",
+        choices=["all", "instance", "writer", *processes, "any"],
+        default="all",
+        help="default: %(default)s",
     )
     parser.add_argument("--readers", type=int, help="default: none with PostgreSQL, one with MySQL")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     found = parser.parse_args()
     dialect = DIALECTS[found.engine]
     kinds = [kind for kind in ("all", "instance", *dialect.PROCESSES) if found.kill in (kind, "any")]
+    readers = dialect.READERS if found.readers is None else found.readers
+    options = ["--set", postgres_churn.SETTING] if found.engine is EngineName.POSTGRES else []
+    if found.kill == "writer":
+        kinds, readers = ["twice", "instance", "instance"], max(2, readers)
+        options.append("--local-cache=4MiB")
     if not kinds:
         parser.error(f"{found.engine.label} has no {found.kill}: choose the engine with --engine")
     print(f"seed {found.seed}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="sixfold-kill-loop-"))
     cluster = Cluster(folder, _DEADLINE_S, found.engine, found.engine_version)
     try:
-        readers = dialect.READERS if found.readers is None else found.readers
-        cluster.up("--readers", str(readers), "--set", dialect.LEAST_MEMORY)
+        cluster.up("--readers", str(readers), "--set", dialect.LEAST_MEMORY, *options)
         status = _run_rounds(cluster, found.rounds, kinds, random.Random(found.seed))
     finally:
         cluster.down()
@@ -101,7 +126,8 @@ def main() -> int:
 def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Random) -> int:
     ledger = Ledger(cluster.connect)
     ledger.set_up()
-    builder, large, pool = SchemaBuilder(), LargeTable(), ThreadPoolExecutor(2)
+    builder, large, pool = SchemaBuilder(), LargeTable(), ThreadPoolExecutor(3)
+    churn = postgres_churn.Churn() if cluster.engine is EngineName.POSTGRES else None
     with cluster.connect() as connection:
         large.set_up(connection)
     started = time.monotonic()
@@ -110,6 +136,7 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
         began, kind = time.monotonic(), kinds[number % len(kinds)]
         building = pool.submit(builder.until_cut_off, cluster.connect, random.Random(rng.random()))
         rewriting = pool.submit(large.until_cut_off, cluster.connect, random.Random(rng.random()))
+        churning = churn and pool.submit(churn.until_cut_off, cluster.connect, random.Random(rng.random()))
         verdict = run_round(cluster, ledger, rng, kind)
         building.result(_DEADLINE_S)
         rewriting.result(_DEADLINE_S)
@@ -124,13 +151,16 @@ def _run_rounds(cluster: Cluster, rounds: int, kinds: list[str], rng: random.Ran
         with cluster.connect() as connection:
             damaged += _count("builder", builder.wrong_tables(connection))
             damaged += _count("large table", large.wrong_rows(connection))
+            if churn and churning:
+                churning.result(_DEADLINE_S)
+                damaged += _count("churn", churn.wrong_rows(connection))
         unequal += _count("readers", cluster.unequal_readers())
         if cluster.dialect.CHECK_IS_QUICK or number % _ROUNDS_WITHOUT_CHECK == 0 or number == rounds:
             damaged += _count(cluster.dialect.CHECKER, cluster.damage())
     print(
         f"{rounds} rounds: acknowledged={len(ledger.acknowledged)} in doubt={ledger.doubts} indexes={builder.built}"
         f" lost={lost} half={half} ghosts={ghosts} damaged={damaged} unequal={unequal}"
-        f" {time.monotonic() - started:.0f} s"
+        f" rebases={sum(log.count('reader.rebased') for log in cluster.logs().values())} {time.monotonic() - started:.0f} s"
     )
     return 1 if lost or half or ghosts or damaged or unequal else 0
 

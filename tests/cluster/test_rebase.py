@@ -80,6 +80,8 @@ def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is
             finally:
                 stop.set()
             transfers.result()
+            with cluster.connect() as writer:
+                writer.execute("DROP TABLE unlogged")  # a reader cannot compare it
             assert cluster.unequal_readers() == []
             assert session.execute(_SUM).fetchone() == (_ROWS, 0)
             session.execute(

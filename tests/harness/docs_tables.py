@@ -20,7 +20,7 @@ from control_plane.probes.health import GONE_AFTER_S
 from control_plane.state.model import WINDOW_S
 from db_instance.files import superblock
 from db_instance.load import files as load_files
-from db_instance.roles import reader
+from db_instance.roles import reader, rebasing
 from launcher import data_directory, etcd_files
 from launcher.local_instances import CLONES_MAX, INSTANCES_MAX
 from runtime.encryption import encrypted_disk, master_key
@@ -125,8 +125,13 @@ def limit_rows() -> Rows:
         "statements that make a table larger fail",
     )
     yield (
-        "local overlay of a reader",
-        f"{_size(reader.PRIVATE_BYTES_MAX)}; a quarter of that if the disk has less than {_size(FREE_BYTES_MIN)} free",
+        "growth of a PostgreSQL reader's local overlay",
+        f"{_size(rebasing.GROWTH_BYTES)}, or four times `--local-cache` if that is less",
+        "after the writer's next checkpoint, the reader drops what a newer snapshot has; its sessions continue",
+    )
+    yield (
+        "local overlay of a MySQL reader, or of one whose rebase fails",
+        f"{_size(reader.PRIVATE_BYTES_MAX)}; for any reader, a quarter of that if the disk has less than {_size(FREE_BYTES_MIN)} free",
         "the reader restarts, and its clients must reconnect",
     )
     yield (

@@ -81,8 +81,8 @@ class _Machine:
                 [None, [(first, rng.choice(pages[:-4]), rng.choice([4, 4, 3])) for first in pages[::4]]]
             ),
         )
-        self.grants = {ino: self._grant() for ino in range(1, 1 + rng.choice([1, 2, 12]))}
-        first, *others = [self._request(unique) for unique in range(1, rng.randint(2, 20))]
+        self.grants = {ino: self._grant() for ino in range(1, 1 + rng.choice([1, 2, 12, 20]))}
+        first, *others = [self._request(unique) for unique in range(1, rng.randint(2, 26))]
         self.size, self.buffer = len(first), bytearray(first.ljust(20 * PAGE, b"\xee"))
         self.device = Wire(stack, Link(), print)
         self.device.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)

@@ -176,6 +176,7 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
             await change(300)
             await catch_up()
             await move(changes)
+            await asyncio.sleep(5)  # the pages of deleted files are discarded in the background
             size_bytes = overlay.size_bytes
             for name, blocks in reader.versions.items():
                 for block in range(len(blocks)):
