@@ -34,6 +34,7 @@ def _transfer(cluster, stop):
                 "UPDATE accounts SET amount = amount + CASE WHEN id = ANY(%s) THEN 1 ELSE -1 END WHERE id = ANY(%s)",
                 (rows[:50], rows),
             )
+            connection.execute("INSERT INTO history SELECT repeat('h', 1500) FROM generate_series(1, 300)")
             connection.execute(rng.choice(_STATEMENTS) if rng.random() < 0.3 else "SELECT")
 
 
@@ -45,7 +46,7 @@ def _overlay_bytes(cluster):
 
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
-    ("rebases", "is_encrypted"), [(1, False), pytest.param(6, True, marks=pytest.mark.long)]
+    ("rebases", "is_encrypted"), [(1, False), pytest.param(5, True, marks=pytest.mark.long)]
 )
 def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is_encrypted):
     cluster, stop = Cluster(tmp_path, deadline_s=300), threading.Event()
@@ -63,6 +64,7 @@ def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is
                 writer.execute("CREATE EXTENSION IF NOT EXISTS amcheck")
                 writer.execute("CREATE TABLE accounts (id int PRIMARY KEY, amount int, filler text)")
                 writer.execute("CREATE TABLE side (id int, filler text); CREATE INDEX ON side (id)")
+                writer.execute("CREATE TABLE history (filler text)")
                 writer.execute("CREATE UNLOGGED TABLE unlogged (id int)")
                 writer.execute(
                     f"INSERT INTO accounts SELECT g, 0, repeat('a', 800) FROM generate_series(1, {_ROWS}) g"
@@ -80,6 +82,10 @@ def test_a_session_on_a_reader_outlives_rebases_under_load(tmp_path, rebases, is
             finally:
                 stop.set()
             transfers.result()
+            if rebases > 1:
+                assert (
+                    _overlay_bytes(cluster) < session.execute("SELECT pg_database_size('main')").fetchone()[0]
+                )
             with cluster.connect() as writer:
                 writer.execute("DROP TABLE unlogged")  # a reader cannot compare it
             assert cluster.unequal_readers() == []
