@@ -118,6 +118,7 @@ class _Reader(_Server):
         name = self._rng.choice(_NAMES)
         if blocks := self.versions.get(name):
             await self.check(name, self._rng.randrange(len(blocks)))
+            await self._half(name, self._rng.randrange(2 * len(blocks)))  # read-ahead may end within a block
 
 
 @pytest.mark.parametrize("seed", range(6))
