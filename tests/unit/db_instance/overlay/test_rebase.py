@@ -50,6 +50,13 @@ class _Server:
     def half(self, version):
         return (b"%d %s " % (version, self._mark)).ljust(PAGE, b".")
 
+    async def set_hint_bits(self, mark):
+        """Rewrite every block without a log record."""
+        self._mark = mark
+        for name, blocks in self.versions.items():
+            content = b"".join(2 * self.half(version) for version in blocks)
+            await self.files.call(self.tree.write, await self.ino(name), 0, content)
+
     async def apply(self, version, kind, name, block):
         call, names = self.files.call, self.tree.names
         if name not in self.versions:
@@ -162,6 +169,7 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
             await reader.files.sync_all()
             with overlay.marked():
                 await change(changes)
+                await writer.set_hint_bits(b"writer %d" % len(log))
                 old, new = overlay.snapshot, await snapshot()
                 await catch_up()
                 moving = asyncio.create_task(rebase(reader.files, overlay, new, reader.evict, clock))
@@ -174,7 +182,7 @@ def test_a_reader_reads_what_it_has_replayed_and_its_overlay_shrinks(tmp_path, s
             await old.close()
 
         for changes in (20, 50, 5, 20, 0):
-            await change(300)
+            await change(rng.choice([50, 300]))
             await catch_up()
             await move(changes)
             await asyncio.sleep(5)  # the pages of deleted files are discarded in the background
