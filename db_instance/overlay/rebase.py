@@ -47,6 +47,8 @@ Evict = Callable[[Sequence[bytes]], Awaitable[None]]
 
 
 class _SharedFile(NamedTuple):
+    """A shared file of the reader, with its inode and that of its directory."""
+
     path: bytes
     ino: int
     parent: int
