@@ -16,6 +16,7 @@ from typing import Any, Final
 from db_instance.fast_commit import CommitGrant, FastCommit
 from db_instance.fast_tables import FastTables
 from db_instance.files import PagesMissing, VolumeTooSmall
+from db_instance.files.file_names import Purpose
 from db_instance.files.pages import PAGE
 from db_instance.mount import protocol
 from db_instance.mount.protocol import ANSWER_HEADER_BYTES, HEADER_BYTES, Operation
@@ -82,6 +83,7 @@ class SimMount:
         self._twin: CommitTwin | None = None
         self._grant: CommitGrant
         self._streams: list[LentStream] = []
+        self._opened: set[int] = set()
 
     async def open(self, path: str, size: int) -> int:
         """Create the file and its directory if they are missing.
@@ -97,6 +99,7 @@ class SimMount:
             if folder:
                 self._tree.note_name(await self._files.find(""), folder.encode(), parent)
             self._tree.note_name(parent, name.encode(), ino)
+            self._opened.add(ino)
             if await self._files.size(ino) < size:
                 await self._files.truncate(ino, size)
             await self._files.sync(ino)
@@ -194,12 +197,21 @@ class SimMount:
             return False
         lsn = twin.last_lsn
         is_served = twin.on_request(self._request)
+        if twin.last_lsn != lsn:
+            self._check_no_table_waits()
         if twin.last_lsn != lsn and (deadline_s := twin.deadline_s) is not None:
             self._loop.call_at(deadline_s, self._on_deadline, twin, deadline_s)
             check_s = deadline_s + _HEDGE_SLACK_S
             self._loop.call_at(check_s, self._check_hedge, twin.last_lsn, check_s)
         self._after_step(twin)
         return is_served
+
+    def _check_no_table_waits(self) -> None:
+        """Check the commit order at a run's commit. A crash at just that time would show it too rarely."""
+        if Purpose.TABLE in self._tree.file_names.order[:-1]:
+            for inode in filter(None, map(self._tree.inode_in_memory, self._opened)):
+                is_overtaken = inode.purpose is Purpose.TABLE and inode.content.has_changes
+                assert not is_overtaken, f"a log was committed before an earlier write to table {inode.ino}"
 
     def _on_readable(self) -> None:
         twin = self._twin
