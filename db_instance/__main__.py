@@ -20,6 +20,7 @@ from runtime.clock import RealClock
 from runtime.encryption.master_key import load_data_key
 from runtime.lifecycle import run
 from runtime.metrics import serve_metrics
+from runtime.other_users import add_owners_of
 from runtime.processor_time import process_tree_cpu_s
 from runtime.rpc.local_users import OwnersOnly
 from runtime.rpc.socket_transport import SocketTransport
@@ -81,6 +82,7 @@ def main() -> int:
     policy = OwnersOnly(
         config.listen, config.dir
     )  # first, because a user namespace hides the IDs of other users
+    add_owners_of(config.dir)
     keep_user_namespace()
     enter_own_namespace()
     return run(with_tls_renewal(lambda stopping: serve(config, policy, stopping), config.tls))

@@ -30,6 +30,7 @@ from runtime.deployment import add_deployment_option
 from runtime.lifecycle import run
 from runtime.loops import cancel_and_wait
 from runtime.metrics import serve_metrics
+from runtime.other_users import add_owners_of
 from runtime.rpc.leader_discovery import control_argument
 from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Transport
@@ -256,6 +257,7 @@ def main() -> int:
     add_deployment_option(parser)
     found = parser.parse_args()
     logs.configure(found.dir / "log" / f"{found.id}.log")
+    add_owners_of(found.dir)
     service = partial(
         serve, found.control, found.names, found.tls, found.host, found.metrics, found.deployment
     )

@@ -10,10 +10,11 @@ from typing import Any, Final
 
 from cluster.endpoint import Target
 from endpoints.cancel_routing import Session, StartupParser, prefer_awaited
-from endpoints.sockets import connect_for, enable_fast_keepalive, host_of, may_connect
+from endpoints.sockets import client_of, connect_for, enable_fast_keepalive, host_of, may_connect
 from runtime.addresses import host_and_port, is_loopback
 from runtime.logs import get_logger
 from runtime.loops import cancel_and_wait, poll_until
+from runtime.other_users import RELAYED_USER_HOST
 from runtime.rpc.pipe import PipeEnd
 from volume.limits import CALL_TIMEOUT_S
 
@@ -27,7 +28,7 @@ _LINGER_S: Final = 5.0
 """How long a client may keep its connection after the instance has closed the other one."""
 
 _RETRY_S: Final = 0.2
-_LOCAL_HOSTS: Final = ("127.0.0.1", "::1")
+_LOCAL_HOSTS: Final = ("127.0.0.1", "::1", RELAYED_USER_HOST)
 
 
 class _Connection(PipeEnd):
@@ -96,7 +97,7 @@ class _ClientConnection(_Connection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.host = host_of(transport, "peername")
+        self.host = client_of(transport)
         self._relay.on_client(self)
 
     def data_received(self, data: bytes) -> None:

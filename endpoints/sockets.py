@@ -11,6 +11,7 @@ from typing import Final, Literal, TypeVar
 
 from runtime.addresses import is_loopback
 from runtime.endpoint_network import is_proxy
+from runtime.other_users import RELAYED_USER_HOST, client_host
 
 P = TypeVar("P", bound=asyncio.Protocol)
 
@@ -19,24 +20,36 @@ _IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Without this option, each connection from a chosen address would block a local port for a minute after it is closed."""
 
 
-def may_connect(client_host: str, engine_host: str) -> bool:
+def client_of(transport: asyncio.BaseTransport) -> str:
+    """Return the host of an accepted connection's client, for `connect_for`; empty if it is already closed.
+
+    It is RELAYED_USER_HOST for another user of this machine.
+    """
+    with suppress(OSError):
+        if (peer := transport.get_extra_info("peername")) and (own := transport.get_extra_info("sockname")):
+            return client_host(peer, own)
+    return ""
+
+
+def may_connect(client: str, engine_host: str) -> bool:
     """Return False for a remote client and an engine on loopback, where it would need no password."""
-    return not is_loopback(engine_host) or is_loopback(client_host) or is_proxy(client_host)
+    return not is_loopback(engine_host) or is_loopback(client) or is_proxy(client)
 
 
-async def connect_for(client_host: str, protocol: Callable[[], P], host: str, port: int) -> P:
+async def connect_for(client: str, protocol: Callable[[], P], host: str, port: int) -> P:
     """Connect on behalf of a client. Raises OSError.
 
-    A client of the container's proxy keeps the proxy's source address, so that the engine asks for its password.
+    Another user of this machine, and a client of the container's proxy, keep their source address, so that the engine
+    asks for their password.
     """
     loop = asyncio.get_running_loop()
-    if not (is_proxy(client_host) and is_loopback(host)):
+    if not ((client == RELAYED_USER_HOST or is_proxy(client)) and is_loopback(host)):
         return (await loop.create_connection(protocol, host, port))[1]
     with socket.socket() as connection:
         connection.setblocking(False)
         connection.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.bind((client_host, 0))
+        connection.bind((client, 0))
         await loop.sock_connect(connection, (host, port))
         return (await loop.create_connection(protocol, sock=connection.dup()))[1]
 

@@ -14,6 +14,7 @@ from cluster.engine import EngineUpgrade, Login, LoginRules, SessionDetails, Sta
 from cluster.parameters import NO_PARAMETERS, ClusterParameters, Sibling
 from cluster.regions import Progress
 from cluster.writer_group import GroupAssignment, MemberState, Peer
+from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.identity import Identity
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.owner import Owner
@@ -186,6 +187,7 @@ class EngineEnvironment:
     """The password of MySQL's replicas since the last rotation. If it is empty, the one on the volume applies."""
     memory_bytes: int = field(default_factory=usable_bytes)
     """The engine sizes its buffers by this."""
+    admission: ClientAdmission = field(default_factory=ClientAdmission)
 
 
 def buffer_mib(memory_bytes: int) -> int:

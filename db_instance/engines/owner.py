@@ -1,10 +1,9 @@
 """The user that an engine runs as. Database servers refuse to run as root."""
 
 import os
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-_OWN_ID: Final = 61_000
-"""No distribution uses this id: systemd lists 60706 to 61183 as unused."""
+from runtime.other_users import ROOT_ENGINE_USER
 
 
 class Owner(NamedTuple):
@@ -25,4 +24,4 @@ def engine_user(of_files: Owner | None = None) -> Owner:
     """Return the user of this process, unless that is root. For root, return the owner of the volume's files, if any."""
     if os.geteuid() != 0:
         return Owner(os.geteuid(), os.getegid())
-    return of_files or Owner(_OWN_ID, _OWN_ID)
+    return of_files or Owner(ROOT_ENGINE_USER, ROOT_ENGINE_USER)

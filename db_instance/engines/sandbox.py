@@ -9,8 +9,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar, Final
 
+from db_instance.engines.admission import LIBRARY, ClientAdmission
 from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
 from db_instance.engines.lease_file import LeaseFile
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL, VOLUME
 from db_instance.engines.process import EngineProcess
@@ -98,7 +100,25 @@ class Sandbox:
         if status != 0:
             raise EngineError(f"{self.name} cannot start: {self.exit_reason()}")
 
-    async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
+    async def launch_server(
+        self,
+        script: str,
+        more_folders: Mapping[str, Path],
+        admission: ClientAdmission,
+        folder: LocalDirectory,
+    ) -> EngineProcess:
+        """Launch a program that accepts clients, each of whom `admission` checks first."""
+        with folder.sockets() as sockets:
+            checking = admission.serve(sockets, self._owner.uid)
+        try:
+            process = await self.launch(script, more_folders, LIBRARY)
+        except BaseException:
+            checking.cancel()
+            raise
+        process.ended.add_done_callback(lambda _: checking.cancel())
+        return process
+
+    async def launch(self, script: str, more_folders: Mapping[str, Path], preload: str = "") -> EngineProcess:
         launch = Launch(
             command=("/bin/sh", "-c", script),
             environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C"},
@@ -110,6 +130,7 @@ class Sandbox:
             lease=str(self._lease.path),
             device=self._device,
             parent=os.getpid(),
+            preload=preload,
         )
         self.log.mark()
         return await EngineProcess.start(launch, self.log.path)

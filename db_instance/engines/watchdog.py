@@ -35,6 +35,7 @@ _LAST_S: Final = 0.02
 _FORWARDED: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1)
 _HANDLED: Final = (*_FORWARDED, signal.SIGCHLD)
 _IGNORED_BY_PYTHON: Final = (signal.SIGPIPE, signal.SIGXFSZ)
+_PRELOAD: Final = "/preload.so"
 
 
 class Launch(NamedTuple):
@@ -58,6 +59,8 @@ class Launch(NamedTuple):
     """The /dev/fuse descriptor of the volume's mount, or -1."""
     parent: int
     """Process id of the instance."""
+    preload: str = ""
+    """A shared library that the command loads."""
 
     def arguments(self) -> list[str]:
         return [sys.executable, "-P", "-S", "-m", __name__, json.dumps(self._asdict())]
@@ -174,6 +177,12 @@ def _make_root(launch: Launch) -> None:
             os.makedirs(target)
         linux.bind(folder, target)
     _add_passwd_entry(launch)
+    if (
+        launch.preload
+    ):  # a copy, because the loader would skip a library that the engine's user cannot execute
+        copy = Path(f"{launch.root}{_PRELOAD}")
+        copy.write_bytes(Path(launch.preload).read_bytes())
+        copy.chmod(0o755)
     linux.mount("tmpfs", f"{launch.root}/dev/shm", "mode=1777")
     try:
         linux.mount("proc", f"{launch.root}/proc")
@@ -215,7 +224,8 @@ def _exec_engine(launch: Launch) -> NoReturn:
     for number in _IGNORED_BY_PYTHON:
         signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANDLED)
-    os.execve(launch.command[0], launch.command, dict(launch.environment))
+    preload = {"LD_PRELOAD": _PRELOAD} if launch.preload else {}
+    os.execve(launch.command[0], launch.command, {**launch.environment, **preload})
 
 
 if __name__ == "__main__":

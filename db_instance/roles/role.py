@@ -16,6 +16,7 @@ from cluster.software import DOWNLOADING
 from db_instance.assignment import Role
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
+from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.engine import (
     Activity,
     Engine,
@@ -70,6 +71,7 @@ class InstanceContext:
     identity: Identity | None = None
     capacity_controller: CapacityController = field(default_factory=CapacityController)
     load_sampler: LoadSampler | None = None
+    admission: ClientAdmission = field(default_factory=ClientAdmission)
 
 
 class InstanceRole(ABC):
@@ -184,6 +186,7 @@ class InstanceRole(ABC):
             access_client=AccessClient(context.transport, config.control),
             scratch=served.scratch,
             memory_bytes=context.capacity_controller.least_bytes,
+            admission=context.admission,
         )
 
     async def until_engine_ended(self) -> None:

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final, cast
 
-from endpoints.sockets import connect_for, enable_fast_keepalive, host_of, may_connect
+from endpoints.sockets import client_of, connect_for, enable_fast_keepalive, host_of, may_connect
 from runtime.addresses import host_and_port, is_loopback
 from runtime.tls.layer import TlsLayer
 
@@ -158,7 +158,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        self.host = host_of(transport, "peername")
+        self.host = host_of(transport, "peername") if self._on_open is None else client_of(transport)
         if self._on_open is not None:
             self._on_open(self)
 

@@ -93,8 +93,8 @@ class Mysqld:
         script = (
             f"rm -rf {LOCAL}/tmp/* {LOCAL}/run/*.lock && exec {shlex.join(['mysqld', *options(settings)])}"
         )
-        self._process = await self._sandbox.launch(
-            script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}
+        self._process = await self._sandbox.launch_server(
+            script, {f"{LOCAL}/tmp": env.scratch} if env.scratch else {}, env.admission, folder
         )
         self.run_in_background(self._sandbox.limit_log(self._clock))
         if identity is not None:

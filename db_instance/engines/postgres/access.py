@@ -7,6 +7,8 @@ that rule's databases and addresses. This also works with a file that the user h
 import re
 from typing import Final, NamedTuple
 
+from runtime.other_users import OTHER_USER_HOST
+
 TOKEN_ROLE: Final = "rds_iam"
 BIND_PREFIX: Final = "cn="
 
@@ -15,7 +17,7 @@ local   all,replication all              trust
 host    all,replication all 127.0.0.0/8  trust
 host    all,replication all ::1/128      trust
 """
-"""Clients on this machine need no password."""
+"""The deployment's owners need no password. Other users of this machine appear to come from OTHER_USER_HOST."""
 
 _REMOTE: Final = "hostssl all,replication all all          scram-sha-256\n"
 """Clients on other machines need TLS and a password."""
@@ -53,8 +55,9 @@ class HbaRules(NamedTuple):
 
 
 def usual_rules(*, remote: bool, proxy_host: str = "") -> str:
-    of_proxy = f"host    all,replication all {proxy_host}/32  scram-sha-256\n" if proxy_host else ""
-    return of_proxy + _LOCAL + _REMOTE * remote
+    hosts = filter(None, (proxy_host, OTHER_USER_HOST))
+    with_password = "".join(f"host    all,replication all {host}/32  scram-sha-256\n" for host in hosts)
+    return with_password + _LOCAL + _REMOTE * remote
 
 
 def tightened(rules: str, access: HbaRules) -> str:

@@ -1,0 +1,122 @@
+"""Checks each TCP connection that an engine accepts, before the engine reads from it.
+
+The engine loads LIBRARY (db_instance/_admission.c), which sends the accepted socket here and waits for the answer.
+Without an answer it resets the connection. Afterwards the client talks to the engine directly.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from importlib.util import find_spec
+from typing import Final
+
+from cluster.networks import contains
+from runtime.addresses import is_loopback
+from runtime.installation import module_name
+from runtime.logs import get_logger
+from runtime.loops import until_readable
+from runtime.other_users import RELAYED_USER_HOST, client_host, unmapped
+
+events = get_logger("instance")
+
+LIBRARY: Final = getattr(find_spec(module_name("db_instance._admission")), "origin", None) or ""
+"""The path of the library; empty in an installation without a compiler, where engines admit every connection."""
+
+_SOCKET: Final = "admission"
+_IP_MINTTL: Final = 21
+"""The option that marks another user's socket for the library. Its value 1 has no other effect."""
+
+_QUESTION_S: Final = 5.0
+_RETRY_S: Final = 0.1
+
+
+class ClientAdmission:
+    """Decides who reaches an instance's engine, across all its runs."""
+
+    def __init__(self) -> None:
+        self._networks: tuple[str, ...] = ()
+        self._peers: frozenset[str] = frozenset()
+        self._peer_addresses: frozenset[str] = frozenset()
+        self._resolving: asyncio.Task[None] | None = None
+        self._refused = 0
+
+    def allow(self, networks: tuple[str, ...], peers: Iterable[str]) -> None:
+        """Admit only these networks, or everyone if there are none. `peers` are the hosts of the deployment's machines."""
+        before = self._networks, self._peers
+        self._networks, self._peers = networks, frozenset(peers)
+        if networks and before != (networks, self._peers):
+            self._resolve_peers()
+
+    def check(self, connection: socket.socket, engine_user: int) -> bool:
+        """Return whether the engine may serve this connection, and mark it if it is another user's. Raises OSError."""
+        own = connection.getsockname()
+        host = client_host(connection.getpeername(), own, engine_user)
+        if host == RELAYED_USER_HOST:
+            connection.setsockopt(socket.IPPROTO_IP, _IP_MINTTL, 1)
+        if not self._networks or is_loopback(host) or host in (unmapped(own[0]), *self._peer_addresses):
+            return True
+        if contains(self._networks, host):
+            return True
+        self._refused += 1
+        if self._refused.bit_count() == 1:  # so that a flood cannot fill the log
+            events.warning("client.refused", client=host, total=self._refused)
+        self._resolve_peers()  # it may be a machine with a new address, which tries again
+        return False
+
+    def _resolve_peers(self) -> None:
+        async def resolve() -> None:
+            peers = None
+            while peers != (peers := self._peers):
+                self._peer_addresses = frozenset().union(*await asyncio.gather(*map(_addresses_of, peers)))
+                await asyncio.sleep(1.0)  # limits the rate of lookups
+
+        if self._resolving is None or self._resolving.done():
+            self._resolving = asyncio.create_task(resolve())
+
+    def serve(self, sockets: str, engine_user: int) -> asyncio.Task[None]:
+        """Answer the engine that has its sockets in this directory, until the task is cancelled."""
+        listener = socket.socket(socket.AF_UNIX)
+        listener.setblocking(False)
+        path = f"{sockets}/{_SOCKET}"
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        listener.bind(path)
+        os.chown(path, engine_user, -1, follow_symlinks=False)
+        listener.listen()
+        task = asyncio.create_task(self._answer_all(listener, engine_user))
+        task.add_done_callback(lambda _: listener.close())
+        return task
+
+    async def _answer_all(self, listener: socket.socket, engine_user: int) -> None:
+        while True:
+            await until_readable(listener.fileno())
+            try:
+                engine, _ = listener.accept()
+            except OSError:  # this process has no free descriptor
+                await asyncio.sleep(_RETRY_S)
+                continue
+            with engine, suppress(OSError):  # the client or the engine is gone
+                engine.setblocking(False)
+                with await _receive_socket(engine) as connection:
+                    if self.check(connection, engine_user):
+                        engine.send(b"\1")
+
+
+async def _receive_socket(engine: socket.socket) -> socket.socket:
+    """Raises OSError."""
+    async with asyncio.timeout(_QUESTION_S):
+        await until_readable(engine.fileno())
+    _, descriptors, _, _ = socket.recv_fds(engine, 1, 1)
+    if not descriptors:
+        raise ConnectionError("the engine has sent no socket")
+    return socket.socket(fileno=descriptors[0])
+
+
+async def _addresses_of(host: str) -> set[str]:
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return set()
+    return {str(each[4][0]) for each in found}
