@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from google.protobuf import descriptor_pool
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
@@ -80,7 +79,8 @@ def _action_to_read(prefix: str) -> Action:
 def describe_request(method: str, request: bytes) -> str:
     """Describe a request, as in "Control/Failover to=db2 cluster=main"."""
     try:
-        found = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", "."))
+        # A wheel has a pool of its own (setup.py).
+        found = DESCRIPTOR.pool.FindMethodByName(method[1:].replace("/", "."))
         message = GetMessageClass(found.input_type).FromString(request)
     except (KeyError, DecodeError):
         return short_name(method)
