@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import pymysql
 import pytest
 
 from cluster.engine import EngineName
@@ -186,6 +187,35 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
         assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == rows(new, _APPLIER) == []
         cluster.must("delete", name)
+
+
+def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_cluster, password_file):
+    cluster, account = shared_cluster, "sixfold_import@localhost"
+    with shop_source(EngineName.MYSQL) as source, source.connect() as old:
+        cluster.must("import", "guarded", "--from", source.url, "--password-file", password_file)
+        with _connect(cluster, source, "guarded") as new:
+            as_definer = f"CREATE DEFINER = {account} PROCEDURE borrowed() SET sql_log_bin = 0"
+            for statement in (
+                as_definer,
+                f"GRANT {account} TO CURRENT_USER",
+                f"ALTER USER CURRENT_USER DEFAULT ROLE {account}",
+                f"RENAME USER {account} TO borrower",
+                f"REVOKE sixfold_replica FROM {account}",
+                f"REVOKE {account} FROM root@localhost",
+                f"SET DEFAULT ROLE sixfold_replica TO {account}",
+                f"SET DEFAULT ROLE ALL TO {account}",
+                f"ALTER USER {account} DEFAULT ROLE ALL",
+                "DROP ROLE sixfold_replica",
+            ):
+                with pytest.raises(pymysql.Error, match="SYSTEM_USER|role identifier"):
+                    execute(new, statement)
+            execute(new, f"DROP USER {account}", as_definer)
+            execute(old, "INSERT INTO orders (id) VALUES (9000)")
+            cluster.until(lambda: "drop my_shop.borrowed" in _report(cluster, "guarded")["error"])
+            assert rows(new, _APPLIER) == []
+            execute(new, "DROP PROCEDURE borrowed")
+            cluster.until(lambda: rows(new, "SELECT 1 FROM orders WHERE id = 9000") == [(1,)])
+        cluster.must("delete", "guarded")
 
 
 def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_file):
