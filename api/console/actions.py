@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from api.client_networks import check_network
 from api.console.changes import diff, when
 from api.console.history import history
 from api.console.load import load
@@ -136,6 +137,8 @@ async def perform(control: ControlClient, name: str, fields: Mapping[str, Any]) 
     action = ACTIONS[name]
     control = await control.admit(action.needs, name)
     _check(name, inspect.signature(action.run), fields)
+    if control.caller and "cluster" in fields:
+        await check_network(control, control.caller.address, fields["cluster"])
     if action.needs in CHANGES:
         about = {key: value for key, value in fields.items() if key != "sql"}  # a statement may hold secrets
         log.info("console.action", action=name, about=about)

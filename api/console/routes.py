@@ -9,6 +9,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
+from api.client_networks import check_network
 from api.console.actions import perform
 from api.console.sessions import CODE_S, SESSION_S, ConsoleSession, ConsoleSessions
 from api.control_client import Caller, ControlClient
@@ -24,6 +26,7 @@ from cluster.roles import Principal
 from runtime import logs
 from runtime.aws_signature import BadSignature, SignatureScope
 from volume.errors import DeadlineExceeded, LsnCollected, NotAllowed, PeerUnavailable, VolumeError
+from volume.ids import MAIN_VOLUME
 
 log = logs.get_logger("console")
 
@@ -61,12 +64,13 @@ class BrowserConsole:
         }
 
     def routes(self) -> list[BaseRoute]:
+        guarded = partial(_guarded, self._control)
         return [
-            Route("/", _guarded(self._file)),
-            Route("/console/sign-in", _guarded(self._sign_in), methods=["POST"]),
-            Route("/console/sign-out", _guarded(self._sign_out), methods=["POST"]),
-            Route("/console/do/{action}", _guarded(self._perform_action), methods=["POST"]),
-            Route("/console/{file:path}", _guarded(self._file)),
+            Route("/", guarded(self._file)),
+            Route("/console/sign-in", guarded(self._sign_in), methods=["POST"]),
+            Route("/console/sign-out", guarded(self._sign_out), methods=["POST"]),
+            Route("/console/do/{action}", guarded(self._perform_action), methods=["POST"]),
+            Route("/console/{file:path}", guarded(self._file)),
         ]
 
     async def new_code(
@@ -144,14 +148,15 @@ def host_of(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-def _guarded(handler: _Handler) -> _Handler:
-    """Wrap a handler to reject cross-site requests, turn errors into responses, and add the
-    security headers.
+def _guarded(control: ControlClient, handler: _Handler) -> _Handler:
+    """Wrap a handler to reject cross-site requests and clients outside the allowed networks of `main`, turn errors
+    into responses, and add the security headers.
     """
 
     async def answer(request: Request) -> Response:
         try:
             _check_site(request)
+            await check_network(control, host_of(request), MAIN_VOLUME)
             response = await handler(request)
         except Exception as error:
             status, message = _explained(error)

@@ -5,6 +5,7 @@ import re
 from typing import NamedTuple
 
 from api.arns import arn
+from api.client_networks import check_network
 from api.control_client import ControlClient
 from api.data import mysql, postgres
 from api.data.session import Account, DataSession, unavailable
@@ -13,12 +14,8 @@ from api.records import ApiRecord, Fields, get_records
 from api.resume import is_resuming, resume
 from api.secretsmanager.store import find_secret
 from cluster.engine import Login
-from cluster.networks import contains
 from cluster.roles import Action, is_allowed
 from proto import clusters_pb2 as pb
-from proto.control_pb2 import GetEndpointsReply, GetEndpointsRequest
-from runtime.addresses import is_loopback
-from volume.errors import NotAllowed
 
 
 class CallTarget(NamedTuple):
@@ -63,7 +60,8 @@ async def find_target(control: ControlClient, given: Fields) -> CallTarget:
     # The secret is read first, so that the cluster's state includes any rotation that the secret shows.
     secret = await find_secret(control, given["secretArn"])
     cluster = await _cluster(control, given["resourceArn"])
-    await _check_network(control, cluster.name)
+    if control.caller:
+        await check_network(control, control.caller.address, cluster.name)
     key = arn("cluster", cluster.name)
     if not (await get_records(control, key)).get(key, ApiRecord(key)).fields.get("HttpEndpointEnabled"):
         raise ApiError(
@@ -87,18 +85,6 @@ async def _cluster(control: ControlClient, resource: str) -> pb.Cluster:
         if named and cluster.name == named[1] and not cluster.is_snapshot:
             return cluster
     raise bad_request(f"No cluster has the ARN {resource}. DescribeDBClusters shows DBClusterArn.")
-
-
-async def _check_network(control: ControlClient, cluster: str) -> None:
-    """Refuse a client that the cluster's endpoints would refuse. They see only the API's own address."""
-    if control.caller is None or is_loopback(host := control.caller.address):
-        return
-    for route in (await control.ask(GetEndpointsRequest(), GetEndpointsReply)).cluster:
-        if route.name == cluster and route.allowed_networks and not contains(route.allowed_networks, host):
-            await control.note(
-                control.caller.what, reason := f"{host} is outside the allowed networks of {cluster}"
-            )
-            raise NotAllowed(reason)
 
 
 def _check_writer(cluster: pb.Cluster) -> None:
