@@ -106,6 +106,8 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         capacity=capacity_message(assignment.capacity),
         importing=pb.Import(**asdict(assignment.importing)) if assignment.importing else None,
         is_staging=assignment.is_staging,
+        allowed_networks=assignment.allowed_networks,
+        machine_hosts=assignment.machine_hosts,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
@@ -136,6 +138,8 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         capacity_from(request.capacity),
         importing=typed(Import, json_object(request.importing)) if request.HasField("importing") else None,
         is_staging=request.is_staging,
+        allowed_networks=tuple(request.allowed_networks),
+        machine_hosts=tuple(request.machine_hosts),
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
         aurora_defaults=request.aurora_defaults,

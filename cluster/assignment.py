@@ -54,6 +54,9 @@ class Assignment:
     importing: Import | None = None
     is_staging: bool = False
     """A script prepares a clone in this cluster, so its engine admits only administrators."""
+    allowed_networks: tuple[str, ...] = ()
+    """If there are any, the engine admits only these networks and `machine_hosts`."""
+    machine_hosts: tuple[str, ...] = ()
     aurora_defaults: bool = False
     """If the volume is empty, its database is created with Aurora's defaults."""
     native_verifier: str = field(default="", repr=False)

@@ -138,6 +138,7 @@ class DbInstance:
             self.assignment = assignment
             self.installations.requested = assignment.software
             self.capacity_controller.take(assignment.capacity)
+            self._context.admission.allow(assignment.allowed_networks, assignment.machine_hosts)
             size = size_on_machine(self.capacity_controller.least_bytes, usable_cpus())
             desired = desired_parameters(assignment, self.config.id, self.config.engine, size)
             self.parameter_applier.take(desired, assignment.restarts)

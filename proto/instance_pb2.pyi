@@ -134,6 +134,8 @@ class AttendRequest(_message.Message):
     SOFTWARE_FIELD_NUMBER: _builtins.int
     AURORA_DEFAULTS_FIELD_NUMBER: _builtins.int
     NATIVE_VERIFIER_FIELD_NUMBER: _builtins.int
+    ALLOWED_NETWORKS_FIELD_NUMBER: _builtins.int
+    MACHINE_HOSTS_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """the writer term: an assignment with an older one is ignored"""
     writer: _builtins.str
@@ -188,6 +190,12 @@ class AttendRequest(_message.Message):
 
     @_builtins.property
     def software(self) -> Global___Software: ...
+    @_builtins.property
+    def allowed_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """if there are any, the engine admits only these and `machine_hosts`"""
+
+    @_builtins.property
+    def machine_hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -214,10 +222,12 @@ class AttendRequest(_message.Message):
         software: Global___Software | None = ...,
         aurora_defaults: _builtins.bool = ...,
         native_verifier: _builtins.str = ...,
+        allowed_networks: _abc.Iterable[_builtins.str] | None = ...,
+        machine_hosts: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "options", b"options", "software", b"software", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "native_verifier", b"native_verifier", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed_networks", b"allowed_networks", "alone", b"alone", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "machine_hosts", b"machine_hosts", "native_verifier", b"native_verifier", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ from cluster.phase import STOPPED_PHASES, Phase, Transition
 from control_plane.state.clones import is_staging
 from control_plane.state.imports import import_of
 from control_plane.state.model import Instance
+from control_plane.state.networks import allowed_networks
 from control_plane.state.proxies import proxy_endpoints
 from control_plane.state.rules import change_spec, check_no_regions, put_endpoints, put_nodes, transition
 from control_plane.state.software import requested_software
@@ -203,5 +204,7 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         capacity=state.spec(name).capacity,
         importing=import_of(state, name),
         is_staging=is_staging(state, name),
+        allowed_networks=(networks := allowed_networks(state, name)),
+        machine_hosts=tuple(each.host for each in state.present_machines() if networks),
         software=requested_software(state, name),
     )

@@ -1,4 +1,4 @@
-"""Allowed client networks at relays and gateways, and DNS names that follow a failover."""
+"""Allowed client networks at relays, gateways and instances, and DNS names that follow a failover."""
 
 import json
 import subprocess
@@ -47,9 +47,12 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
             wait_until(
                 lambda: not any(admitted(host, port) for host in (a, b) for port in ports), "the refusals"
             )
+            instances = json.loads(b.must("status", "--json"))["instances"]
+            own_ports = [(host, int(it["sql_address"].rpartition(":")[2])) for host, it in zip((a, b), instances, strict=True)]
+            wait_until(lambda: not any(admitted(*each) for each in own_ports), "the instances' refusals")
             assert earlier.execute("SELECT 1").fetchone() == (1,)
-        for port in ports:
-            subprocess.run(client.inside(sys.executable, "-c", _LOG_IN, url(b, port)), check=True, timeout=60)
+        for each in [(b, port) for port in ports] + own_ports:
+            subprocess.run(client.inside(sys.executable, "-c", _LOG_IN, url(*each)), check=True, timeout=60)
         subprocess.run(a.inside(sys.executable, "-c", _LOG_IN, url(b, SQL_PORT)), check=True, timeout=60)
         with urlopen(f"http://{b.address}:{SQL_PORT + GATEWAY_METRICS_PORT}/metrics", timeout=20) as reply:
             assert b'sixfold_endpoint_refused_total{cluster="main"}' in reply.read()
@@ -60,11 +63,14 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
         copy = json.loads(a.must("status", "--json", "--cluster", "copy"))
         assert copy["allowed_networks"] == [f"{client.address}/32", "fd00::/8"]
         wait_until(lambda: all(admitted(b, port) for port in ports), "the end of the refusals")
+        wait_until(lambda: all(admitted(*each) for each in own_ports), "the end of the instances' refusals")
         assert not admitted(b, int(copy["endpoint"].rpartition(":")[2]))
 
         (address,) = _resolved(b, "cluster.copy.sixfold")
         port = copy["instances"][0]["sql_address"].rpartition(":")[2]
         verified = {"sslmode": "verify-full", "sslrootcert": str(a.folder / "tls/authority.crt")}
+        a.must("endpoints", "--allow", "all", "--cluster", "copy")
+        wait_until(lambda: admitted({a.address: a, b.address: b}[address], port), "the copy's instance")
         psycopg.connect(url(a, port), host="cluster.copy.sixfold", hostaddr=address, **verified).close()
 
         def names():
