@@ -1,4 +1,4 @@
-"""A cluster's allowed client networks. They are an API record, which the endpoints enforce. Pure."""
+"""A cluster's allowed client networks. They are an API record, which the endpoints and instances enforce. Pure."""
 
 import json
 from collections.abc import Iterable
@@ -9,6 +9,9 @@ from volume.errors import InvalidRequest
 
 NETWORKS_PREFIX: Final = "sixfold:allowed-networks/"
 NETWORKS_MAX: Final = 60
+
+OTHER_USER_HOST: Final = "192.0.0.8"
+"""The address at which an engine sees the other users of its machine: the dummy address of RFC 7600, which no host has."""
 
 _LOOPBACK: Final = ("127.0.0.0/8",)
 

@@ -1,19 +1,18 @@
 """Tells the deployment's owners from the other users of a machine, among the SQL clients on loopback.
 
-The engines trust loopback. So they see another user's connection as one from OTHER_USER_HOST, and treat it like one
-from another machine (db_instance/engines/admission.py).
+The engines trust loopback. So they see another user's connection as one from `cluster.networks.OTHER_USER_HOST`,
+and treat it like one from another machine (db_instance/engines/admission.py).
 """
 
 import os
+from importlib.util import find_spec
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
 from runtime.addresses import address_at
+from runtime.installation import module_name
 from runtime.socket_owner import owner_of
-
-OTHER_USER_HOST: Final = "192.0.0.8"
-"""The dummy address of RFC 7600, which no host has. db_instance/_admission.c repeats it."""
 
 RELAYED_USER_HOST: Final = "127.255.255.253"
 """The source address of a relay's or a gateway's connection for another user. That connection itself is the owner's."""
@@ -22,6 +21,12 @@ ROOT_ENGINE_USER: Final = 61_000
 """The user of root's engines. No distribution uses this id: systemd lists 60706 to 61183 as unused."""
 
 _owners: Final = {0, os.geteuid() or ROOT_ENGINE_USER}
+
+
+def admission_library() -> str:
+    """Return the path of db_instance/_admission.c's library; empty in an installation without a compiler."""
+    found = find_spec(module_name("db_instance._admission"))
+    return (found and found.origin) or ""
 
 
 def add_owners_of(folder: Path) -> None:

@@ -1,6 +1,6 @@
 """Checks each TCP connection that an engine accepts, before the engine reads from it.
 
-The engine loads LIBRARY (db_instance/_admission.c), which sends the accepted socket here and waits for the answer.
+The engine loads a library (db_instance/_admission.c), which sends the accepted socket here and waits for the answer.
 Without an answer it resets the connection. Afterwards the client talks to the engine directly.
 """
 
@@ -9,20 +9,15 @@ import os
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
-from importlib.util import find_spec
 from typing import Final
 
 from cluster.networks import contains
 from runtime.addresses import is_loopback
-from runtime.installation import module_name
 from runtime.logs import get_logger
 from runtime.loops import until_readable
 from runtime.other_users import RELAYED_USER_HOST, client_host, unmapped
 
 events = get_logger("instance")
-
-LIBRARY: Final = getattr(find_spec(module_name("db_instance._admission")), "origin", None) or ""
-"""The path of the library; empty in an installation without a compiler, where engines admit every connection."""
 
 _SOCKET: Final = "admission"
 _IP_MINTTL: Final = 21

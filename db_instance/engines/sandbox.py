@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar, Final
 
-from db_instance.engines.admission import LIBRARY, ClientAdmission
+from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
 from db_instance.engines.lease_file import LeaseFile
 from db_instance.engines.local_directory import LocalDirectory
@@ -18,6 +18,7 @@ from db_instance.engines.paths import LOCAL, VOLUME
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.watchdog import Launch
 from runtime.clock import Clock
+from runtime.other_users import admission_library
 from volume.limits import MIB
 
 _LOG_CHECK_S: Final = 60.0
@@ -111,7 +112,7 @@ class Sandbox:
         with folder.sockets() as sockets:
             checking = admission.serve(sockets, self._owner.uid)
         try:
-            process = await self.launch(script, more_folders, LIBRARY)
+            process = await self.launch(script, more_folders, admission_library())
         except BaseException:
             checking.cancel()
             raise

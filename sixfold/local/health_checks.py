@@ -16,6 +16,7 @@ from cryptography import x509
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from runtime.installation import module_name
+from runtime.other_users import admission_library
 from runtime.tls.directory import CERTIFICATE_FILE, Tls
 from sixfold.cluster_status import status_of
 from sixfold.display.backup_status import backup_line
@@ -23,6 +24,7 @@ from sixfold.display.clock_status import clock_warnings
 from sixfold.display.output import size_text
 from sixfold.display.status_warnings import warnings
 from sixfold.errors import CommandFailed
+from sixfold.local.other_users import WITHOUT_LIBRARY, admits_other_users
 from sixfold.local.settings import check_ports
 from sixfold.local.stop import running
 from sixfold.parsing.times import format_time
@@ -56,6 +58,7 @@ def findings(folder: DataDirectory, spec: DeploymentSpec) -> Iterator[Finding]:
     yield from _run("ports", lambda: _ports(folder, spec))
     yield from _run("disk space", lambda: _disk_space(disk))
     yield from _run("fsync", lambda: _fsync(disk))
+    yield from _run("local users", lambda: _local_users(folder, spec))
     if spec.machine:
         yield from _run("certificate", lambda: certificate_findings(folder.tls_dir, time.time()))
     if folder.exists():
@@ -85,6 +88,19 @@ def _ports(folder: DataDirectory, spec: DeploymentSpec) -> _Results:
     if not alive:
         check_ports(spec, alive)
         yield "ok", f"The ports from {spec.base_port} are free."
+
+
+def _local_users(folder: DataDirectory, spec: DeploymentSpec) -> _Results:
+    alive = running(folder, spec) if folder.exists() else []
+    instances = (each for each in spec.instances if each.id in alive)
+    if not admission_library():
+        yield "error", WITHOUT_LIBRARY
+    elif open_to_all := [each.id for each in instances if admits_other_users(each.engine, each.sql)]:
+        found = f"Every user of this machine can log in to {', '.join(open_to_all)} as `sixfold` without a password."
+        fix = "Restart an instance of an older release. Otherwise, check hba_file, or the accounts of `sixfold`."
+        yield "error", f"{found} {fix}"
+    else:
+        yield "ok", "Other users of this machine need a password for SQL."
 
 
 def _disk_space(disk: Path) -> _Results:

@@ -15,6 +15,7 @@ from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
+from runtime.other_users import admission_library
 from sixfold.api_access import api_usage_lines
 from sixfold.capacity import apply_capacity
 from sixfold.client_programs import shortest_invocation
@@ -25,6 +26,7 @@ from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import warnings
 from sixfold.engines import client_bindir, connection_lines, login_of, writer_connection_lines
 from sixfold.local import machine_up, systemd
+from sixfold.local.other_users import WITHOUT_LIBRARY
 from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
@@ -58,6 +60,8 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
             console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
     for warning in notes:
         console.print(warning, soft_wrap=True)
+    if not admission_library():
+        console.print(WITHOUT_LIBRARY, style="yellow", soft_wrap=True)
     print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
         systemd.notify_ready(notify_socket)

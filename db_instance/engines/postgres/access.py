@@ -7,7 +7,7 @@ that rule's databases and addresses. This also works with a file that the user h
 import re
 from typing import Final, NamedTuple
 
-from runtime.other_users import OTHER_USER_HOST
+from cluster.networks import OTHER_USER_HOST
 
 TOKEN_ROLE: Final = "rds_iam"
 BIND_PREFIX: Final = "cn="
