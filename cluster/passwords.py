@@ -32,6 +32,12 @@ def is_one_line(password: str) -> bool:
     return not any(unicodedata.category(each) in ("Cc", "Cs", "Zl", "Zp") for each in password)
 
 
+def check_chosen(password: str) -> None:
+    """Raise InvalidRequest unless `sixfold` can have this password in both engines."""
+    if not (password.strip() and is_one_line(password) and len(password.encode()) <= _MYSQL_BYTES_MAX):
+        raise InvalidRequest(f"a password is one line of text with 1 to {_MYSQL_BYTES_MAX} bytes")
+
+
 def sasl_prepared(password: str) -> str:
     """Return what PostgreSQL hashes: the password after SASLprep (RFC 4013), or unchanged if SASLprep refuses it."""
     spaced = (" " if stringprep.in_table_c12(each) else each for each in password)

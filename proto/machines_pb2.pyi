@@ -97,19 +97,23 @@ class RotateRequest(_message.Message):
 
     PASSWORDS_FIELD_NUMBER: _builtins.int
     PREPARE_FIELD_NUMBER: _builtins.int
+    PASSWORD_FIELD_NUMBER: _builtins.int
     passwords: _builtins.bool
     """rotate the generated passwords instead"""
     prepare: _builtins.bool
     """stop when every machine trusts the new CAs"""
+    password: _builtins.str
+    """with `passwords`: set this one instead of a random one, and keep the API's access key"""
     def __init__(
         self,
         *,
         passwords: _builtins.bool = ...,
         prepare: _builtins.bool = ...,
+        password: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["passwords", b"passwords", "prepare", b"prepare"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["password", b"password", "passwords", b"passwords", "prepare", b"prepare"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

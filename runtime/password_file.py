@@ -6,6 +6,7 @@ different passwords from one file.
 """
 
 import os
+import secrets
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +17,15 @@ from volume.errors import InvalidRequest
 
 _KEEP_SPACES: Final = "\nkeep-spaces"
 _REPLICA_FILE: Final = "replica-password"
+
+
+def new_password() -> str:
+    return secrets.token_hex(16)
+
+
+def new_replica_password() -> str:
+    """MySQL takes up to 32 characters for replication, and validate_password may demand all classes of characters."""
+    return f"Aa1-{secrets.token_urlsafe(21)}"
 
 
 def read_password(path: Path) -> str:

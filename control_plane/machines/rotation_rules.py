@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Collection
 from dataclasses import replace
 
+from cluster.passwords import check_chosen
 from control_plane.pki.certificate_authority import pki_of, trusted_cas
 from control_plane.state.machine_versions import older_machines
 from control_plane.state.pki_model import Rotation, RotationStep
@@ -18,6 +19,12 @@ def check_not_rotating(state: State, action: str) -> None:
     if state.rotation is not None:
         command = "rotate-passwords" if state.rotation.step is RotationStep.PASSWORDS else "rotate-ca"
         raise InvalidRequest(f"cannot {action} during a rotation: complete it with `sixfold {command}`")
+
+
+def with_chosen_password(new: Rotation, password: str, api_key_file: str) -> Rotation:
+    """Make a rotation set this password, and keep the API's access key. Raises InvalidRequest."""
+    check_chosen(password)
+    return replace(new, password=password, api_key_file=api_key_file)
 
 
 def start(state: State, new: Rotation, reporting: Collection[str]) -> State:

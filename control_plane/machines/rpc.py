@@ -23,7 +23,7 @@ from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE, access_key_text, new_access_key
 from runtime.clock import Clock, until_tick
 from runtime.encryption.master_key import DataKey
-from runtime.password_file import read_password, read_replica_password
+from runtime.password_file import new_password, new_replica_password, read_password, read_replica_password
 from runtime.rpc.callers import caller
 from runtime.tls.directory import ca_hash
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
@@ -175,11 +175,14 @@ class MachineHandlers:
     async def rotate(self, request: pb.RotateRequest) -> None:
         if self._parts is None:
             raise InvalidRequest(
-                "only a deployment that was started with `up --listen` can rotate its CA and passwords:"
+                "only a deployment that was started with `up --listen` can rotate its CA:"
                 " docs/operate/rotation.md describes the others"
             )
         machine_registry = self._parts[0]
         new = _new_passwords() if request.passwords else _new_cas(self._clock.now(), pauses=request.prepare)
+        if request.passwords and request.password:
+            key_file = self._parts[1].data_dir("api") / KEY_FILE
+            new = rotation_rules.with_chosen_password(new, request.password, key_file.read_text())
         # A new leader has not heard from every machine yet.
         await asyncio.gather(
             *(machine_registry.confirm_lost(each.name) for each in self._metadata.known.present_machines())
@@ -234,10 +237,9 @@ def _new_cas(now_s: float, *, pauses: bool) -> Rotation:
 def _new_passwords() -> Rotation:
     return Rotation(
         RotationStep.PASSWORDS,
-        password=secrets.token_hex(16),
+        password=new_password(),
         api_key_file=access_key_text(new_access_key()),
-        # MySQL takes up to 32 characters for replication, and validate_password may demand all classes of characters.
-        replica_password=f"Aa1-{secrets.token_urlsafe(21)}",
+        replica_password=new_replica_password(),
     )
 
 

@@ -1,6 +1,5 @@
 """`sixfold up` on one of several machines: checks its options, and bootstraps the deployment."""
 
-import secrets
 from dataclasses import replace
 from typing import Final
 
@@ -9,7 +8,7 @@ from launcher.data_directory import DataDirectory, DeploymentSpec, MachineSpec, 
 from proto import status_pb2 as pb
 from proto.machines_pb2 import MakeJoinTokenReply, MakeJoinTokenRequest
 from runtime.addresses import address_at
-from runtime.password_file import password_in_environment, read_password, write_password
+from runtime.password_file import new_password, password_in_environment, read_password, write_password
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.errors import CommandFailed
@@ -96,7 +95,7 @@ def _first_password(folder: DataDirectory) -> str:
     if given := password_in_environment():
         return given
     saved = read_password(folder.password_file) if folder.password_file.exists() else ""
-    return saved or secrets.token_hex(16)
+    return saved or new_password()
 
 
 def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDirectory) -> list[str]:
