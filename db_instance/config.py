@@ -47,6 +47,7 @@ class InstanceConfig:
     keeps_password: bool = False
     deployment: str = ""
     password_file: Path | None = None
+    rotated_password_file: Path | None = None
 
     @property
     def bindir(self) -> Path | None:
@@ -153,6 +154,12 @@ def _parser() -> argparse.ArgumentParser:
         dest="keeps_password",
         action="store_true",
         help="a writer gives that password to the user at each start, also in a database that had none or another one",
+    )
+    parser.add_argument(
+        "--rotated-password-file",
+        type=Path,
+        metavar="FILE",
+        help="file, which may be missing, to which a rotation on loopback writes the password",
     )
     parser.add_argument("--key-file", type=Path, metavar="FILE", help="the access key that signs IAM tokens")
     add_tls_option(parser)

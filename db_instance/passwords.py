@@ -11,7 +11,7 @@ from volume.errors import VolumeError
 
 def current_passwords(config: InstanceConfig) -> tuple[str, str]:
     """Return the passwords of `sixfold` and of MySQL's replicas. The second is empty before the first rotation."""
-    file = config.password_file if config.keeps_password else None
+    file = config.rotated_password_file or (config.password_file if config.keeps_password else None)
     if file is None or not (replica := read_replica_password(file)):
         return config.password, ""
     return read_password(file), replica
@@ -19,7 +19,7 @@ def current_passwords(config: InstanceConfig) -> tuple[str, str]:
 
 async def keep_passwords_set(engine: Engine, config: InstanceConfig, clock: Clock) -> None:
     """Set the passwords after each rotation, until cancelled. The volume may be older than the last one."""
-    assert config.tls is not None
+    folder = config.tls.folder if config.tls else config.dir.parent
     errors, applied = ErrorLog("passwords.not_set", EngineError, VolumeError, OSError), ""
     while True:
         with errors:
@@ -27,5 +27,5 @@ async def keep_passwords_set(engine: Engine, config: InstanceConfig, clock: Cloc
             if replica not in ("", applied):
                 await engine.set_passwords(password, replica)
                 applied = replica
-            confirm(config.tls.folder, config.id, applied)
+            confirm(folder, config.id, applied)
         await clock.sleep(until_tick(RELOAD_S))

@@ -72,6 +72,8 @@ def _instance_words(folder: DataDirectory, spec: DeploymentSpec, process: Proces
         words += ["--endpoint", endpoint]
     if not spec.machine and folder.password_file.exists():  # a secondary of a region on several machines
         words += ["--password-file", str(folder.password_file)]
+    if not spec.machine:
+        words += ["--rotated-password-file", str(folder.password_file)]
     words += ["--volume", process.cluster]
     if spec.local_cache_mib is not None:
         words += ["--local-cache-mib", str(spec.local_cache_mib)]

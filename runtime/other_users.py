@@ -26,7 +26,7 @@ _owners: Final = {0, os.geteuid() or ROOT_ENGINE_USER}
 def admission_library() -> str:
     """Return the path of db_instance/_admission.c's library; empty in an installation without a compiler."""
     found = find_spec(module_name("db_instance._admission"))
-    return (found and found.origin) or ""
+    return found.origin if found and found.origin and found.origin.endswith(".so") else ""
 
 
 def add_owners_of(folder: Path) -> None:

@@ -177,7 +177,7 @@ class InstanceRole(ABC):
             owner=served.owner,
             password=password,
             replica_password=replica_password,
-            keeps_password=config.keeps_password,
+            keeps_password=config.keeps_password or bool(replica_password),
             locale=config.locale,
             identity=context.identity,
             device=served.mount.device,
@@ -199,7 +199,9 @@ class InstanceRole(ABC):
         """Apply the parameters and passwords to an engine that is ready. Return when the engine must restart."""
         parameter_applier = self.context.parameter_applier
         config, clock = self.context.config, self.context.clock
-        rotating = [keep_passwords_set(engine, config, clock)] if config.tls else []
+        rotating = (
+            [keep_passwords_set(engine, config, clock)] if config.tls or config.rotated_password_file else []
+        )
         await until_first_ends(
             parameter_applier.keep_applied(engine), parameter_applier.until_restart(), *rotating
         )

@@ -1,4 +1,4 @@
-"""Another user of the machine can use SQL, but neither the internal ports nor the stored data."""
+"""Another user of the machine needs a password for SQL, and reaches neither the internal ports nor the stored data."""
 
 import json
 import os
@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from cluster.ports import GATEWAY_PORT, READER_PORT
+from runtime.aws_signature import KEY_FILE
 from tests.harness.real_cluster import Cluster
 
 pytestmark = [
@@ -44,6 +46,37 @@ asyncio.run(main(json.loads(sys.argv[2])))
 """
 
 
+_SQL_CLIENT = """
+import encodings.idna, json, os, sys
+import psycopg, pymysql
+
+def outcome(address):
+    host, _, port = address.rpartition(":")
+    login = {"host": host, "port": int(port), "user": "sixfold", "password": password}
+    try:
+        (pymysql.connect(**login) if engine == "mysql" else psycopg.connect(**login, dbname="main")).close()
+    except (pymysql.OperationalError, psycopg.OperationalError) as error:
+        return "refused" if "password" in str(error) or "Access denied" in str(error) else str(error)
+    return "ok"
+
+user, engine, password, addresses = json.load(sys.stdin)
+os.setgroups([])
+os.setgid(user)
+os.setuid(user)
+print(json.dumps([outcome(each) for each in addresses]))
+"""
+
+
+def _logins(cluster, user_id, password=""):
+    """The distinct results of logging in at the instances, the cluster and reader endpoints, and the gateway."""
+    addresses = [each.sql for each in cluster.spec().instances]
+    addresses += [f"127.0.0.1:{cluster.port + each}" for each in (0, READER_PORT, GATEWAY_PORT)]
+    question = json.dumps([user_id, cluster.engine, password, addresses]).encode()
+    return set(
+        json.loads(subprocess.check_output([sys.executable, "-c", _SQL_CLIENT], input=question, env={}))
+    )
+
+
 def _outcomes(user_id, calls):
     """The distinct results of these calls, over streams and over gRPC."""
     printed = subprocess.check_output([sys.executable, "-c", _CLIENT, str(user_id), json.dumps(calls)])
@@ -51,7 +84,7 @@ def _outcomes(user_id, calls):
 
 
 @pytest.mark.parametrize("engine", ["postgres", "mysql"])
-def test_only_root_and_the_owner_reach_internal_ports_and_data(engine):
+def test_only_root_and_the_owner_get_in_without_a_password(engine):
     with tempfile.TemporaryDirectory() as folder:
         os.chmod(folder, 0o755)
         cluster = Cluster(Path(folder), engine=engine)
@@ -71,8 +104,31 @@ def test_only_root_and_the_owner_reach_internal_ports_and_data(engine):
                 each for each in found.stdout.decode().split() if not each.startswith(("api.", "control."))
             }
             assert names == {"cluster.json", "deployment.id"}
+            _check_sql(cluster, Path(folder, "chosen"))
         finally:
             cluster.down()
+
+
+def _check_sql(cluster, password_file):
+    assert _logins(cluster, _OWNER) == {"ok"} and _logins(cluster, _OTHER) == {"refused"}
+    assert "need a password for SQL" in cluster.run("doctor").stdout
+
+    key_file, chosen = cluster.folder.data_dir("api") / KEY_FILE, "it's a pass\\word"
+    key = key_file.read_text()
+    password_file.write_text("\n")
+    assert "one line" in cluster.run("rotate-passwords", "--password-file", str(password_file)).stderr
+    password_file.write_text(f"{chosen}\n")
+    cluster.must("rotate-passwords", "--password-file", str(password_file))
+    assert cluster.unequal_readers() == [] and key_file.read_text() == key
+    assert _logins(cluster, _OTHER, chosen) == _logins(cluster, _OWNER) == {"ok"}
+    assert _logins(cluster, _OTHER) == {"refused"}
+
+    cluster.must("rotate-passwords")
+    cluster.must("failover")
+    cluster.must("sql", "INSERT INTO t VALUES (1)")
+    assert cluster.unequal_readers() == [] and key_file.read_text() != key
+    assert _logins(cluster, _OTHER, chosen) == {"refused"}
+    assert _logins(cluster, _OTHER, cluster.folder.password_file.read_text().strip()) == {"ok"}
 
 
 def _check_ports(cluster):

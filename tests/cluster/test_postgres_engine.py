@@ -24,6 +24,7 @@ from db_instance.engines.postgres.binaries import check_settings, find_binaries
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.programs import POSTGRES
 from db_instance.engines.watchdog import Launch
+from runtime.other_users import admission_library
 from runtime.tls.certificates import self_signed
 from tests.harness.engine_host import LEASE_S, EngineHost
 from tests.harness.ports import free_ports
@@ -57,6 +58,21 @@ async def test_a_database_survives_stop_kill_and_start(host: EngineHost) -> None
         assert await host.sql("SELECT count(*) FROM t", host="127.0.0.11") == [(expected,)]
         await host.sql("INSERT INTO t VALUES (2)")
         await host.kill()
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not admission_library(), reason="needs root and the C library")
+async def test_another_user_is_asked_for_a_password(host: EngineHost) -> None:
+    def first_answer(user_id: int, address: str) -> bytes:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as client:
+            os.fchown(client.fileno(), user_id, -1)
+            client.connect((address, host.port))
+            client.sendall(b"\0\0\0\x16\0\3\0\0user\0sixfold\0\0")
+            return client.recv(9)[-4:]
+
+    await host.start()
+    for address in ("127.0.0.11", "::ffff:127.0.0.11"):  # Java's sockets are of the second kind
+        assert await asyncio.to_thread(first_answer, 0, address) == (0).to_bytes(4), "AuthenticationOk"
+        assert await asyncio.to_thread(first_answer, 64002, address) == (10).to_bytes(4), "AuthenticationSASL"
 
 
 async def test_an_idle_server_detects_a_new_client_without_a_query(host: EngineHost) -> None:

@@ -48,7 +48,10 @@ def test_only_allowed_clients_connect_and_names_follow_the_writer(tmp_path):
                 lambda: not any(admitted(host, port) for host in (a, b) for port in ports), "the refusals"
             )
             instances = json.loads(b.must("status", "--json"))["instances"]
-            own_ports = [(host, int(it["sql_address"].rpartition(":")[2])) for host, it in zip((a, b), instances, strict=True)]
+            own_ports = [
+                (host, int(it["sql_address"].rpartition(":")[2]))
+                for host, it in zip((a, b), instances, strict=True)
+            ]
             wait_until(lambda: not any(admitted(*each) for each in own_ports), "the instances' refusals")
             assert earlier.execute("SELECT 1").fetchone() == (1,)
         for each in [(b, port) for port in ports] + own_ports:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from typing import Final
 
 from cluster.engine import EngineUpgrade, Login, LoginRules, UpgradeCheck
@@ -150,10 +151,10 @@ class Mysql:
         identity = None if "ssl_cert" in self._settings else self._env.identity
         return AUTHORITY if identity and identity.peers_have_one else ""
 
-    def _password_statements(self) -> list[str]:
+    def _password_statements(self, env: EngineEnvironment) -> list[str]:
         series, are_on = self._sandbox.binaries.version.series, self._aurora_defaults.are_on
         privileges = privileges_of(series, aurora_defaults=are_on)
-        return password_statements(self._env.password, privileges) if self._env.keeps_password else []
+        return password_statements(env.password, privileges) if env.keeps_password else []
 
     async def prepare(self, desired: DesiredParameters) -> None:
         await self._name_case.load()
@@ -232,7 +233,7 @@ class Mysql:
         # While commits wait for a secondary region, these statements would keep the server from admitting that
         # region.
         commits_wait = self.shipping.primary_settings["rpl_semi_sync_source_enabled"] == "ON"
-        passwords = [] if commits_wait else self._password_statements()
+        passwords = [] if commits_wait else self._password_statements(self._env)
         refusal = await copies.refusing_old_replicas(self._data)
         self._refuses_replicas = self._has_new_history and bool(refusal)
         await self._server.open([FORGET_SOURCE, *refusal, *passwords, *proxy_statements(proxy_host())])
@@ -298,8 +299,12 @@ class Mysql:
     async def set_passwords(self, password: str, replica_password: str) -> None:
         if self._replication is None:
             with closing(root_session(self._sandbox.folder)) as session:
-                if password != self._env.password:
+                before, rotated = self._env, replace(self._env, password=password, keeps_password=True)
+                if not before.keeps_password:  # on loopback, the account may not exist yet
+                    await session.query("; ".join(self._password_statements(rotated)))
+                elif password != before.password:
                     await session.query(password_change(password))
+                self._env = rotated
                 await set_replica_password(session, self._data, replica_password)
         elif self._is_reader and replica_password != self._env.replica_password:
             await self._replication.set_password(replica_password)
