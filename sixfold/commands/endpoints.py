@@ -102,9 +102,8 @@ def _allow(client: ControlClient, cluster: str, texts: list[str]) -> None:
         )
     else:
         console.out(
-            f"The endpoints of {cluster} admit new connections only from {', '.join(networks)} and the"
-            " deployment's machines.\nThe instances' own SQL ports are not filtered: close them to clients"
-            " with a firewall."
+            f"The endpoints and instances of {cluster} admit new connections only from {', '.join(networks)} and the"
+            " deployment's machines."
         )
 
 

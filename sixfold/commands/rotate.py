@@ -11,11 +11,13 @@ from launcher.data_directory import DataDirectory
 from proto.machines_pb2 import RotateReply, RotateRequest
 from proto.status_pb2 import RotationStatus
 from runtime.aws_signature import KEY_FILE
+from runtime.password_file import read_password
 from runtime.tls.directory import AUTHORITY_FILE, ca_hash, cas_in
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console
 from sixfold.display.status_warnings import rotation_line
 from sixfold.errors import CommandFailed
+from sixfold.local.passwords import chosen_password, rotate_on_loopback
 from sixfold.options import DEFAULT_DIR, Dir, connect
 from volume.errors import VolumeError
 
@@ -52,16 +54,36 @@ def rotate_ca(
         )
 
 
-def rotate_passwords(as_json: _AsJson = False, dir: Dir = DEFAULT_DIR) -> None:
+def rotate_passwords(
+    password_file: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Set the password in this file instead of a random one, and keep the access key.",
+        ),
+    ] = None,
+    as_json: _AsJson = False,
+    dir: Dir = DEFAULT_DIR,
+) -> None:
     """Replace the password of `sixfold`, the API's access key and MySQL's internal passwords on all machines.
 
     Run it on one of the deployment's machines. Open sessions continue, and new ones need the new password.
     """
-    _rotate(dir, RotateRequest(passwords=True))
-    folder = DataDirectory(dir)
+    folder, chosen = DataDirectory(dir), chosen_password(password_file) if password_file else ""
+    if folder.load().machine:
+        _rotate(dir, RotateRequest(passwords=True, password=chosen))
+        if chosen and read_password(folder.password_file) != chosen:
+            raise CommandFailed(
+                f"a rotation in progress, or an older release, has set another password, which is in {folder.password_file}:"
+                " run the command again when all machines run this release"
+            )
+    else:
+        rotate_on_loopback(folder, chosen)
     password, key = folder.password_file, folder.data_dir("api") / KEY_FILE
     if as_json:
         print(json.dumps({"password_file": str(password), "access_key_file": str(key)}))
+    elif chosen:
+        console.out("Set the password of `sixfold`.")
     else:
         console.out(
             f"Replaced the passwords. Give clients the password in {password}, and the access key in {key}."
