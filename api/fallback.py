@@ -6,10 +6,12 @@ another server.
 
 import asyncio
 import http.client
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote_plus
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -19,6 +21,7 @@ from api.control_client import ControlClient
 from api.errors import ApiError
 from cluster.roles import Action
 from runtime.aws_fallback import FALLBACK_FILE, read_fallback
+from runtime.aws_signature import service_in
 
 _SILENCE_S_MAX: Final = 50.0
 _ANSWER_S_MAX: Final = 55.0
@@ -39,6 +42,43 @@ _OF_ONE_HOP: Final = frozenset(
     )
 )
 
+_OWN_TYPE: Final = r"""\bType(?:Name)?["']?\s*:\s*["']?(AWS::(?:RDS|SecretsManager)::\w+)"""
+_OWN_ARN: Final = r"(arn:aws:(?:rds|secretsmanager):[\w:!/-]+)"
+_ABOUT_OWN_RESOURCES: Final = {
+    "cloudformation": re.compile(rf"{_OWN_TYPE}|\b(rds:cluster:\w+)|(resolve:secretsmanager)"),
+    "cloudcontrolapi": re.compile(rf"{_OWN_TYPE}|\b(rds:cluster:\w+)"),
+    "backup": re.compile(_OWN_ARN),
+    "tagging": re.compile(_OWN_ARN),
+    "scheduler": re.compile(r"(aws-sdk:(?:rds|rdsdata|secretsmanager):\w+)"),
+    "pi": re.compile(r'"ServiceType"\s*:\s*"(RDS)"'),
+}
+"""By signing name, the services that act on the resources of other services, and how a request names one of Sixfold's.
+
+The emulator would report success, and use its own RDS or Secrets Manager.
+"""
+_TEMPLATE_ELSEWHERE: Final = re.compile(r"\bTemplateURL\b|AWS::Include|AWS::Serverless::Application")
+
+
+def check_takes_effect(service: str, body: bytes) -> None:
+    """Raise ApiError for a request that is about Sixfold's resources, on which the emulator cannot act."""
+    if service not in _ABOUT_OWN_RESOURCES:
+        return
+    text = body.decode(errors="replace")
+    if service == "cloudformation":
+        text = unquote_plus(text)
+        if _TEMPLATE_ELSEWHERE.search(text):
+            raise ApiError(
+                "InvalidAction",
+                "Sixfold cannot check a template at a URL for RDS resources, which the fallback would only pretend"
+                " to create. If it has none, send it to the fallback directly, with AWS_ENDPOINT_URL_CLOUDFORMATION",
+            )
+    if found := _ABOUT_OWN_RESOURCES[service].search(text):
+        raise ApiError(
+            "InvalidAction",
+            f"{service} runs at the fallback, where {found[found.lastindex or 0][:200]} would not refer to Sixfold."
+            " Use Sixfold's own APIs for that, for example with Terraform or the AWS CLI",
+        )
+
 
 class Fallback:
     """The emulator that answers what Sixfold does not. `folder` is the API server's directory."""
@@ -57,6 +97,7 @@ class Fallback:
                 " with `sixfold up --aws-fallback URL`",
             )
         await control.admit(Action.ADMINISTER, f"forwarding {what}")
+        await asyncio.to_thread(check_takes_effect, service_in(request.headers["authorization"]), body)
         if _FORWARDED in request.headers:
             raise ApiError(
                 "InvalidAction", "--aws-fallback leads to Sixfold: give the URL of moto or LocalStack"

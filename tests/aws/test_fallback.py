@@ -125,6 +125,46 @@ def test_sixfolds_own_services_and_wrong_keys_are_never_forwarded(api, recorder)
     assert recorder.seen == []
 
 
+_ARN = "arn:aws:rds:eu-west-1:000000000000:cluster:shop"
+
+
+@pytest.mark.parametrize(
+    ("service", "action", "fields"),
+    [
+        *(
+            ("cloudformation", "create_stack", {"StackName": "shop", "TemplateBody": template})
+            for template in (
+                '{"Resources": {"Shop": {"Type": "AWS::RDS::DBCluster"}}}',
+                "Resources:\n  Login:\n    Type: 'AWS::SecretsManager::Secret'",
+                "Resources: {Readers: {Properties: {ScalableDimension: rds:cluster:ReadReplicaCount}}}",
+                "Resources: {Inner: {Properties: {TemplateURL: https://bucket.example/inner.yml}}}",
+            )
+        ),
+        ("cloudformation", "update_stack", {"StackName": "shop", "TemplateURL": "https://bucket.example/a"}),
+        ("cloudcontrol", "create_resource", {"TypeName": "AWS::RDS::DBCluster", "DesiredState": "{}"}),
+        ("resourcegroupstaggingapi", "tag_resources", {"ResourceARNList": [_ARN], "Tags": {"a": "b"}}),
+        (
+            "backup",
+            "start_backup_job",
+            {"BackupVaultName": "vault", "ResourceArn": _ARN, "IamRoleArn": "role"},
+        ),
+        ("pi", "get_resource_metadata", {"ServiceType": "RDS", "Identifier": "db-1"}),
+    ],
+)
+def test_a_request_that_cannot_take_effect_is_refused(api, recorder, service, action, fields):
+    with refused("InvalidAction", "fallback"):
+        getattr(api.client(service), action)(**fields)
+    assert recorder.seen == []
+
+
+def test_a_stack_that_only_mentions_a_cluster_is_forwarded(api, recorder):
+    recorder.status = 500  # its answer is no XML
+    template = f"Resources: {{Role: {{Type: AWS::IAM::Role, Properties: {{Resource: {_ARN}}}}}}}"
+    with refused("500"):
+        api.client("cloudformation").create_stack(StackName="roles", TemplateBody=template)
+    assert len(recorder.seen) == 1
+
+
 def test_a_redirect_is_not_followed(api, recorder):
     recorder.status = 307
     with refused("307"):
