@@ -17,6 +17,8 @@ import warnings
 from pathlib import Path
 
 _PORT = int(os.environ.get("PORT", "7440"))
+_NOT_IMPORTED = ("sixfold.__main__", "sixfold.testing.", "sixfold._parts.db_instance._admission")
+"""The fixtures need the extra `testing`, and the last one is a library for the engines."""
 _COMPLAINT = re.compile(r"Traceback \(most recent call last\)|\b(Deprecation|Runtime|Syntax)Warning\b")
 
 
@@ -25,7 +27,7 @@ def import_everything():
     with warnings.catch_warnings():
         warnings.filterwarnings("error", module="sixfold")
         for module in pkgutil.walk_packages(package.__path__, "sixfold."):
-            if not module.name.startswith(("sixfold.__main__", "sixfold.testing.")):  # those need the extra
+            if not module.name.startswith(_NOT_IMPORTED):
                 importlib.import_module(module.name)
 
 
@@ -47,6 +49,7 @@ def drive(engine, work):
         run("clone", "copy")
         assert "4711" in run("sql", "--cluster", "copy", rows)
         assert '"writer": "db2"' in run("status", "--json")
+        assert "name=copy" in run("audit", "--json")
         with urllib.request.urlopen(f"http://127.0.0.1:{_PORT + 17}/", timeout=60) as console:
             assert b"<html" in console.read()
         run("down")

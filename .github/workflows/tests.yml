@@ -19,10 +19,12 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: |
+            3.14
+            3.11
       # As root: the tests mount file systems and make namespaces.
       - name: Linters and tests
-        run: sudo env "PYTHON=$(command -v python)" .ci/run
+        run: sudo env "PYTHON=$(command -v python)" "NEWEST_PYTHON=$(command -v python3.14)" .ci/run
       - name: Install the wheel and start a cluster
         run: sudo make test-long ARGS=tests/cluster/test_installed.py
 

@@ -127,6 +127,7 @@ def test_a_snapshot_and_a_point_in_time_query_return_old_rows(cluster: Cluster) 
     assert "retains 2 hours" in cluster.must("window", "2 hours")
     assert _ids(_dsn(cluster, "again")) == [1]
     assert _ids(cluster.dsn) == [2]
+    assert "name=monday" in cluster.must("audit", "--json")
 
 
 @pytest.mark.long

@@ -65,6 +65,10 @@ class Cluster:
     def run(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "sixfold", *arguments]
         environment = {**os.environ, "PYTHONPATH": str(_ROOT), "SIXFOLD_CONTROL": ""}
+        if installed := os.environ.get(
+            "SIXFOLD_TEST_COMMAND"
+        ):  # the command of an installed wheel (.ci/test-wheel)
+            command, environment["PYTHONPATH"] = [installed, *arguments], ""
         return subprocess.run(
             command,
             cwd=self.folder.path.parent,

@@ -19,7 +19,13 @@ descriptor_pool.Default().Add(descriptor_pb2.FileDescriptorProto(name="proto/sto
 
 import sixfold
 for module in pkgutil.walk_packages(sixfold.__path__, "sixfold."):
-    importlib.import_module(module.name)
+    if not module.name.endswith("._admission"):  # a library for the engines
+        importlib.import_module(module.name)
+
+from sixfold._parts.control_plane.auth.actions import describe_request
+from sixfold._parts.proto.control_pb2 import FailoverRequest
+request = FailoverRequest(to="db2").SerializeToString()
+assert describe_request("/sixfold.control.Control/Failover", request) == "Control/Failover to=db2"
 
 from sixfold._parts.launcher.command_lines import command_line
 from sixfold._parts.launcher.data_directory import DataDirectory
@@ -64,6 +70,7 @@ def test_the_c_functions_are_built_without_a_warning_and_used(wheel: Path, tmp_p
     with ZipFile(wheel) as files:
         files.extractall(tmp_path)
     program = f"{_HAS_FAST_PATH}; import sixfold._parts.storage_node._fast_append"
+    program += "; from sixfold._parts.runtime.other_users import *; assert admission_library()"
     assert subprocess.check_output([sys.executable, "-Ec", program], cwd=tmp_path) == b"True\n"
 
 

@@ -1,4 +1,4 @@
-"""The C modules pass the comparison with their twins under AddressSanitizer and UndefinedBehaviorSanitizer."""
+"""The C modules pass the comparison with their twins under sanitizers, and when a newer Python has built them."""
 
 import os
 import shutil
@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Final
 
 import pytest
+
+from tests.harness.wheel import newest_python
 
 _ROOT: Final = Path(__file__).parents[3]
 _MODULES: Final = (
@@ -34,22 +36,59 @@ for package in (db_instance, storage_node, volume_client):
     package.__path__.insert(0, sys.argv[1])
 for name in {_MODULES}:
     assert importlib.import_module(name.replace("/", ".")).__file__.startswith(sys.argv[1])
-sys.exit(pytest.main(sys.argv[2:]))
+sys.exit(pytest.main(sys.argv[2:], plugins))
 """
+
+# Since Python 3.12 these objects are immortal, and code from its headers may not count references to them.
+_COUNTING_REFERENCES: Final = """
+import gc, sys, pytest
+
+def counts():
+    gc.collect()
+    return [sys.getrefcount(each) for each in (None, True, False, 0, 1, (), b"")]
+
+class Counting:
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self):
+        before = counts()
+        yield
+        lost = [old - new for old, new in zip(before, counts())]
+        assert max(lost) < 50, f"references were lost: {lost}"
+
+plugins = [Counting()]
+"""
+
+
+def _compile(folder: Path, headers: str, *flags: str) -> None:
+    for module in _MODULES:
+        words = ["gcc", "-shared", "-fPIC", *flags, "-Iruntime", f"-I{headers}", f"{module}.c"]
+        subprocess.run([*words, "-o", folder / f"{Path(module).name}.abi3.so"], cwd=_ROOT, check=True)
+
+
+def _run_twins(folder: Path, plugins: str, settings: dict[str, str]) -> None:
+    command = [sys.executable, "-c", plugins + _PYTEST_WITH_MODULES_OF, folder, "-x", "--capture=no", *_TESTS]
+    ran = subprocess.run(command, cwd=_ROOT, env=os.environ | settings, capture_output=True, text=True)
+    assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr[:5000]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+def test_a_build_from_the_newest_python_loses_no_reference(tmp_path: Path) -> None:
+    if sys.version_info >= (3, 12) or newest_python() == sys.executable:
+        pytest.skip("needs to run on Python 3.11, with a newer one installed")
+    where = [newest_python(), "-c", "import sysconfig; print(sysconfig.get_path('include'))"]
+    _compile(tmp_path, subprocess.check_output(where, text=True).strip(), "-O1")
+    _run_twins(tmp_path, _COUNTING_REFERENCES, {})
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
 def test_sanitizers_find_nothing(tmp_path: Path) -> None:
-    flags = ["-O1", "-g", "-shared", "-fPIC", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
-    for module in _MODULES:
-        output = tmp_path / f"{Path(module).name}.abi3.so"
-        includes = ["-Iruntime", f"-I{sysconfig.get_path('include')}"]
-        subprocess.run(["gcc", *flags, *includes, f"{module}.c", "-o", output], cwd=_ROOT, check=True)
+    flags = ["-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
+    _compile(tmp_path, sysconfig.get_path("include"), *flags)
     libasan = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
     # Python does not free everything at its exit. The tests look for leaks themselves.
     settings = {"LD_PRELOAD": libasan, "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": "detect_leaks=0"}
-    command = [sys.executable, "-c", _PYTEST_WITH_MODULES_OF, tmp_path, "-x", "--capture=no", *_TESTS]
-    ran = subprocess.run(command, cwd=_ROOT, env=os.environ | settings, capture_output=True, text=True)
-    assert ran.returncode == 0, ran.stdout[-3000:] + ran.stderr[:5000]
+    _run_twins(tmp_path, "plugins = []", settings)
