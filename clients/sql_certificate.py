@@ -1,6 +1,7 @@
 """The certificate that SQL clients see, at an engine or at a gateway. The deployment's CA signs it."""
 
 import asyncio
+import os
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Final
@@ -55,4 +56,5 @@ class SqlCertificate:
     def _hosts(self) -> list[str]:
         self._tls.refresh()
         shared = ("127.0.0.1", "localhost", "cluster.sixfold", "reader.sixfold")
-        return [*self._own_hosts, *self._tls.policy.hosts, *shared]
+        of_service = os.environ.get("SIXFOLD_SQL_NAMES", "").replace(",", " ").split()
+        return [*self._own_hosts, *self._tls.policy.hosts, *shared, *of_service]

@@ -261,7 +261,12 @@ class InstanceService:
                 reply.used_bytes = use.pages * PAGE_SIZE_BYTES
                 reply.used_up_to = use.last_page * PAGE_SIZE_BYTES
             for node in volume.nodes_seen():
-                reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
+                reply.node.add(
+                    node=node.node,
+                    read_us=node.read_us,
+                    lost_log=node.lost_log,
+                    disconnected=not node.connected,
+                )
         return reply
 
 

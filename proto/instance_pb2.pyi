@@ -1737,21 +1737,25 @@ class NodeSeen(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     READ_US_FIELD_NUMBER: _builtins.int
     LOST_LOG_FIELD_NUMBER: _builtins.int
+    DISCONNECTED_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     read_us: _builtins.int
     """the mean latency of its page reads"""
     lost_log: _builtins.bool
     """it came back without log that it had acknowledged"""
+    disconnected: _builtins.bool
+    """the writer cannot send it log now"""
     def __init__(
         self,
         *,
         node: _builtins.str = ...,
         read_us: _builtins.int = ...,
         lost_log: _builtins.bool = ...,
+        disconnected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost_log", b"lost_log", "node", b"node", "read_us", b"read_us"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disconnected", b"disconnected", "lost_log", b"lost_log", "node", b"node", "read_us", b"read_us"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,8 +37,13 @@ def find_cgroup(controller: str, proc: Path = OWN_PROCESS) -> CgroupPath | None:
 
 
 def usable_bytes(proc: Path = OWN_PROCESS) -> int:
-    """Return the machine's memory, or the lowest limit of the process's cgroups if that is less."""
+    """Return the machine's memory, or the lowest limit of the process's cgroups if that is less.
+
+    SIXFOLD_MEMORY_BYTES is a further limit. It stands for a pod's request, which no cgroup shows.
+    """
     sizes = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    if (requested := os.environ.get("SIXFOLD_MEMORY_BYTES", "")).isdecimal() and int(requested):
+        sizes.append(int(requested))
     for folder in _with_ancestors("memory", proc):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
             sizes += _numbers(folder / name)
