@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from cluster.ports import BASE_PORT, CONTROL_PORT
-from container import invitations
+from container import invitations, reporting
 from launcher.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from runtime.objects.opening import write_privately
 
-_PASSWORD_FILE: Final = Path("/run/secrets/password")
+_PASSWORD_FILE: Final = Path(os.environ.get("SIXFOLD_PASSWORD_SECRET", "/run/secrets/password"))
 _WAIT_S_MAX: Final = 600.0
 """After a wait of this length the container exits, and its runtime restarts it."""
 
@@ -37,6 +37,8 @@ def main() -> NoReturn:
     folder = DataDirectory(Path(os.environ["SIXFOLD_DIR"]))
     place = [f"--{name.replace('_', '-')}={value}" for name, value in vars(given).items() if value]
     _until(lambda: _is_own(given.listen), f"{given.listen} to be an address of this container")
+    if os.fork() == 0:
+        reporting.report(folder, _PASSWORD_FILE)
     if not folder.exists():
         if "--existing" in up_options or not invitations.may_found(
             given.listen, machines, invitations.FOLDER, _answers

@@ -207,7 +207,7 @@ def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_clu
                 f"ALTER USER {account} DEFAULT ROLE ALL",
                 "DROP ROLE sixfold_replica",
             ):
-                with pytest.raises(pymysql.Error, match="SYSTEM_USER|role identifier"):
+                with pytest.raises(pymysql.Error, match=r"SYSTEM_USER|role identifier"):
                     execute(new, statement)
             execute(new, f"DROP USER {account}", as_definer)
             execute(old, "INSERT INTO orders (id) VALUES (9000)")

@@ -38,6 +38,14 @@ _EVERY_VALUE = {
     "imagePullPolicy": "Always",
     "imagePullSecrets": [{"name": "registry"}],
     "passwordSecret": "mine",
+    "masterKeySecret": "my-key",
+    "tlsSecret": "my-certificate",
+    "extraEnv": [{"name": "AWS_REGION", "value": "eu-west-1"}],
+    "envFrom": [{"secretRef": {"name": "bucket"}}],
+    "extraVolumes": [{"name": "backups", "nfs": {"server": "files.example", "path": "/export"}}],
+    "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}],
+    "podAnnotations": {"prometheus.io/scrape": "yes"},
+    "priorityClassName": "system-cluster-critical",
     "extraArgs": ["--set", "search_path=a, 'b: c'"],
     "storage": {"size": "1Ti", "className": "fast"},
     "resources": {"limits": {"memory": "8Gi"}},
@@ -193,6 +201,7 @@ def test_two_releases_share_a_namespace_and_every_value_reaches_its_object(serve
     stored = json.dumps(server.items("statefulsets,services", "two"))
     assert [each for each in _texts(_EVERY_VALUE) if f'{each}"' not in stored] == []
     assert "preferredDuringScheduling" not in stored and "plain" not in stored
+    assert "SIXFOLD_MEMORY_BYTES" in _MANIFEST and "SIXFOLD_MEMORY_BYTES" not in stored, "the limit applies"
 
 
 def _texts(value: object) -> list[str]:

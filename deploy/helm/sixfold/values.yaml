@@ -8,6 +8,21 @@ imagePullSecrets: []
 # An existing Secret with the key `password`. Default: RELEASE-password.
 passwordSecret: ""
 
+# An existing Secret with the key `key`: the master key of an encrypted deployment. Set it before the first start.
+masterKeySecret: ""
+
+# An existing Secret of the type kubernetes.io/tls: the engines' certificate, instead of one from the deployment's CA.
+tlsSecret: ""
+
+# More environment. For a bucket's credentials: envFrom: [{secretRef: {name: NAME}}].
+extraEnv: []
+envFrom: []
+
+extraVolumes: []
+extraVolumeMounts: []
+podAnnotations: {}
+priorityClassName: ""
+
 # More options for `sixfold up`, such as [--set, max_connections=200].
 extraArgs: []
 
@@ -16,6 +31,7 @@ storage:
   size: 50Gi
   className: ""
 
+# The engine sizes its buffers by the memory limit, or else by the request.
 resources:
   requests: {cpu: "1", memory: 2Gi}
 

@@ -1,5 +1,9 @@
 {{- $name := .Release.Name }}
 {{- $pods := printf "labelSelector: {matchLabels: {app: %q}}" $name }}
+{{- $password := .Values.passwordSecret | default (print $name "-password") }}
+{{- $secrets := dict "password" $password "master-key" .Values.masterKeySecret "tls" .Values.tlsSecret }}
+{{- /* A pod does not start while one of these keys is missing. */}}
+{{- $items := dict "password" "[{key: password, path: password}]" "master-key" "[{key: key, path: key}]" "tls" "[{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]" }}
 {{- range $zone := list "az1" "az2" "az3" }}
 {{- with $.Values }}
 ---
@@ -19,13 +23,17 @@ spec:
         storageClassName: {{ quote . }}
         {{- end }}
   template:
-    metadata: {labels: {app: {{ quote $name }}, az: {{ $zone }}}}
+    metadata:
+      labels: {app: {{ quote $name }}, az: {{ $zone }}}
+      {{- with .podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       serviceAccountName: {{ quote $name }}
       enableServiceLinks: false
       shareProcessNamespace: true  # the pod's init process then reaps exited processes
       terminationGracePeriodSeconds: 60
-      {{- range $key, $value := pick . "imagePullSecrets" "nodeSelector" "tolerations" }}
+      {{- range $key, $value := pick . "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
       {{- if $value }}
       {{ $key }}: {{ toJson $value }}
       {{- end }}
@@ -45,7 +53,14 @@ spec:
         - name: machine
           image: {{ quote .image }}
           imagePullPolicy: {{ .imagePullPolicy }}
-          args: {{ concat (list "--az" "$(AZ)" "--listen" "$(POD).$(DOMAIN)") .extraArgs | toJson }}
+          {{- $args := list "--az" "$(AZ)" "--listen" "$(POD).$(DOMAIN)" }}
+          {{- if .masterKeySecret }}
+          {{- $args = append $args "--master-key-file=/secrets/master-key/key" }}
+          {{- end }}
+          {{- if .tlsSecret }}
+          {{- $args = concat $args (list "--set=ssl_cert_file=/secrets/tls/tls.crt" "--set=ssl_key_file=/secrets/tls/tls.key") }}
+          {{- end }}
+          args: {{ concat $args .extraArgs | toJson }}
           env:
             - {name: AZ, valueFrom: {fieldRef: {fieldPath: "metadata.labels['az']"}}}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -53,18 +68,52 @@ spec:
             - {name: DOMAIN, value: {{ $name }}-machines.$(NAMESPACE).svc.{{ .clusterDomain }}}
             - {name: SIXFOLD_MACHINES, value: "{{ $name }}-az1-0.$(DOMAIN),{{ $name }}-az2-0.$(DOMAIN),{{ $name }}-az3-0.$(DOMAIN)"}
             - {name: SIXFOLD_INVITATIONS_SECRET, value: {{ $name }}-invitations}
+            - {name: SIXFOLD_PASSWORD_SECRET, value: /secrets/password/password}
+            - {name: SIXFOLD_SQL_NAMES, value: "{{ $name }},{{ $name }}.$(NAMESPACE),{{ $name }}.$(NAMESPACE).svc,{{ $name }}.$(NAMESPACE).svc.{{ .clusterDomain }}"}
+            {{- if not (dig "limits" "memory" "" (.resources | default dict)) }}
+            - {name: SIXFOLD_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
+            {{- end }}
+            {{- range .extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           securityContext: {privileged: true}  # for /dev/fuse, and to mount
           resources: {{ toJson .resources }}
-          readinessProbe:  # the writer answers through this pod
-            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+          startupProbe:  # this pod's copies count towards the writer's quorum; until then it is not ready, and never restarted
+            exec: {command: [python, -P, -m, container.readiness]}
+            periodSeconds: 3
+            timeoutSeconds: 20
+            failureThreshold: 2147483647
+          readinessProbe:  # the writer or a reader answers through this pod
+            exec:
+              command:
+                - sh
+                - -c
+                - for port in 5440 5441; do pg_isready -h 127.0.0.1 -p $port -U sixfold -d postgres -t 2 && exit; done
             periodSeconds: 5
-            timeoutSeconds: 4
+            timeoutSeconds: 6
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: invitations, mountPath: /invitations}
-            - {name: password, mountPath: /run/secrets/password, subPath: password}
+            {{- range $key, $secret := $secrets }}
+            {{- if $secret }}
+            - {name: {{ $key }}, mountPath: /secrets/{{ $key }}}
+            {{- end }}
+            {{- end }}
+            {{- range .extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - {name: invitations, secret: {secretName: {{ $name }}-invitations, defaultMode: 256}}
-        - {name: password, secret: {secretName: {{ .passwordSecret | default (print $name "-password") | quote }}, defaultMode: 256}}
+        {{- range $key, $secret := $secrets }}
+        {{- if $secret }}
+        - {name: {{ $key }}, secret: {secretName: {{ quote $secret }}, defaultMode: 256, items: {{ get $items $key }}}}
+        {{- end }}
+        {{- end }}
+        {{- range .extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}
 {{- end }}
