@@ -20,7 +20,10 @@ RELAYED_USER_HOST: Final = "127.255.255.253"
 ROOT_ENGINE_USER: Final = 61_000
 """The user of root's engines. No distribution uses this id: systemd lists 60706 to 61183 as unused."""
 
-_owners: Final = {0, os.geteuid() or ROOT_ENGINE_USER}
+_FIRST_ROOT_ENGINE_USER: Final = 60_600
+"""The same, on volumes that release 0.1.0 has created."""
+
+_owners: Final = {0, os.geteuid()} if os.geteuid() else {0, ROOT_ENGINE_USER, _FIRST_ROOT_ENGINE_USER}
 
 
 def admission_library() -> str:

@@ -50,9 +50,8 @@ class ClientAdmission:
         host = client_host(connection.getpeername(), own, engine_user)
         if host == RELAYED_USER_HOST:
             connection.setsockopt(socket.IPPROTO_IP, _IP_MINTTL, 1)
-        if not self._networks or is_loopback(host) or host in (unmapped(own[0]), *self._peer_addresses):
-            return True
-        if contains(self._networks, host):
+        is_peer = is_loopback(host) or host in (unmapped(own[0]), *self._peers, *self._peer_addresses)
+        if not self._networks or is_peer or contains(self._networks, host):
             return True
         self._refused += 1
         if self._refused.bit_count() == 1:  # so that a flood cannot fill the log
