@@ -58,7 +58,8 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: "50Gi"}}
   template:
-    metadata: {labels: {app: "sixfold", az: az1}}
+    metadata:
+      labels: {app: "sixfold", az: az1}
     spec:
       serviceAccountName: "sixfold"
       enableServiceLinks: false
@@ -83,19 +84,31 @@ spec:
             - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
             - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
             - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
+            - {name: SIXFOLD_PASSWORD_SECRET, value: /secrets/password/password}
+            - {name: SIXFOLD_SQL_NAMES, value: "sixfold,sixfold.$(NAMESPACE),sixfold.$(NAMESPACE).svc,sixfold.$(NAMESPACE).svc.cluster.local"}
+            - {name: SIXFOLD_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
           securityContext: {privileged: true}  # for /dev/fuse, and to mount
           resources: {"requests":{"cpu":"1","memory":"2Gi"}}
-          readinessProbe:  # the writer answers through this pod
-            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+          startupProbe:  # this pod's copies count towards the writer's quorum; until then it is not ready, and never restarted
+            exec: {command: [python, -P, -m, container.readiness]}
+            periodSeconds: 3
+            timeoutSeconds: 20
+            failureThreshold: 2147483647
+          readinessProbe:  # the writer or a reader answers through this pod
+            exec:
+              command:
+                - sh
+                - -c
+                - for port in 5440 5441; do pg_isready -h 127.0.0.1 -p $port -U sixfold -d postgres -t 2 && exit; done
             periodSeconds: 5
-            timeoutSeconds: 4
+            timeoutSeconds: 6
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: invitations, mountPath: /invitations}
-            - {name: password, mountPath: /run/secrets/password, subPath: password}
+            - {name: password, mountPath: /secrets/password}
       volumes:
         - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
-        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256}}
+        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256, items: [{key: password, path: password}]}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -110,7 +123,8 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: "50Gi"}}
   template:
-    metadata: {labels: {app: "sixfold", az: az2}}
+    metadata:
+      labels: {app: "sixfold", az: az2}
     spec:
       serviceAccountName: "sixfold"
       enableServiceLinks: false
@@ -135,19 +149,31 @@ spec:
             - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
             - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
             - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
+            - {name: SIXFOLD_PASSWORD_SECRET, value: /secrets/password/password}
+            - {name: SIXFOLD_SQL_NAMES, value: "sixfold,sixfold.$(NAMESPACE),sixfold.$(NAMESPACE).svc,sixfold.$(NAMESPACE).svc.cluster.local"}
+            - {name: SIXFOLD_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
           securityContext: {privileged: true}  # for /dev/fuse, and to mount
           resources: {"requests":{"cpu":"1","memory":"2Gi"}}
-          readinessProbe:  # the writer answers through this pod
-            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+          startupProbe:  # this pod's copies count towards the writer's quorum; until then it is not ready, and never restarted
+            exec: {command: [python, -P, -m, container.readiness]}
+            periodSeconds: 3
+            timeoutSeconds: 20
+            failureThreshold: 2147483647
+          readinessProbe:  # the writer or a reader answers through this pod
+            exec:
+              command:
+                - sh
+                - -c
+                - for port in 5440 5441; do pg_isready -h 127.0.0.1 -p $port -U sixfold -d postgres -t 2 && exit; done
             periodSeconds: 5
-            timeoutSeconds: 4
+            timeoutSeconds: 6
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: invitations, mountPath: /invitations}
-            - {name: password, mountPath: /run/secrets/password, subPath: password}
+            - {name: password, mountPath: /secrets/password}
       volumes:
         - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
-        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256}}
+        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256, items: [{key: password, path: password}]}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -162,7 +188,8 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: "50Gi"}}
   template:
-    metadata: {labels: {app: "sixfold", az: az3}}
+    metadata:
+      labels: {app: "sixfold", az: az3}
     spec:
       serviceAccountName: "sixfold"
       enableServiceLinks: false
@@ -187,16 +214,28 @@ spec:
             - {name: DOMAIN, value: sixfold-machines.$(NAMESPACE).svc.cluster.local}
             - {name: SIXFOLD_MACHINES, value: "sixfold-az1-0.$(DOMAIN),sixfold-az2-0.$(DOMAIN),sixfold-az3-0.$(DOMAIN)"}
             - {name: SIXFOLD_INVITATIONS_SECRET, value: sixfold-invitations}
+            - {name: SIXFOLD_PASSWORD_SECRET, value: /secrets/password/password}
+            - {name: SIXFOLD_SQL_NAMES, value: "sixfold,sixfold.$(NAMESPACE),sixfold.$(NAMESPACE).svc,sixfold.$(NAMESPACE).svc.cluster.local"}
+            - {name: SIXFOLD_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
           securityContext: {privileged: true}  # for /dev/fuse, and to mount
           resources: {"requests":{"cpu":"1","memory":"2Gi"}}
-          readinessProbe:  # the writer answers through this pod
-            exec: {command: [pg_isready, --host=127.0.0.1, --port=5440, --username=sixfold, --dbname=postgres]}
+          startupProbe:  # this pod's copies count towards the writer's quorum; until then it is not ready, and never restarted
+            exec: {command: [python, -P, -m, container.readiness]}
+            periodSeconds: 3
+            timeoutSeconds: 20
+            failureThreshold: 2147483647
+          readinessProbe:  # the writer or a reader answers through this pod
+            exec:
+              command:
+                - sh
+                - -c
+                - for port in 5440 5441; do pg_isready -h 127.0.0.1 -p $port -U sixfold -d postgres -t 2 && exit; done
             periodSeconds: 5
-            timeoutSeconds: 4
+            timeoutSeconds: 6
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: invitations, mountPath: /invitations}
-            - {name: password, mountPath: /run/secrets/password, subPath: password}
+            - {name: password, mountPath: /secrets/password}
       volumes:
         - {name: invitations, secret: {secretName: sixfold-invitations, defaultMode: 256}}
-        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256}}
+        - {name: password, secret: {secretName: "sixfold-password", defaultMode: 256, items: [{key: password, path: password}]}}

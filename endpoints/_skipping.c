@@ -1,5 +1,8 @@
 /* `plain_skip` of gateway/postgres/messages.py, in C. In Python, a long result costs more than the socket does. */
-#include "native.h"
+#define PY_SSIZE_T_CLEAN
+#define Py_LIMITED_API 0x030B0000
+#include <Python.h>
+#include <stdint.h>
 
 static PyObject *skip(PyObject *module, PyObject *const *arguments, Py_ssize_t count) {
     (void)module;

@@ -181,7 +181,7 @@ class MachineHandlers:
         machine_registry = self._parts[0]
         new = _new_passwords() if request.passwords else _new_cas(self._clock.now(), pauses=request.prepare)
         if request.passwords and request.password:
-            key_file = self._parts[1].data_dir("api") / KEY_FILE
+            key_file = self._parts[1] / "api" / KEY_FILE
             new = rotation_rules.with_chosen_password(new, request.password, key_file.read_text())
         # A new leader has not heard from every machine yet.
         await asyncio.gather(

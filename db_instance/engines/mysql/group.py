@@ -116,7 +116,9 @@ class MysqlMember(Mysql):
         await self._server.start(self._settings, {"plugin_load": "group_replication.so", **fixed})
         await alone()
         # Each member sets the password for itself, because the group rejects a member with a transaction of its own.
-        await self._server.open([FORGET_SOURCE, "SET sql_log_bin = OFF", *self._password_statements()])
+        await self._server.open(
+            [FORGET_SOURCE, "SET sql_log_bin = OFF", *self._password_statements(self._env)]
+        )
 
     async def position(self) -> tuple[str, int]:
         executed = gtids.text_of(await self._session.value("@@gtid_executed"))
