@@ -2,36 +2,16 @@
 
 Without an account, MySQL applies the source's statements with every privilege. A trigger that root@localhost creates
 there would then run as the instance's own account here. The applier lacks SYSTEM_USER, so it cannot name that definer.
-
-The applier may write without the binary log, so an administrator must not act as it. MySQL refuses to make an account
-a definer, or to grant it as a role, if one of its roles has SYSTEM_USER, even an inactive one. And it refuses to rename
-an account that is another one's role, so the applier keeps the host at which no client can log in.
 """
 
 import re
 from typing import Final
 
-from db_instance.engines.mysql.accounts import REPLICA, ROOT, Series, grants, privileges_of
+from db_instance.engines.mysql.accounts import Series, grants, privileges_of
 
 APPLIER: Final = "sixfold_import@localhost"
 
 _DROP: Final = f"DROP USER IF EXISTS {APPLIER}"
-
-_DEFINERS: Final = " UNION ALL ".join(
-    f"SELECT concat({schema}, '.', {name}) AS name FROM information_schema.{table} WHERE definer = '{APPLIER}'"
-    for table, schema, name in (
-        ("routines", "routine_schema", "routine_name"),
-        ("views", "table_schema", "table_name"),
-        ("triggers", "trigger_schema", "trigger_name"),
-        ("events", "event_schema", "event_name"),
-    )
-)
-APPLIER_OBSTACLE: Final = f"""
-SELECT concat('drop ', name, ', whose definer is the account of the import, {APPLIER}') AS reason FROM ({_DEFINERS}) AS it
-UNION ALL SELECT 'turn activate_all_roles_on_login off until the cut-over' WHERE @@activate_all_roles_on_login
-LIMIT 1
-"""
-"""Finds out why creating the account would give privileges to others, or SYSTEM_USER to the source."""
 
 _NEEDS_PRIVILEGE: Final = 1227
 _DENIED: Final = (1044, 1045, 1142, _NEEDS_PRIVILEGE)
@@ -99,8 +79,7 @@ def create_applier(series: Series) -> str:
     privileges = (
         f"{privileges_of(series, aurora_defaults=False)}, REPLICATION_APPLIER, SESSION_VARIABLES_ADMIN"
     )
-    protection = f"GRANT {REPLICA} TO {APPLIER}", f"GRANT {APPLIER} TO {ROOT}@localhost"
-    return _unlogged(f"CREATE USER {APPLIER} ACCOUNT LOCK", *protection, *grants(APPLIER, privileges))
+    return _unlogged(_DROP, f"CREATE USER {APPLIER} ACCOUNT LOCK", *grants(APPLIER, privileges))
 
 
 def is_foreign(number: int, message: str, database: str) -> bool:

@@ -10,12 +10,10 @@ from pymysql.converters import escape_str
 
 from cluster.imports import Import, ImportPhase, ImportSource, ImportStatus
 from cluster.mysql_definers import create_placeholder
-from db_instance.engines.engine import EngineError
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.accounts import Series
 from db_instance.engines.mysql.import_applier import (
     APPLIER,
-    APPLIER_OBSTACLE,
     DROP_APPLIER,
     create_applier,
     explained,
@@ -61,13 +59,10 @@ class MysqlFollower:
 
     async def reconcile(self, desired: Import) -> ImportStatus:
         status = ImportStatus(str(desired.source), desired.phase)
-        is_following = desired.phase is ImportPhase.FOLLOWING
-        if desired != self._started or (
-            is_following and await self._session.value("@@activate_all_roles_on_login")
-        ):
+        if desired != self._started:
             await self._restart(desired)
-        await self._drop_placeholders(all=not is_following)
-        if not is_following:
+        await self._drop_placeholders(all=desired.phase is not ImportPhase.FOLLOWING)
+        if desired.phase is not ImportPhase.FOLLOWING:
             return status
         state = await self._channel.state()
         if state.has_stopped and await self._resolve_failure(desired.source.database):
@@ -103,7 +98,6 @@ class MysqlFollower:
                 del self._placeholders[account]
 
     async def _restart(self, desired: Import) -> None:
-        self._started = None
         await self._session.query(
             f"STOP REPLICA; {FORGET_SOURCE}; CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ()"
         )
@@ -111,20 +105,11 @@ class MysqlFollower:
             if copied := await self._session.value("gtid_subtract(%s, @@gtid_executed)", desired.position):
                 await self._session.query("SET GLOBAL gtid_purged = %s", f"+{copied}")
                 await self._session.query("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")  # for the next reader
-            await self._create_applier()
-            for statement in _start_statements(desired.source):
+            for statement in (create_applier(self._series), *_start_statements(desired.source)):
                 await self._session.query(statement)
         else:
             await self._session.query(DROP_APPLIER)
         self._started, self._started_s = desired, self._clock.monotonic()
-
-    async def _create_applier(self) -> None:
-        """Raises EngineError. The lock keeps other sessions from using the account before it is protected."""
-        await self._session.query(f"LOCK INSTANCE FOR BACKUP; {DROP_APPLIER}")
-        if obstacles := await self._session.query(APPLIER_OBSTACLE):
-            self._session.close()  # releases the lock, as after any error
-            raise EngineError(obstacles[0]["reason"])
-        await self._session.query(f"{create_applier(self._series)}; UNLOCK INSTANCE")
 
     def close(self) -> None:
         self._session.close()
