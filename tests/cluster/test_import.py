@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -194,27 +195,47 @@ def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_clu
     with shop_source(EngineName.MYSQL) as source, source.connect() as old:
         cluster.must("import", "guarded", "--from", source.url, "--password-file", password_file)
         with _connect(cluster, source, "guarded") as new:
-            as_definer = f"CREATE DEFINER = {account} PROCEDURE borrowed() SET sql_log_bin = 0"
             for statement in (
-                as_definer,
+                f"CREATE DEFINER = {account} PROCEDURE borrowed() SET sql_log_bin = 0",
                 f"GRANT {account} TO CURRENT_USER",
-                f"ALTER USER CURRENT_USER DEFAULT ROLE {account}",
+                f"CREATE USER borrower DEFAULT ROLE {account}",
                 f"RENAME USER {account} TO borrower",
-                f"REVOKE sixfold_replica FROM {account}",
-                f"REVOKE {account} FROM root@localhost",
-                f"SET DEFAULT ROLE sixfold_replica TO {account}",
-                f"SET DEFAULT ROLE ALL TO {account}",
-                f"ALTER USER {account} DEFAULT ROLE ALL",
-                "DROP ROLE sixfold_replica",
+                f"DROP USER {account}",
             ):
-                with pytest.raises(pymysql.Error, match=r"SYSTEM_USER|role identifier"):
+                with pytest.raises(pymysql.Error, match="SYSTEM_USER"):
                     execute(new, statement)
-            execute(new, f"DROP USER {account}", as_definer)
-            execute(old, "INSERT INTO orders (id) VALUES (9000)")
-            cluster.until(lambda: "drop my_shop.borrowed" in _report(cluster, "guarded")["error"])
-            assert rows(new, _APPLIER) == []
-            execute(new, "DROP PROCEDURE borrowed")
-            cluster.until(lambda: rows(new, "SELECT 1 FROM orders WHERE id = 9000") == [(1,)])
+
+            execute(
+                old,
+                "CREATE DEFINER = owner FUNCTION late() RETURNS int DETERMINISTIC RETURN 7",
+                "CREATE DEFINER = owner VIEW later AS SELECT late()",
+                "CREATE DEFINER = owner TRIGGER latest BEFORE DELETE ON orders FOR EACH ROW DO 0",
+                f"CREATE DEFINER = owner EVENT daily {_DAILY}",
+                "ALTER DEFINER = 'owner'@'%' EVENT daily COMMENT 'changed'",
+                "CREATE ROLE clerk",
+                "SET PASSWORD FOR clerk = 'any'",
+                "INSERT INTO orders (id) VALUES (9000)",
+            )
+            wait_until(
+                lambda: rows(new, "SELECT 1 FROM orders WHERE id = 9000"),
+                lambda: str(_report(cluster, "guarded")),
+                60,
+            )
+            assert rows(
+                new, "SELECT definer FROM information_schema.triggers WHERE trigger_name = 'latest'"
+            ) == [("owner@%",)]
+            assert not re.search("SET_ANY_DEFINER|GRANT OPTION", str(rows(new, f"SHOW GRANTS FOR {account}")))
+
+            execute(
+                old,
+                f"CREATE DEFINER = {account} PROCEDURE lent() DO 0",
+                "CREATE DEFINER = owner PROCEDURE next() DO 0",
+            )
+            wait_until(
+                lambda: "drop my_shop.lent" in _report(cluster, "guarded")["error"],
+                lambda: str(_report(cluster, "guarded")),
+                60,
+            )
         cluster.must("delete", "guarded")
 
 

@@ -58,6 +58,11 @@ def privileges_of(series: Series, *, aurora_defaults: bool) -> str:
     return f"{_ADMINISTERING}, {of_series}" + ", RELOAD" * aurora_defaults
 
 
+def any_definer_of(series: Series) -> str:
+    """Return the privilege to name another account as a definer."""
+    return "SET_ANY_DEFINER" if series >= (8, 4) else _BEFORE_8_4
+
+
 def first_statements(password: str, replica_password: str, privileges: str) -> list[str]:
     """Return the statements that initialise a database.
 

@@ -10,15 +10,21 @@ from pymysql.converters import escape_str
 
 from cluster.imports import Import, ImportPhase, ImportSource, ImportStatus
 from cluster.mysql_definers import create_placeholder
+from db_instance.engines.engine import EngineError
 from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.mysql.accounts import Series
 from db_instance.engines.mysql.import_applier import (
     APPLIER,
     DROP_APPLIER,
+    OBJECTS_OF_APPLIER,
+    SYSTEM_ACCOUNTS,
+    allow_any_definer,
     create_applier,
     explained,
+    forbid_any_definer,
     is_foreign,
     missing_definer,
+    needs_ordinary_definer,
 )
 from db_instance.engines.mysql.replication import FORGET_SOURCE, Replication
 from db_instance.engines.mysql.sessions import root_session
@@ -27,11 +33,13 @@ from runtime.clock import Clock
 from volume.limits import READER_STALL_S
 
 _RETRY_S: Final = 10.0
+_POLL_S: Final = 0.01
 
 _FAILURES: Final = """
 SELECT applying_transaction AS gtid, last_error_number AS number, last_error_message AS message
   FROM performance_schema.replication_applier_status_by_worker WHERE last_error_number <> 0
 """
+_IS_APPLYING: Final = "SELECT 1 FROM performance_schema.replication_applier_status WHERE service_state = 'ON'"
 _SKIP: Final = "STOP REPLICA; SET gtid_next = %s; BEGIN; COMMIT; SET gtid_next = AUTOMATIC"
 """`replica_skip_errors` would leave gaps in the executed GTIDs."""
 
@@ -65,7 +73,9 @@ class MysqlFollower:
         if desired.phase is not ImportPhase.FOLLOWING:
             return status
         state = await self._channel.state()
-        if state.has_stopped and await self._resolve_failure(desired.source.database):
+        if state.has_stopped and (
+            await self._resolve_failure(desired.source.database) or await self._apply_with_definer(desired)
+        ):
             await self._restart(desired)
             return status._replace(lag_s=state.lag_s)
         if state.has_stopped and self._clock.monotonic() > self._started_s + _RETRY_S:
@@ -91,6 +101,44 @@ class MysqlFollower:
                 return True
         return False
 
+    async def _apply_with_definer(self, desired: Import) -> bool:
+        """Apply a statement that has failed because it names an ordinary account as its definer.
+
+        Return False if there is none, or if it has failed again for a reason that cannot be resolved.
+        """
+        system = [(each["user"], each["host"]) for each in await self._session.query(SYSTEM_ACCOUNTS)]
+        failures = await self._session.query(_FAILURES)
+        gtids = [it["gtid"] for it in failures if needs_ordinary_definer(it["number"], it["message"], system)]
+        # Parallel workers may have left out an earlier transaction, which must not run with the privilege.
+        if not gtids or not await self._apply_until("SQL_BEFORE_GTIDS", gtids[0]):
+            return False
+        await self._refuse_objects_of_applier()
+        self._started = None  # after an interruption, the next restart takes the privilege away
+        await self._session.query(allow_any_definer(self._series))
+        is_applied = await self._apply_until("SQL_AFTER_GTIDS", gtids[0])
+        await self._session.query(forbid_any_definer(self._series))
+        self._started = desired
+        return is_applied or await self._resolve_failure(desired.source.database)
+
+    async def _apply_until(self, limit: str, gtid: str) -> bool:
+        """Apply the relay log up to this limit. Return False if a transaction fails."""
+        await self._session.query(f"START REPLICA SQL_THREAD UNTIL {limit} = %s", gtid)
+        while await self._session.query(_IS_APPLYING):
+            await self._clock.sleep(_POLL_S)
+        return not await self._session.query(_FAILURES)
+
+    async def _refuse_objects_of_applier(self) -> None:
+        if found := await self._session.query(OBJECTS_OF_APPLIER):
+            raise EngineError(
+                f"drop {found[0]['name']}, whose definer is the import's own account, {APPLIER}"
+            )
+
+    async def _create_applier(self) -> None:
+        """The lock keeps other sessions from using the account before it has SYSTEM_USER. `close` releases it, too."""
+        await self._session.query(f"LOCK INSTANCE FOR BACKUP; {DROP_APPLIER}")
+        await self._refuse_objects_of_applier()
+        await self._session.query(f"{create_applier(self._series)}; UNLOCK INSTANCE")
+
     async def _drop_placeholders(self, *, all: bool) -> None:
         for account, gtid in list(self._placeholders.items()):
             if all or await self._session.value("gtid_subset(%s, @@gtid_executed)", gtid):
@@ -98,6 +146,7 @@ class MysqlFollower:
                 del self._placeholders[account]
 
     async def _restart(self, desired: Import) -> None:
+        self._started = None
         await self._session.query(
             f"STOP REPLICA; {FORGET_SOURCE}; CHANGE REPLICATION FILTER REPLICATE_WILD_DO_TABLE = ()"
         )
@@ -105,7 +154,8 @@ class MysqlFollower:
             if copied := await self._session.value("gtid_subtract(%s, @@gtid_executed)", desired.position):
                 await self._session.query("SET GLOBAL gtid_purged = %s", f"+{copied}")
                 await self._session.query("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")  # for the next reader
-            for statement in (create_applier(self._series), *_start_statements(desired.source)):
+            await self._create_applier()
+            for statement in _start_statements(desired.source):
                 await self._session.query(statement)
         else:
             await self._session.query(DROP_APPLIER)

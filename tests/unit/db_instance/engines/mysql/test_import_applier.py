@@ -2,7 +2,7 @@
 
 import pytest
 
-from db_instance.engines.mysql.import_applier import is_foreign
+from db_instance.engines.mysql.import_applier import is_foreign, needs_ordinary_definer
 
 _AS_ROOT = "CREATE DEFINER=`root`@`localhost`"
 
@@ -18,6 +18,7 @@ _AS_ROOT = "CREATE DEFINER=`root`@`localhost`"
         (1045, "shop", "GRANT ALL PRIVILEGES ON *.* TO 'owner'@'%'", True),
         (1397, "shop", "XA COMMIT X'79',X'',1", True),
         (3898, "shop", "XA END X'79',X'',1", True),
+        (1227, "shop", "CREATE USER 'app'@'%' IDENTIFIED WITH 'caching_sha2_password'", True),
         (1227, "", "FLUSH ERROR LOGS", True),
         (1227, "shop", f"{_AS_ROOT} PROCEDURE `p`()\nDO 0", False),
         (1227, "shop", f"{_AS_ROOT} PROCEDURE `other.p`()\nDO 0", False),
@@ -32,3 +33,23 @@ _AS_ROOT = "CREATE DEFINER=`root`@`localhost`"
 def test_only_statements_about_other_databases_or_the_server_are_skipped(number, default, query, is_skipped):
     message = f"Worker 1 failed; Error 'Denied' on query. Default database: '{default}'. Query: '{query}'"
     assert is_foreign(number, message, "shop") is is_skipped
+
+
+@pytest.mark.parametrize(
+    ("default", "query", "is_applied"),
+    [
+        ("shop", "CREATE DEFINER=`root`@`%` PROCEDURE `p`()", True),
+        ("shop", "CREATE OR REPLACE ALGORITHM=MERGE DEFINER=`a``b`@`%` SQL SECURITY DEFINER VIEW v", True),
+        ("shop", "alter definer = app event e disable", True),
+        ("shop", f"{_AS_ROOT} trigger g", False),
+        ("shop", "CREATE DEFINER=`sixfold_replica`@`anywhere` EVENT e", False),
+        ("shop", "ALTER DEFINER = 'root '@LocalHost EVENT e", False),
+        ("shop", "ALTER DEFINER = root /* */ @localhost EVENT e", False),
+        ("shop", "ALTER DEFINER = 'ro\\ot'@localhost EVENT e", False),
+        ("x'. Query: 'CREATE DEFINER=a EVENT ", f"{_AS_ROOT} EVENT shop.e", False),
+    ],
+)
+def test_only_a_definer_that_is_certainly_ordinary_is_allowed(default, query, is_applied):
+    message = f"Worker 1 failed; Error 'Denied' on query. Default database: '{default}'. Query: '{query}'"
+    system_accounts = [("root", "localhost"), ("sixfold_replica", "%")]
+    assert needs_ordinary_definer(1227, message, system_accounts) is is_applied
