@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import boto3
 import pytest
 from botocore.config import Config
+from botocore.parsers import ResponseParserError
 
 from api.control_client import ControlClient
 from api.web_server import serve_until
@@ -158,9 +159,8 @@ def test_a_request_that_cannot_take_effect_is_refused(api, recorder, service, ac
 
 
 def test_a_stack_that_only_mentions_a_cluster_is_forwarded(api, recorder):
-    recorder.status = 500  # its answer is no XML
     template = f"Resources: {{Role: {{Type: AWS::IAM::Role, Properties: {{Resource: {_ARN}}}}}}}"
-    with refused("500"):
+    with pytest.raises(ResponseParserError):  # the recorder does not answer in XML
         api.client("cloudformation").create_stack(StackName="roles", TemplateBody=template)
     assert len(recorder.seen) == 1
 

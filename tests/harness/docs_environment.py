@@ -79,6 +79,8 @@ _NOT_READ: Final = frozenset(
             "CHECKPOINT",
             "COMMANDLINE",
             "DB",
+            "SC_PAGE_SIZE",
+            "SC_PHYS_PAGES",
             "NONE",
             "PASSWORD",
             "PATCH",

@@ -79,7 +79,8 @@ def test_command_lines(tmp_path: Path) -> None:
     assert lines["db1"][:-4] == (
         f"-P -m db_instance --id db1 --dir {tmp_path}/db1 --listen 127.0.0.11:7020 --metrics 127.0.0.11:7040"
         f" --az az1 --control 127.0.0.1:7010 --key-file {tmp_path}/api/credentials --sql 127.0.0.11:7000"
-        " --endpoint 127.0.0.1:7000 --volume main --postgres /opt/pg/bin"
+        f" --endpoint 127.0.0.1:7000 --rotated-password-file {tmp_path}/password --volume main"
+        " --postgres /opt/pg/bin"
     ).split(" ")
     assert lines["db1"][-4:] == ["--set", "work_mem=8MB", "--set", "a.b=x y"]
     assert lines["control"] == (
