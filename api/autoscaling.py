@@ -20,7 +20,7 @@ from api.errors import ApiError
 from api.json_protocol import read_json
 from api.rds.tags import with_tags
 from api.records import ApiRecord, Fields, despite_conflicts, get_records, pick, put_records
-from cluster.capacity import Load
+from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load
 from cluster.roles import Action
 from proto.capacity_pb2 import Scaling, SetScalingRequest
 from runtime.aws_signature import SignatureScope
@@ -37,9 +37,7 @@ _LOADS: Final = {
     "RDSReaderAverageDatabaseConnections": Load.CONNECTIONS,
 }
 _SUSPENDED: Final = ("DynamicScalingInSuspended", "DynamicScalingOutSuspended")
-_READERS_MAX: Final = 15
 _COOLDOWN_S: Final = 300
-_COOLDOWN_S_MAX: Final = 86_400
 
 
 def is_for_rds(body: bytes) -> bool:
@@ -84,8 +82,8 @@ async def _register_target(control: ControlClient, given: Fields) -> Fields:
     target = _tagged(target, given.get("Tags", {})).with_fields(
         pick(given, "MinCapacity", "MaxCapacity", "RoleARN") | {"SuspendedState": suspended}
     )
-    if not 0 <= target.fields.get("MinCapacity", -1) <= target.fields.get("MaxCapacity", -1) <= _READERS_MAX:
-        raise _invalid(f"give MinCapacity and MaxCapacity in this order, from 0 to {_READERS_MAX}")
+    if not 0 <= target.fields.get("MinCapacity", -1) <= target.fields.get("MaxCapacity", -1) <= READERS_MAX:
+        raise _invalid(f"give MinCapacity and MaxCapacity in this order, from 0 to {READERS_MAX}")
     if len({suspended[name] for name in _SUSPENDED}) > 1:
         raise _invalid("Sixfold cannot suspend one direction: suspend both scaling in and scaling out")
     if target.fields.get("Policy"):
@@ -108,8 +106,8 @@ async def _put_policy(control: ControlClient, given: Fields) -> Fields:
     others = pick(given, "StepScalingPolicyConfiguration", "PredictiveScalingPolicyConfiguration")
     if metric not in _LOADS or others or tracking.get("DisableScaleIn"):
         raise _invalid(f"Sixfold has only target tracking of {' or '.join(_LOADS)}, without DisableScaleIn")
-    if not all(0 <= tracking.get(it, 0) <= _COOLDOWN_S_MAX for it in ("ScaleInCooldown", "ScaleOutCooldown")):
-        raise _invalid(f"a cooldown is from 0 to {_COOLDOWN_S_MAX} seconds")
+    if not all(0 <= tracking.get(it, 0) <= COOLDOWN_S_MAX for it in ("ScaleInCooldown", "ScaleOutCooldown")):
+        raise _invalid(f"a cooldown is from 0 to {COOLDOWN_S_MAX} seconds")
     name = given["PolicyName"]
     arn = f"{target.fields['ScalableTargetARN']}:policyName/{name}"
     policy = target.fields.get("Policy") or {

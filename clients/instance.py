@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from clients.as_json import json_object
 from clients.capacity import capacity_from, capacity_message
@@ -21,7 +21,7 @@ from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.read_point import ReadPoint
-from volume.typed_json import typed
+from volume.typed_json import MALFORMED, typed
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
@@ -104,7 +104,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
         reached_at=assignment.reached_at,
         capacity=capacity_message(assignment.capacity),
-        importing=pb.Import(**asdict(assignment.importing)) if assignment.importing else None,
+        importing=import_message(assignment.importing),
         is_staging=assignment.is_staging,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
@@ -134,13 +134,25 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         tuple(Sibling(each.name, each.host) for each in request.sibling),
         tuple(request.reached_at),
         capacity_from(request.capacity),
-        importing=typed(Import, json_object(request.importing)) if request.HasField("importing") else None,
+        importing=import_from(request.importing) if request.HasField("importing") else None,
         is_staging=request.is_staging,
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
         aurora_defaults=request.aurora_defaults,
         native_verifier=request.native_verifier,
     )
+
+
+def import_message(job: Import | None) -> pb.Import | None:
+    return pb.Import(**asdict(job)) if job else None
+
+
+def import_from(message: pb.Import) -> Import:
+    """Convert a message. Raises InvalidRequest."""
+    try:
+        return cast(Import, typed(Import, json_object(message)))
+    except MALFORMED:
+        raise InvalidRequest("an import needs a source and a known phase") from None
 
 
 def software_message(software: Software) -> pb.Software:

@@ -1,33 +1,30 @@
 """Refuses new features while part of a deployment runs an older release.
 
-An older process ignores the fields and API records that it does not know, so it would report success and do
+An older process ignores the fields that it does not know, so it would report success and do
 something else. An older control plane can also become the leader at any time, and cannot read new kinds of
 metadata. The check is in the client, because the current leader may be such a control plane.
 """
 
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import Message
 
 from clients.service import service_of
-from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
-from cluster.imports import RECORD_PREFIX
-from cluster.networks import NETWORKS_PREFIX
-from cluster.schedules import BACKUP_JOBS, backup_schedule_prefix
 from proto.machines_pb2 import GetOlderMachinesReply, GetOlderMachinesRequest
 from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 
+_LEADER: Final = "the control plane"
 _REGIONS: Final = "a global database of another cluster than main"
 
-_NEW_METHODS: Final = {
+_NEW: Final = {
     "clusters.FetchSoftwareRequest": "changing an engine version or its extensions",
     "clusters.ResetClusterRequest": "resetting a clone",
     "machines.RotateRequest": "rotating the CA or the passwords",
     "upgrades.StartUpgradeRequest": "upgrading an engine",
-}
-_NEW_FIELDS: Final = {
     "archive.SetBackupRequest.take_over": "taking over a backup",
     "clusters.ChangeClusterRequest.new_name": "renaming a cluster",
     "clusters.ChangeClusterRequest.software": "changing an engine version or its extensions",
@@ -43,16 +40,26 @@ _NEW_FIELDS: Final = {
     "regions.SwitchoverRequest.cluster": _REGIONS,
     "trust.SetRegionTokenRequest.cluster": _REGIONS,
 }
-_NEW_RECORDS: Final = {
-    NETWORKS_PREFIX: "a list of allowed networks",
-    RECORD_PREFIX: "an import",
-    SCRIPT_PREFIX: "a prepared clone",
-    STAGING_PREFIX: "a prepared clone",
-    **dict.fromkeys(map(backup_schedule_prefix, BACKUP_JOBS), "a backup's schedule"),
+_NEWEST: Final = {
+    "clusters.ChangeClusterRequest.allowed_networks": "a list of allowed networks",
+    "clusters.ChangeClusterRequest.backup_schedule": "a backup's schedule",
+    "clusters.ChangeClusterRequest.deletion_protection": "changing deletion protection",
+    "clusters.ChangeClusterRequest.importing": "an import",
+    "clusters.ChangeClusterRequest.parameters": "changing single parameters",
+    "clusters.ChangeClusterRequest.scaling": "changing auto scaling together with other settings",
+    "clusters.GetImportRequest": "an import",
+    "clusters.GetParametersRequest": "listing parameters",
+    "clusters.GetPrepareScriptRequest": "resetting a clone",
+    "clusters.MakeClusterRequest.deletion_protection": "changing deletion protection",
+    "clusters.MakeClusterRequest.importing": "an import",
+    "clusters.MakeClusterRequest.is_staging": "a prepared clone",
+    "clusters.MakeClusterRequest.prepare_script": "a prepared clone",
+    "clusters.ResetClusterRequest.prepare_script": "a prepared clone",
 }
+"""The methods and fields that all PREVIOUS releases lack (cluster/versions.py). Only OLDER ones lack those above."""
 
 
-def new_feature_in(request: Message) -> str:
+def new_feature_in(request: Message, features: Mapping[str, str] = _NEWEST | _NEW) -> str:
     """Name a feature of the request that older releases lack; empty if there is none."""
     name = request.DESCRIPTOR.full_name.removeprefix("sixfold.")
     given = {field.name: value for field, value in request.ListFields()}
@@ -60,25 +67,21 @@ def new_feature_in(request: Message) -> str:
         del given["cluster"]
     if "source" in given:  # a copy keeps the defaults of its source
         given.pop("aurora_defaults", None)
-    keys = [each.key for each in given.get("record", ()) if each.json]
-    features = [
-        _NEW_METHODS.get(name),
-        *(_NEW_FIELDS.get(f"{name}.{field}") for field in given),
-        *(feature for prefix, feature in _NEW_RECORDS.items() for key in keys if key.startswith(prefix)),
-    ]
-    return next(filter(None, features), "")
+    used = (name, *(f"{name}.{field}" for field in given))
+    return next((feature for each, feature in features.items() if each in used), "")
 
 
 async def check_supported(transport: Transport, address: str, request: Message, timeout_s: float) -> None:
     """Raise InvalidRequest if the request needs this release, and the deployment still runs an older one."""
     if not (feature := new_feature_in(request)):
         return
-    question = GetOlderMachinesRequest()
-    try:
+    question, older = GetOlderMachinesRequest(), _LEADER
+    with suppress(InvalidRequest):  # it lacks this method
         reply = await service_of(question).ask(transport, address, question, GetOlderMachinesReply, timeout_s)
-        older = ", ".join(reply.machine)
-    except InvalidRequest:  # it lacks this method
-        older = "the control plane"
+        if not new_feature_in(request, _NEWEST):
+            older = ", ".join(reply.machine)
+        elif reply.version:
+            older = ", ".join(reply.previous_machine)
     if older:
         raise InvalidRequest(
             f"{feature} needs this release of Sixfold on every machine: upgrade {older} first"

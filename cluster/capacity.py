@@ -18,6 +18,8 @@ PAUSE_AFTER_S: Final = 300
 PAUSE_AFTER_S_MAX: Final = 24 * 3600
 QUIET_CLIENTS_MAX: Final = 32
 NAME_BYTES_MAX: Final = 63
+READERS_MAX: Final = 15
+COOLDOWN_S_MAX: Final = 24 * 3600
 
 DRAIN_S_MAX: Final = 300
 """How long a reader that autoscaling removes may drain. Then it stops with its remaining sessions. Aurora waits 3

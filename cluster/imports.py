@@ -1,18 +1,12 @@
 """An import: a cluster that copies a database of another server, and replicates it until the cut-over. Pure.
 
-The control plane stores an import as an API record, and sends it to the cluster's writer. So the source's password
+The control plane stores an import in the cluster's spec, and sends it to the cluster's writer. So the source's password
 is in the metadata and on the writer's local disk, but never on the volume, and in no clone, snapshot or backup.
 """
 
-import json
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, NamedTuple, cast
-
-from volume.typed_json import MALFORMED, typed
-
-RECORD_PREFIX: Final = "sixfold:import/"
-"""The cluster's name follows."""
+from typing import Final, NamedTuple
 
 ID_PREFIX: Final = "sixfold_import_"
 
@@ -91,11 +85,3 @@ class ImportStatus(NamedTuple):
     retained_bytes: int = 0
     """PostgreSQL only: the WAL that the source keeps for the import's slot."""
     error: str = ""
-
-
-def parse_import(text: str) -> Import | None:
-    """Parse an import's record. Return None if it is empty or malformed."""
-    try:
-        return cast(Import, typed(Import, json.loads(text)))
-    except MALFORMED:
-        return None

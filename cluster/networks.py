@@ -1,16 +1,12 @@
-"""A cluster's allowed client networks. They are an API record, which the endpoints enforce. Pure."""
+"""A cluster's allowed client networks, which the endpoints enforce. Pure."""
 
-import json
 from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 from typing import Final
 
 from volume.errors import InvalidRequest
 
-NETWORKS_PREFIX: Final = "sixfold:allowed-networks/"
 NETWORKS_MAX: Final = 60
-
-_LOOPBACK: Final = ("127.0.0.0/8",)
 
 
 def parse_networks(texts: Iterable[str]) -> tuple[str, ...]:
@@ -29,18 +25,6 @@ def _parse_network(text: str) -> str:
             f"invalid network {text[:60]!r}: write an IP address, or a network's first address and its prefix"
             " length, such as 10.1.0.0/16"
         ) from None
-
-
-def networks_in_record(text: str) -> tuple[str, ...]:
-    """Parse a record. A corrupt one admits no remote client."""
-    try:
-        return parse_networks(json.loads(text)["networks"])
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError, InvalidRequest):
-        return _LOOPBACK
-
-
-def record_text(networks: Iterable[str]) -> str:
-    return json.dumps({"networks": list(networks)})
 
 
 def contains(networks: Iterable[str], host: str) -> bool:

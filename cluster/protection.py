@@ -1,11 +1,12 @@
-"""Deletion protection. The API keeps it in the cluster's record, and the control plane checks it before every deletion."""
+"""Deletion protection, and the cluster's API record, in which previous releases keep it. Pure."""
 
 import json
 import re
-from collections.abc import Mapping
 from typing import Any, Final
 
 from volume.errors import Protected
+
+PROTECTION: Final = "DeletionProtection"
 
 _CLUSTER_ARN: Final = re.compile(r"arn:aws:rds:[^:]*:[^:]*:cluster:([^:]+)")
 
@@ -21,18 +22,13 @@ def cluster_record(text: str) -> dict[str, Any]:
         fields = json.loads(text)
     except (ValueError, RecursionError):
         fields = None
-    return fields if isinstance(fields, dict) else {"DeletionProtection": True}
+    return fields if isinstance(fields, dict) else {PROTECTION: True}
 
 
-def is_protected(record: Mapping[str, Any]) -> bool:
-    """Return True if deletion protection is on. `record` has a cluster's fields, by AWS's names."""
-    return bool(record.get("DeletionProtection"))
-
-
-def check_unprotected(name: str, record: Mapping[str, Any]) -> None:
+def check_unprotected(name: str, *, is_protected: bool) -> None:
     """Raise Protected if deletion protection is on. Terraform looks for the words "disable deletion protection"."""
-    if is_protected(record):
+    if is_protected:
         raise Protected(
             f"{name} is protected; disable deletion protection first:"
-            f" `aws rds modify-db-cluster --db-cluster-identifier {name} --no-deletion-protection`"
+            f" `sixfold clusters set {name} --no-deletion-protection`"
         )

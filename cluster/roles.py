@@ -110,11 +110,12 @@ _BY_ACTION: Final = {
         "Regions": "Switchover LimitLag Promote Leave",
         "Upgrades": "StartUpgrade CancelUpgrade",
     },
-    Action.USE: {"Capacities": "Wake", "Load": "GetLoad"},
+    Action.USE: {"Capacities": "Wake", "Clusters": "GetParameters GetPrepareScript", "Load": "GetLoad"},
     Action.INSPECT: {"Rights": "ListTokens GetAudit"},
     Action.ADMINISTER: {
         "Control": "AddNode AcceptLoss Shutdown",
         "Backup": "SetBackup",
+        "Clusters": "GetImport",
         "Restores": "Restore",
         "Regions": "Join",
         "Rights": "MakeToken RevokeToken",

@@ -1,4 +1,4 @@
-"""Recurring jobs of a cluster. Each is an API record, which the control plane's scheduler runs. Pure."""
+"""Recurring jobs of a cluster, which the control plane's scheduler runs. The API's schedules are API records. Pure."""
 
 import json
 from dataclasses import asdict, dataclass, fields
@@ -22,7 +22,7 @@ class Job(StrEnum):
 
 
 BACKUP_JOBS: Final = (Job.BACKUP_SNAPSHOT, Job.BACKUP_VERIFY)
-"""A cluster has at most one schedule for each, under a key that only administrators may write."""
+"""A cluster has at most one schedule for each, in its spec. Only administrators may change them."""
 
 
 class SnapshotRetention(NamedTuple):
@@ -35,7 +35,7 @@ class SnapshotRetention(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """One recurring job. Its record belongs to the cluster, and is deleted with it."""
+    """One recurring job. It belongs to the cluster, and is deleted with it."""
 
     name: str
     """Unique in the cluster. The names of its snapshots begin with it."""
@@ -71,14 +71,6 @@ def schedule_key(cluster: str, name: str) -> str:
     return f"{SCHEDULE_PREFIX}{cluster}:{name}"
 
 
-def backup_schedule_prefix(job: str) -> str:
-    return f"sixfold:{job}/"
-
-
-def backup_schedule_key(cluster: str, job: str) -> str:
-    return backup_schedule_prefix(job) + cluster
-
-
 def parse_schedule(text: str) -> Schedule:
     """Parse a record, and ignore the fields of later releases. Raises InvalidRequest."""
     try:
@@ -87,6 +79,12 @@ def parse_schedule(text: str) -> Schedule:
         schedule = Schedule(**known)
     except (ValueError, TypeError, RecursionError):
         raise InvalidRequest("the record is not a schedule") from None
+    check_schedule(schedule)
+    return schedule
+
+
+def check_schedule(schedule: Schedule) -> None:
+    """Raise InvalidRequest if a field has the wrong type or is out of range."""
     texts: tuple[object, ...] = (schedule.name, schedule.job, schedule.expression, schedule.secret)
     texts += (schedule.location, schedule.first_problem)
     times, counts = (
@@ -96,6 +94,5 @@ def parse_schedule(text: str) -> Schedule:
     has_times = all(isinstance(it, int | float) and 0 <= it < 2**37 for it in times)
     has_counts = all(type(it) is int and 0 <= it < 2**32 for it in counts)
     if not has_times or not has_counts or not all(isinstance(each, str) for each in texts):
-        raise InvalidRequest("the record is not a schedule")
+        raise InvalidRequest("a field of the schedule has the wrong type or is out of range")
     next_time_s(schedule.expression, schedule.next_s)
-    return schedule

@@ -2,7 +2,10 @@
 
 from typing import Final
 
-VERSION: Final = "0.2.0.dev0"
+VERSION: Final = "0.2.0.dev1"
 
 OLDER: Final = "older"
 """Stands for the version of a machine whose release reports none."""
+
+PREVIOUS: Final = (OLDER, "0.2.0.dev0")
+"""The releases that keep Sixfold's own state in API records, and cannot read format 9 of the metadata."""

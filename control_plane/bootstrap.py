@@ -8,17 +8,17 @@ from dataclasses import replace
 
 from cluster.endpoint import READER_ENDPOINT, SAME_PORT_READER_ENDPOINT, Endpoint
 from cluster.software import Software, parse_version
+from cluster.versions import VERSION
 from control_plane.config import Config, instance_of
 from control_plane.machines.join_rules import found
 from control_plane.machines.loopback import endpoints_at
 from control_plane.machines.process_rules import managed_ids
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.aurora import request_aurora_defaults
 from control_plane.state.cluster_specs import as_configured, move_to_port
 from control_plane.state.machine_model import LOOPBACK, Machine, SharedSettings
 from control_plane.state.model import Node, NodeId
 from control_plane.state.multi_writer import put_members
-from control_plane.state.rules import put_endpoints, put_nodes
+from control_plane.state.rules import change_spec, create_volume, put_endpoints, put_nodes
 from control_plane.state.software import request_software
 from control_plane.state.state import State
 from launcher.data_directory import DataDirectory, DeploymentSpec
@@ -45,17 +45,24 @@ async def record_processes(config: Config, metadata: Metadata) -> SharedSettings
     if path:
         await _record_group(folder := DataDirectory(path), metadata)
         settings = (await metadata.change(adopt, folder.load())).shared
-    if config.engine_version and not state.has_volume(MAIN_VOLUME):
-        software = Software(parse_version(settings.engine, config.engine_version))
-        await metadata.change(request_software, MAIN_VOLUME, software)
-    if config.aurora_defaults and not state.has_volume(MAIN_VOLUME):
-        await metadata.change(request_aurora_defaults, MAIN_VOLUME)
+    has_options = config.engine_version or config.aurora_defaults
+    if has_options and not (state.has_volume(MAIN_VOLUME) or config.awaits_restore):
+        await metadata.change(_create_main, config, settings)
     if config.reader_endpoint:
         await metadata.change(put_endpoints, [Endpoint(READER_ENDPOINT, config.reader_endpoint)])
     if config.machine:
         (name, az), host = config.first_machine, host_and_port(config.listen)[0]
-        await metadata.change(found, Machine(name, az, host, settings.base_port, runs_control=True), settings)
+        machine = Machine(name, az, host, settings.base_port, runs_control=True, version=VERSION)
+        await metadata.change(found, machine, settings)
     return settings
+
+
+def _create_main(state: State, config: Config, settings: SharedSettings) -> State:
+    """Record the volume of `main` together with its options. The volume controller places it."""
+    version = config.engine_version and parse_version(settings.engine, config.engine_version)
+    state = create_volume(state, MAIN_VOLUME, settings.segment_size, settings.engine)
+    state = change_spec(state, MAIN_VOLUME, aurora_defaults=config.aurora_defaults)
+    return request_software(state, MAIN_VOLUME, Software(version))
 
 
 def adopt(state: State, spec: DeploymentSpec) -> State:

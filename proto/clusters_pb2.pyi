@@ -188,6 +188,8 @@ class Cluster(_message.Message):
     UPGRADE_FIELD_NUMBER: _builtins.int
     REQUESTED_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
+    DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
+    BACKUP_SCHEDULE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     number: _builtins.int
@@ -222,6 +224,7 @@ class Cluster(_message.Message):
     woken_by: _builtins.str
     engine_version: _builtins.str
     """the release that a writer ran last; until then, what was requested. Empty if unknown"""
+    deletion_protection: _builtins.bool
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -240,6 +243,8 @@ class Cluster(_message.Message):
 
     @_builtins.property
     def requested(self) -> _instance_pb2.Software: ...
+    @_builtins.property
+    def backup_schedule(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupSchedule]: ...
     def __init__(
         self,
         *,
@@ -273,16 +278,82 @@ class Cluster(_message.Message):
         upgrade: _upgrades_pb2.Upgrade | None = ...,
         requested: _instance_pb2.Software | None = ...,
         engine_version: _builtins.str = ...,
+        deletion_protection: _builtins.bool = ...,
+        backup_schedule: _abc.Iterable[Global___BackupSchedule] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "capacity", b"capacity", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__has_regions: _TypeAlias = _typing.Literal["has_regions"]  # noqa: Y015
     _WhichOneofArgType__has_regions: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__has_regions) -> _WhichOneofReturnType__has_regions | None: ...
 
 Global___Cluster: _TypeAlias = Cluster  # noqa: Y015
+
+@_typing.final
+class BackupSchedule(_message.Message):
+    """cluster/schedules.py explains these fields. In a request, an empty expression deletes the schedule."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    EXPRESSION_FIELD_NUMBER: _builtins.int
+    NEXT_S_FIELD_NUMBER: _builtins.int
+    DAILY_FIELD_NUMBER: _builtins.int
+    WEEKLY_FIELD_NUMBER: _builtins.int
+    MONTHLY_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    expression: _builtins.str
+    next_s: _builtins.float
+    daily: _builtins.int
+    weekly: _builtins.int
+    monthly: _builtins.int
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        expression: _builtins.str = ...,
+        next_s: _builtins.float = ...,
+        daily: _builtins.int = ...,
+        weekly: _builtins.int = ...,
+        monthly: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["daily", b"daily", "expression", b"expression", "job", b"job", "monthly", b"monthly", "next_s", b"next_s", "weekly", b"weekly"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupSchedule: _TypeAlias = BackupSchedule  # noqa: Y015
+
+@_typing.final
+class ImportVersion(_message.Message):
+    """A cluster's import, with the password of its source."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    """0 for none; in a request, the expected version, or else RecordChanged"""
+    @_builtins.property
+    def job(self) -> _instance_pb2.Import:
+        """not set: there is none"""
+
+    def __init__(
+        self,
+        *,
+        job: _instance_pb2.Import | None = ...,
+        version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportVersion: _TypeAlias = ImportVersion  # noqa: Y015
 
 @_typing.final
 class Instance(_message.Message):
@@ -408,6 +479,10 @@ class MakeClusterRequest(_message.Message):
     CAPACITY_FIELD_NUMBER: _builtins.int
     ENGINE_VERSION_FIELD_NUMBER: _builtins.int
     AURORA_DEFAULTS_FIELD_NUMBER: _builtins.int
+    DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
+    IS_STAGING_FIELD_NUMBER: _builtins.int
+    PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
+    IMPORTING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     engine: _builtins.str
     """of an empty cluster"""
@@ -426,6 +501,11 @@ class MakeClusterRequest(_message.Message):
     """of an empty cluster: a series or a release; empty for the default"""
     aurora_defaults: _builtins.bool
     """create the database with Aurora's defaults; a copy of a database keeps its own"""
+    deletion_protection: _builtins.bool
+    is_staging: _builtins.bool
+    """a script runs in this clone, so it admits only administrators"""
+    prepare_script: _builtins.str
+    """every reset must run it again"""
     @_builtins.property
     def at(self) -> _control_pb2.Moment: ...
     @_builtins.property
@@ -437,6 +517,10 @@ class MakeClusterRequest(_message.Message):
     @_builtins.property
     def capacity(self) -> _capacity_pb2.Capacity:
         """a copy does not inherit its source's"""
+
+    @_builtins.property
+    def importing(self) -> _instance_pb2.Import:
+        """needs the role `administer`"""
 
     def __init__(
         self,
@@ -455,12 +539,18 @@ class MakeClusterRequest(_message.Message):
         capacity: _capacity_pb2.Capacity | None = ...,
         engine_version: _builtins.str = ...,
         aurora_defaults: _builtins.bool = ...,
+        deletion_protection: _builtins.bool = ...,
+        is_staging: _builtins.bool = ...,
+        prepare_script: _builtins.str | None = ...,
+        importing: _instance_pb2.Import | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "capacity", b"capacity", "options", b"options"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "capacity", b"capacity", "importing", b"importing", "options", b"options", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "engine", b"engine", "engine_version", b"engine_version", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "at", b"at", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "engine", b"engine", "engine_version", b"engine_version", "importing", b"importing", "is_staging", b"is_staging", "name", b"name", "options", b"options", "own_options", b"own_options", "port", b"port", "prepare_script", b"prepare_script", "record", b"record", "source", b"source", "ttl_s", b"ttl_s", "window_s", b"window_s", "with_writer", b"with_writer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
+    _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prepare_script) -> _WhichOneofReturnType__prepare_script | None: ...
 
 Global___MakeClusterRequest: _TypeAlias = MakeClusterRequest  # noqa: Y015
 
@@ -558,6 +648,90 @@ class ChangeClusterRequest(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class Parameters(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        @_typing.final
+        class SetEntry(_message.Message):
+            DESCRIPTOR: _descriptor.Descriptor
+
+            KEY_FIELD_NUMBER: _builtins.int
+            VALUE_FIELD_NUMBER: _builtins.int
+            key: _builtins.str
+            value: _builtins.str
+            def __init__(
+                self,
+                *,
+                key: _builtins.str = ...,
+                value: _builtins.str = ...,
+            ) -> None: ...
+            _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+            def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+            _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+            def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+            def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+        SET_FIELD_NUMBER: _builtins.int
+        RESET_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def set(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+        @_builtins.property
+        def reset(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """these return to their defaults"""
+
+        def __init__(
+            self,
+            *,
+            set: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+            reset: _abc.Iterable[_builtins.str] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["reset", b"reset", "set", b"set"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class AutoScaling(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        POLICY_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def policy(self) -> _capacity_pb2.Scaling:
+            """not set: off"""
+
+        def __init__(
+            self,
+            *,
+            policy: _capacity_pb2.Scaling | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Networks(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ALL_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def all(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """empty: every client is allowed"""
+
+        def __init__(
+            self,
+            *,
+            all: _abc.Iterable[_builtins.str] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAME_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
@@ -571,6 +745,12 @@ class ChangeClusterRequest(_message.Message):
     CAPACITY_FIELD_NUMBER: _builtins.int
     NEW_NAME_FIELD_NUMBER: _builtins.int
     SOFTWARE_FIELD_NUMBER: _builtins.int
+    DELETION_PROTECTION_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
+    SCALING_FIELD_NUMBER: _builtins.int
+    ALLOWED_NETWORKS_FIELD_NUMBER: _builtins.int
+    IMPORTING_FIELD_NUMBER: _builtins.int
+    BACKUP_SCHEDULE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     password: _builtins.str
     tokens: _builtins.bool
@@ -584,8 +764,11 @@ class ChangeClusterRequest(_message.Message):
     """with `password`: the admin to create, if the cluster has none yet"""
     new_name: _builtins.str
     """restarts its instances; it goes with no other change than `record`"""
+    deletion_protection: _builtins.bool
     @_builtins.property
-    def settings(self) -> Global___ChangeClusterRequest.Settings: ...
+    def settings(self) -> Global___ChangeClusterRequest.Settings:
+        """replaces all of the engine's parameters"""
+
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
     @_builtins.property
@@ -594,6 +777,20 @@ class ChangeClusterRequest(_message.Message):
     def software(self) -> _instance_pb2.Software:
         """each instance uses it from the next start of its engine"""
 
+    @_builtins.property
+    def parameters(self) -> Global___ChangeClusterRequest.Parameters:
+        """changes some of the engine's parameters, and keeps the others"""
+
+    @_builtins.property
+    def scaling(self) -> Global___ChangeClusterRequest.AutoScaling: ...
+    @_builtins.property
+    def allowed_networks(self) -> Global___ChangeClusterRequest.Networks:
+        """this and the next two need the role `administer`"""
+
+    @_builtins.property
+    def importing(self) -> Global___ImportVersion: ...
+    @_builtins.property
+    def backup_schedule(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupSchedule]: ...
     def __init__(
         self,
         *,
@@ -610,11 +807,19 @@ class ChangeClusterRequest(_message.Message):
         capacity: _capacity_pb2.Capacity | None = ...,
         new_name: _builtins.str = ...,
         software: _instance_pb2.Software | None = ...,
+        deletion_protection: _builtins.bool | None = ...,
+        parameters: Global___ChangeClusterRequest.Parameters | None = ...,
+        scaling: Global___ChangeClusterRequest.AutoScaling | None = ...,
+        allowed_networks: Global___ChangeClusterRequest.Networks | None = ...,
+        importing: Global___ImportVersion | None = ...,
+        backup_schedule: _abc.Iterable[Global___BackupSchedule] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "password", b"password", "port", b"port", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "allowed_networks", b"allowed_networks", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "importing", b"importing", "parameters", b"parameters", "password", b"password", "port", b"port", "scaling", b"scaling", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "window_s", b"window_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "capacity", b"capacity", "name", b"name", "new_name", b"new_name", "password", b"password", "port", b"port", "record", b"record", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_password", b"_password", "_port", b"_port", "_stopped", b"_stopped", "_tokens", b"_tokens", "_ttl_s", b"_ttl_s", "_window_s", b"_window_s", "allowed_networks", b"allowed_networks", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "importing", b"importing", "name", b"name", "new_name", b"new_name", "parameters", b"parameters", "password", b"password", "port", b"port", "record", b"record", "scaling", b"scaling", "settings", b"settings", "software", b"software", "stopped", b"stopped", "tokens", b"tokens", "ttl_s", b"ttl_s", "user", b"user", "window_s", b"window_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
+    _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015
     _WhichOneofReturnType__password: _TypeAlias = _typing.Literal["password"]  # noqa: Y015
     _WhichOneofArgType__password: _TypeAlias = _typing.Literal["_password", b"_password"]  # noqa: Y015
     _WhichOneofReturnType__port: _TypeAlias = _typing.Literal["port"]  # noqa: Y015
@@ -627,6 +832,8 @@ class ChangeClusterRequest(_message.Message):
     _WhichOneofArgType__ttl_s: _TypeAlias = _typing.Literal["_ttl_s", b"_ttl_s"]  # noqa: Y015
     _WhichOneofReturnType__window_s: _TypeAlias = _typing.Literal["window_s"]  # noqa: Y015
     _WhichOneofArgType__window_s: _TypeAlias = _typing.Literal["_window_s", b"_window_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__deletion_protection) -> _WhichOneofReturnType__deletion_protection | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__password) -> _WhichOneofReturnType__password | None: ...
     @_typing.overload
@@ -641,6 +848,143 @@ class ChangeClusterRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__window_s) -> _WhichOneofReturnType__window_s | None: ...
 
 Global___ChangeClusterRequest: _TypeAlias = ChangeClusterRequest  # noqa: Y015
+
+@_typing.final
+class GetParametersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetParametersRequest: _TypeAlias = GetParametersRequest  # noqa: Y015
+
+@_typing.final
+class GetParametersReply(_message.Message):
+    """The parameters that were set, or that wait for a restart, by name. The others have their defaults."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARAMETER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def parameter(self) -> _containers.RepeatedCompositeFieldContainer[Global___Parameter]: ...
+    def __init__(
+        self,
+        *,
+        parameter: _abc.Iterable[Global___Parameter] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parameter", b"parameter"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetParametersReply: _TypeAlias = GetParametersReply  # noqa: Y015
+
+@_typing.final
+class Parameter(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    PENDING_RESTART_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    value: _builtins.str
+    """empty for a default"""
+    source: _builtins.str
+    """"default", "cluster", "instance", or "deployment" for `up --set`; later ones override"""
+    instance: _builtins.str
+    """for the source "instance" """
+    @_builtins.property
+    def pending_restart(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the instances on which it takes effect at the next start of the engine"""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        value: _builtins.str = ...,
+        source: _builtins.str = ...,
+        instance: _builtins.str = ...,
+        pending_restart: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "name", b"name", "pending_restart", b"pending_restart", "source", b"source", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Parameter: _TypeAlias = Parameter  # noqa: Y015
+
+@_typing.final
+class GetPrepareScriptRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetPrepareScriptRequest: _TypeAlias = GetPrepareScriptRequest  # noqa: Y015
+
+@_typing.final
+class GetPrepareScriptReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SCRIPT_FIELD_NUMBER: _builtins.int
+    script: _builtins.str
+    def __init__(
+        self,
+        *,
+        script: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_script", b"_script", "script", b"script"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_script", b"_script", "script", b"script"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__script: _TypeAlias = _typing.Literal["script"]  # noqa: Y015
+    _WhichOneofArgType__script: _TypeAlias = _typing.Literal["_script", b"_script"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__script) -> _WhichOneofReturnType__script | None: ...
+
+Global___GetPrepareScriptReply: _TypeAlias = GetPrepareScriptReply  # noqa: Y015
+
+@_typing.final
+class GetImportRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetImportRequest: _TypeAlias = GetImportRequest  # noqa: Y015
 
 @_typing.final
 class FetchSoftwareRequest(_message.Message):
@@ -677,11 +1021,14 @@ class ResetClusterRequest(_message.Message):
     STAGING_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    PREPARE_SCRIPT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     staging: _builtins.str
     """a staging clone of the source, to fork instead; needed if the clone has a script"""
     dry_run: _builtins.bool
     """only check that the clone can be reset"""
+    prepare_script: _builtins.str
+    """replaces the stored one"""
     @_builtins.property
     def record(self) -> _containers.RepeatedCompositeFieldContainer[Global___Record]: ...
     def __init__(
@@ -691,12 +1038,15 @@ class ResetClusterRequest(_message.Message):
         staging: _builtins.str = ...,
         record: _abc.Iterable[Global___Record] | None = ...,
         dry_run: _builtins.bool = ...,
+        prepare_script: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "prepare_script", b"prepare_script"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "record", b"record", "staging", b"staging"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script", "dry_run", b"dry_run", "name", b"name", "prepare_script", b"prepare_script", "record", b"record", "staging", b"staging"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__prepare_script: _TypeAlias = _typing.Literal["prepare_script"]  # noqa: Y015
+    _WhichOneofArgType__prepare_script: _TypeAlias = _typing.Literal["_prepare_script", b"_prepare_script"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prepare_script) -> _WhichOneofReturnType__prepare_script | None: ...
 
 Global___ResetClusterRequest: _TypeAlias = ResetClusterRequest  # noqa: Y015
 

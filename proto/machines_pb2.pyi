@@ -40,16 +40,28 @@ class GetOlderMachinesReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MACHINE_FIELD_NUMBER: _builtins.int
+    PREVIOUS_MACHINE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    """of the leader; previous releases send none"""
     @_builtins.property
-    def machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """those that report no version"""
+
+    @_builtins.property
+    def previous_machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """these, and those of a release in cluster/versions.py's PREVIOUS"""
+
     def __init__(
         self,
         *,
         machine: _abc.Iterable[_builtins.str] | None = ...,
+        previous_machine: _abc.Iterable[_builtins.str] | None = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine", "previous_machine", b"previous_machine", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -75,6 +75,11 @@ def apply_capacity(
     this machine.
     """
     client.change(SetCapacityRequest(cluster=cluster, capacity=spec, restart=restart))
+    wait_until_settled(client, cluster, is_here=is_here)
+
+
+def wait_until_settled(client: ControlClient, cluster: str, *, is_here: bool) -> None:
+    """Wait until clients can connect again after a change of the capacity."""
     deadline_s = time.monotonic() + READY_S_MAX
     while not _is_settled(client, cluster, is_here=is_here):
         if time.monotonic() > deadline_s:

@@ -8,11 +8,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from cluster.clone_records import SCRIPT_PREFIX
 from cluster.engine import EngineName
 from cluster.volume_names import USER_NAME
 from launcher.data_directory import DataDirectory
-from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest, Record
+from proto.clusters_pb2 import (
+    GetPrepareScriptReply,
+    GetPrepareScriptRequest,
+    MakeClusterReply,
+    MakeClusterRequest,
+)
 from runtime.user_files import read_text
 from sixfold.clones import make_cluster
 from sixfold.control_client import ControlClient
@@ -40,6 +44,12 @@ def read_script(file: Path) -> str:
     return script
 
 
+def stored_script(client: ControlClient, clone: str) -> str | None:
+    """Return the script that the clone was prepared with last, if any."""
+    reply = client.ask(GetPrepareScriptRequest(cluster=clone), GetPrepareScriptReply)
+    return reply.script if reply.HasField("script") else None
+
+
 @contextmanager
 def staging_clone(
     client: ControlClient, source: str, time_us: int, script: str, dir: Path, control: str | None
@@ -65,9 +75,7 @@ def make_prepared_clone(
     with staging_clone(client, request.source, request.at.time_us, script, dir, control) as staging:
         request.source = staging.name
         request.ClearField("at")
-        request.record.append(
-            Record(key=SCRIPT_PREFIX + request.name, json=json.dumps(script), cluster=request.name)
-        )
+        request.prepare_script = script
         created = make_cluster(client, request)
     created.landed.time_us = staging.time_us
     return created

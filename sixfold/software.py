@@ -41,6 +41,8 @@ def fetch_everywhere(client: ControlClient, cluster: str, software: Software) ->
 def restart_instance(client: ControlClient, cluster: str, instance: str) -> None:
     """Restart an instance's engine in the same role, and wait until it serves again. Raises CommandFailed."""
     client.change(pb.ChangeInstanceRequest(name=instance, restart=True))
+    if described(client, cluster).paused:  # no engine runs
+        return
     deadline = StartDeadline(READY_S_MAX)
     with console.status(f"restarting {instance}"):
         while any(

@@ -13,9 +13,8 @@ from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cluster.clone_records import STAGING_PREFIX
 from launcher.data_directory import DataDirectory
-from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest, Record
+from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.control_pb2 import DeleteClusterRequest, Moment
 from proto.status_pb2 import ClusterStatus
 from sixfold.catch_up import catch_up
@@ -71,8 +70,7 @@ def temporary_clone(
     """Clone a cluster or a snapshot at a point in time (0: now), and delete the clone when the block exits."""
     name = f"{source[:_SOURCE_LENGTH_MAX]}-at-{secrets.token_hex(6)}"
     request = MakeClusterRequest(name=name, source=source, at=Moment(time_us=time_us), ttl_s=TTL_S)
-    if is_staging:
-        request.record.append(Record(key=STAGING_PREFIX + name, json="true", cluster=name))
+    request.is_staging = is_staging
     done, is_refused = threading.Event(), False
     cleaner = _start_cleaner(name, dir, control)
     try:

@@ -2,8 +2,9 @@
 
 import json
 from base64 import b64decode, b64encode
+from collections.abc import Collection, Mapping
 from dataclasses import fields, is_dataclass
-from functools import cache
+from functools import cache, partial
 from types import NoneType
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
@@ -13,16 +14,23 @@ MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError)
 _field_types: Final = cache(get_type_hints)
 
 
-def as_json(value: Any) -> bytes:
-    return json.dumps(value, default=_plain, separators=(",", ":")).encode()
+def as_json(value: Any, optional: Mapping[type, Collection[str]] = {}) -> bytes:
+    """`optional` lists, by class, the fields that are left out while they have their defaults."""
+    return json.dumps(value, default=partial(_plain, optional), separators=(",", ":")).encode()
 
 
 def as_object(value: Any) -> dict[str, Any]:
     return {field.name: getattr(value, field.name) for field in fields(value)}
 
 
-def _plain(value: Any) -> Any:
-    return b64encode(value).decode() if isinstance(value, bytes) else as_object(value)
+def _plain(optional: Mapping[type, Collection[str]], value: Any) -> Any:
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    found = as_object(value)
+    for name in optional.get(type(value), ()):
+        if found[name] == value.__dataclass_fields__[name].default:
+            del found[name]
+    return found
 
 
 def typed(kind: Any, value: Any) -> Any:

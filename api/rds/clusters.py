@@ -6,7 +6,7 @@ from api.arns import kind_and_name, name_in, new_name
 from api.control_client import ControlClient
 from api.errors import ApiError, invalid, invalid_cluster_state, invalid_combination
 from api.rds.automated_snapshots import changed_schedule, first_schedule, release_automated_snapshots
-from api.rds.descriptions import cluster_answer, cluster_fields, window_s_of
+from api.rds.descriptions import cluster_answer, cluster_fields, is_protected, window_s_of
 from api.rds.engines import ENGINES, check_takes_tokens, engine_named, version_for_new_cluster
 from api.rds.global_clusters import HOW_TO_ADD_REGIONS, joining
 from api.rds.instances import modify_db_instance
@@ -26,7 +26,7 @@ from api.rds.upgrades import start_upgrade, upgrade_target
 from api.rds.versions import checked_series, label_fields, running_series
 from api.records import ApiRecord, Fields, pick, put_records
 from cluster.aurora_versions import RUNS_AS
-from cluster.protection import check_unprotected
+from cluster.protection import PROTECTION, check_unprotected
 from proto import clusters_pb2 as pb
 from proto import control_pb2
 
@@ -85,6 +85,7 @@ def new_cluster(
         port=given.get("Port", default_port(engine)),
         window_s=window_s_of(record.fields),
         record=records,
+        deletion_protection=given.get(PROTECTION, False),
     )
     request.own_options = request.aurora_defaults = True
     request.record.extend([] if is_branch else [first_schedule(record)])
@@ -133,6 +134,7 @@ def _changed(inventory: Inventory, record: ApiRecord, given: Fields) -> ApiRecor
         if given.get(name):
             raise invalid_combination(f"Sixfold does not support {name}: {instead}")
     fields = fields_to_store(given, "DBCluster", record.fields)
+    fields.pop(PROTECTION, None)  # the cluster's spec has it
     if "Tags" in given:
         fields["TagList"] = tags_in(given)
     if "DBSubnetGroupName" in given:
@@ -178,6 +180,8 @@ async def modify_db_cluster(control: ControlClient, given: Fields) -> Fields:
         record=records,
         capacity=capacity_change(given[SCALING]) if given.get(SCALING) else None,
     )
+    if given.get(PROTECTION) == (not is_protected(cluster, record.fields)):
+        request.deletion_protection = given[PROTECTION]
     if given.keys() & {"BackupRetentionPeriod", "BacktrackWindow"}:
         days = given.get("BackupRetentionPeriod", cluster_fields(inventory, cluster)["BackupRetentionPeriod"])
         request.window_s = window_s_of(record.fields | {"BackupRetentionPeriod": days})
@@ -201,7 +205,8 @@ async def delete_db_cluster(control: ControlClient, given: Fields) -> Fields:
     inventory = await read_inventory(control)
     cluster = inventory.cluster(given["DBClusterIdentifier"])
     fields = cluster_fields(inventory, cluster)
-    check_unprotected(cluster.name, fields)  # the control plane would refuse only after the final snapshot
+    # The control plane would refuse only after the final snapshot.
+    check_unprotected(cluster.name, is_protected=fields[PROTECTION])
     names = ", ".join(each.name for each in cluster.instance if not each.scaled)  # Terraform knows no others
     if names and not given.get("DeleteDBInstances"):
         raise invalid_cluster_state(f"{cluster.name} still has instances: delete {names} first")

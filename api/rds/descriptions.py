@@ -19,6 +19,7 @@ from api.resume import is_resuming
 from cluster.aurora_versions import RUNS_AS
 from cluster.engine import EngineName, Login
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Flags, Phase, phase_of
+from cluster.protection import PROTECTION
 from proto import clusters_pb2 as pb
 from runtime.addresses import host_and_port
 
@@ -42,7 +43,7 @@ _DEFAULTS: Final[Fields] = {
     "AutoMinorVersionUpgrade": True,
     "CopyTagsToSnapshot": False,
     "DatabaseInsightsMode": "standard",
-    "DeletionProtection": False,
+    PROTECTION: False,
     "DomainMemberships": [],
     "MonitoringInterval": 0,
     "NetworkType": "IPV4",
@@ -135,9 +136,15 @@ def cluster_fields(inventory: Inventory, cluster: pb.Cluster) -> Fields:
         "LatestRestorableTime": time.time() if cluster.readable_since_s else None,
         "DBClusterMembers": [_member(each) for each in cluster.instance],
         SCALING: scaling_of(cluster.capacity, kept),
+        PROTECTION: is_protected(cluster, kept),
         "Capacity": 0 if cluster.paused else None,
     }
     return with_encryption(_DEFAULTS | _CLUSTER_DEFAULTS | defaults | kept | real, cluster)
+
+
+def is_protected(cluster: pb.Cluster, record: Fields) -> bool:
+    """The control plane of a previous release reports deletion protection only in the cluster's record."""
+    return cluster.deletion_protection or bool(record.get(PROTECTION))
 
 
 def with_encryption(fields: Fields, cluster: pb.Cluster) -> Fields:

@@ -138,12 +138,20 @@ class _Groups:
         """Apply the group, then store its record. If the request is interrupted, the group looks unchanged
         and clients retry.
         """
-        settings = pb.ChangeClusterRequest.Settings(all=settings_in(group.fields))
-        change = pb.ChangeClusterRequest if self is CLUSTER_GROUPS else pb.ChangeInstanceRequest
         for user in self._users(inventory, group):
-            await control.change(change(name=user, settings=settings))
+            settings = self._own_settings(inventory, user, group) | settings_in(group.fields)
+            change = pb.ChangeClusterRequest if self is CLUSTER_GROUPS else pb.ChangeInstanceRequest
+            await control.change(change(name=user, settings=pb.ChangeClusterRequest.Settings(all=settings)))
         await put_records(control, group.saved())
         return group.fields
+
+    def _own_settings(self, inventory: Inventory, user: str, group: ApiRecord) -> dict[str, str]:
+        """Return the parameters that `sixfold clusters set` has added to those of the group."""
+        if self is not CLUSTER_GROUPS or (cluster := inventory.clusters.get(user)) is None:
+            return {}
+        names = settings_in(inventory.records.get(group.key, group).fields) | settings_in(group.fields)
+        of_group = {canonical_name(EngineName(cluster.engine), name) for name in names}
+        return {name: value for name, value in cluster.options.settings.items() if name not in of_group}
 
     def _own(self, inventory: Inventory, given: Fields) -> ApiRecord:
         group = self.find(inventory, given[f"{self.shape}Name"])

@@ -7,15 +7,12 @@ from google.protobuf import descriptor_pool
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
-from cluster.clone_records import SCRIPT_PREFIX
-from cluster.imports import RECORD_PREFIX
 from cluster.roles import METHODS, TOKEN, Action
-from control_plane.state.api_records import OF_ADMINISTRATORS
-from control_plane.state.aurora import DEFAULTS_PREFIX
+from control_plane.state.legacy_records import IMPORT_PREFIXES, OF_ADMINISTRATORS, SECRET_PREFIXES
 from proto.clusters_pb2 import DESCRIPTOR, GetRecordsRequest
 from proto.control_pb2 import ScrubRequest
 
-_SECRETS: Final = ("arn:aws:secretsmanager:", SCRIPT_PREFIX, DEFAULTS_PREFIX)
+_SECRETS: Final = ("arn:aws:secretsmanager:", *SECRET_PREFIXES)
 """The key prefixes of the API records that may contain secrets, such as passwords, their verifiers and masking scripts."""
 
 _WITH_RECORDS: Final[dict[str, Any]] = {
@@ -24,6 +21,9 @@ _WITH_RECORDS: Final[dict[str, Any]] = {
     if "record" in each.input_type.fields_by_name
 }
 """The requests that can write API records, by method."""
+
+_FIELDS_OF_ADMINISTRATORS: Final = {"allowed_networks", "backup_schedule", "importing"}
+"""The fields of those requests that only an administrator may set."""
 
 _SHOWN: Final = {
     *(
@@ -60,8 +60,9 @@ def action_of(method: str, request: bytes) -> Action:
     if name == "Clusters/GetRecords":
         return _action_to_read(GetRecordsRequest.FromString(request).prefix)
     if name in _WITH_RECORDS:
-        keys = [each.key for each in _WITH_RECORDS[name].FromString(request).record]
-        if any(key.startswith(OF_ADMINISTRATORS) for key in keys):
+        message = _WITH_RECORDS[name].FromString(request)
+        has_field = any(field.name in _FIELDS_OF_ADMINISTRATORS for field, _ in message.ListFields())
+        if has_field or any(each.key.startswith(OF_ADMINISTRATORS) for each in message.record):
             return Action.ADMINISTER
     if name == "Control/Scrub" and not ScrubRequest.FromString(request).start:
         return Action.LOOK
@@ -72,7 +73,7 @@ def _action_to_read(prefix: str) -> Action:
     def overlaps(other: str) -> bool:
         return prefix.startswith(other) or other.startswith(prefix)
 
-    if overlaps(RECORD_PREFIX):  # an import has the password of a server outside the deployment
+    if any(map(overlaps, IMPORT_PREFIXES)):  # an import has the password of a server outside the deployment
         return Action.ADMINISTER
     return Action.USE if any(map(overlaps, _SECRETS)) else Action.LOOK
 

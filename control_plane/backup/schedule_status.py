@@ -5,25 +5,17 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from backup.snapshots import scheduled_snapshots
-from cluster.schedules import Job, Schedule, backup_schedule_key, parse_schedule
+from cluster.schedules import Job
 from control_plane.backup.uploader import Uploader
+from control_plane.state.backups import backup_schedule
 from control_plane.state.state import State
 from proto import archive_pb2 as pb
-from volume.errors import InvalidRequest
-
-
-def _schedule(state: State, cluster: str, job: Job) -> Schedule | None:
-    record = state.memos.get(backup_schedule_key(cluster, job))
-    try:
-        return parse_schedule(record.json) if record else None
-    except InvalidRequest:
-        return None
 
 
 def schedule_status(state: State, uploader: Uploader) -> pb.BackupStatus:
     """Return a status that has only the schedules. The results of runs at another location are omitted."""
     cluster, url, status = uploader.backup.cluster, uploader.backup.url, pb.BackupStatus()
-    if found := _schedule(state, cluster, Job.BACKUP_SNAPSHOT):
+    if found := backup_schedule(state, cluster, Job.BACKUP_SNAPSHOT):
         status.snapshot_schedule.CopyFrom(
             pb.SnapshotSchedule(
                 **found.retention._asdict(),
@@ -32,7 +24,7 @@ def schedule_status(state: State, uploader: Uploader) -> pb.BackupStatus:
                 count=len(scheduled_snapshots(uploader.index)),
             )
         )
-    if found := _schedule(state, cluster, Job.BACKUP_VERIFY):
+    if found := backup_schedule(state, cluster, Job.BACKUP_VERIFY):
         verification = status.verify_schedule
         verification.expression, verification.next_s = found.expression, found.next_s
         if found.location == url:

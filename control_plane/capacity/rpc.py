@@ -7,7 +7,6 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from clients.capacity import capacity_from, scaling_from
 from cluster.capacity import GatewayCounts
 from control_plane.capacity.pause_controller import AutoPauseController
-from control_plane.capacity.scaling_rules import set_scaling
 from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.metadata.metadata import Metadata
@@ -52,7 +51,9 @@ class CapacityHandlers:
     async def set_scaling(self, request: pb.SetScalingRequest) -> None:
         name = request.cluster or MAIN_VOLUME
         scaling = scaling_from(request.scaling) if request.HasField("scaling") else None
-        await uninterrupted(self._controller.change(name, lambda state: set_scaling(state, name, scaling)))
+        await uninterrupted(
+            self._controller.change(name, lambda state: capacity_rules.set_scaling(state, name, scaling))
+        )
 
     async def wake(self, request: pb.WakeRequest) -> None:
         name = request.cluster or MAIN_VOLUME

@@ -18,9 +18,6 @@ from control_plane.state.rules import change_spec
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
-READERS_MAX: Final = 15
-COOLDOWN_S_MAX: Final = 24 * 3600
-
 _DRAIN_S_MIN: Final = 5
 """By then all endpoints know that the reader is draining, and the reader has counted its last new session."""
 _HIGH_S: Final = 180
@@ -175,23 +172,3 @@ def after(state: State, name: str, step: Step, now_s: float) -> State:
     else:
         state, summary = change_instance(state, step.id, leaving=True), f"Scaling removes {step.id}"
     return change_spec(state, name, scaled_s=now_s, scaled_how=f"{summary}: {step.why}")
-
-
-def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
-    """Set or clear the autoscaling policy. Raises InvalidRequest."""
-    if scaling is None:
-        return change_spec(state, name, scaling=None)
-    if state.is_multi_writer(name):
-        raise InvalidRequest(f"{name} is a multi-writer cluster, so it has no readers to scale")
-    if not 1 <= scaling.max_readers <= READERS_MAX:
-        raise InvalidRequest(f"choose a maximum of 1 to {READERS_MAX} readers")
-    if scaling.min_readers > scaling.max_readers:
-        raise InvalidRequest(
-            f"the minimum of {scaling.min_readers} readers is above the maximum of {scaling.max_readers}"
-        )
-    most = 99 if scaling.load is Load.CPU else 100_000
-    if not 1 <= scaling.target <= most:
-        raise InvalidRequest(f"choose a target from 1 to {most} for {scaling.load}")
-    if not all(1 <= each <= COOLDOWN_S_MAX for each in (scaling.out_cooldown_s, scaling.in_cooldown_s)):
-        raise InvalidRequest("a cooldown must be between one second and one day")
-    return change_spec(state, name, scaling=scaling)

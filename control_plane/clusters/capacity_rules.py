@@ -1,10 +1,18 @@
-"""Rules for a cluster's capacity, its gateway, and auto-pause. Pure."""
+"""Rules for a cluster's capacity, its gateway, its auto scaling policy, and auto-pause. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from cluster.capacity import Capacity, GatewayCounts, check_capacity
+from cluster.capacity import (
+    COOLDOWN_S_MAX,
+    READERS_MAX,
+    Capacity,
+    GatewayCounts,
+    Load,
+    Scaling,
+    check_capacity,
+)
 from cluster.endpoint import WRITER_ENDPOINT
 from cluster.engine import EngineName
 from cluster.phase import Transition
@@ -43,6 +51,26 @@ def set_capacity(
             state = change_instance(state, each.id, restarts=each.restarts + 1)
     state = change_spec(state, name, capacity=capacity)
     return state if capacity.pauses else resume(state, name, "a new minimum", now_s)
+
+
+def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
+    """Set or clear the autoscaling policy. Raises InvalidRequest."""
+    if scaling is None:
+        return change_spec(state, name, scaling=None)
+    if state.is_multi_writer(name):
+        raise InvalidRequest(f"{name} is a multi-writer cluster, so it has no readers to scale")
+    if not 1 <= scaling.max_readers <= READERS_MAX:
+        raise InvalidRequest(f"choose a maximum of 1 to {READERS_MAX} readers")
+    if scaling.min_readers > scaling.max_readers:
+        raise InvalidRequest(
+            f"the minimum of {scaling.min_readers} readers is above the maximum of {scaling.max_readers}"
+        )
+    most = 99 if scaling.load is Load.CPU else 100_000
+    if not 1 <= scaling.target <= most:
+        raise InvalidRequest(f"choose a target from 1 to {most} for {scaling.load}")
+    if not all(1 <= each <= COOLDOWN_S_MAX for each in (scaling.out_cooldown_s, scaling.in_cooldown_s)):
+        raise InvalidRequest("a cooldown must be between one second and one day")
+    return change_spec(state, name, scaling=scaling)
 
 
 def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:

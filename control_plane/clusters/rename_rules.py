@@ -9,7 +9,6 @@ from cluster import volume_names
 from control_plane.state import rules
 from control_plane.state.backups import backup_of
 from control_plane.state.cluster_specs import check_cluster, check_instance_name
-from control_plane.state.model import ApiRecord
 from control_plane.state.retention import is_pending
 from control_plane.state.rules import check_no_regions
 from control_plane.state.state import State
@@ -39,17 +38,8 @@ def rename_cluster(state: State, old: str, new: str) -> State:
             if it.cluster != new
         ),
         region_states=tuple((new if name == old else name, it) for name, it in state.region_states),
-        memos={it.key: it for it in (_moved(each, old, new) for each in state.memos.values())},
+        memos={key: replace(it, cluster=new) if it.cluster == old else it for key, it in state.memos.items()},
     )
-
-
-def _moved(record: ApiRecord, old: str, new: str) -> ApiRecord:
-    """Sixfold's own records of a cluster, such as its import or its script, have the key sixfold:KIND/CLUSTER."""
-    if record.cluster != old:
-        return record
-    kind, _, name = record.key.partition("/")
-    is_own = kind.startswith("sixfold:") and name == old and not record.instance
-    return replace(record, key=f"{kind}/{new}" if is_own else record.key, cluster=new)
 
 
 def _check_cluster_rename(state: State, old: str, new: str) -> None:
@@ -93,17 +83,11 @@ def rename_instance(state: State, old: str, new: str) -> State:
             for each in state.endpoints
         ),
         holds=tuple(each for each in state.holds if each.process != old),
-        memos={it.key: it for it in (_moved_to_instance(each, old, new) for each in state.memos.values())},
+        memos={
+            key: replace(it, instance=new) if it.instance == old else it for key, it in state.memos.items()
+        },
     )
     return rules.put_nodes(state, (), [replace(instance, id=new)])
-
-
-def _moved_to_instance(record: ApiRecord, old: str, new: str) -> ApiRecord:
-    """Sixfold's own records of an instance, such as its settings, have the key sixfold:KIND/INSTANCE."""
-    if record.instance != old:
-        return record
-    kind = record.key.partition("/")[0]
-    return replace(record, key=f"{kind}/{new}" if kind.startswith("sixfold:") else record.key, instance=new)
 
 
 def _check_restartable(state: State, cluster: str, action: str) -> None:

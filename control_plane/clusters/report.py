@@ -1,7 +1,7 @@
 """Builds the response to `Describe` (proto/clusters.proto) from the metadata and the latest reports."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from clients.capacity import capacity_message, scaling_message
 from clients.instance import software_message
@@ -12,12 +12,12 @@ from cluster.endpoint import (
     WRITER_ENDPOINT,
     Target,
 )
-from cluster.parameters import ClusterParameters
+from cluster.parameters import ClusterParameters, canonical_name
 from control_plane.probes.node_poller import NodePoller
 from control_plane.state.history_starts import readable_samples
 from control_plane.state.model import Instance, InstanceReport, SegmentReport
 from control_plane.state.retention import forkable_from, time_of
-from control_plane.state.software import known_version, requested_software
+from control_plane.state.software import known_version
 from control_plane.state.state import State, VolumeRecord
 from control_plane.status.upgrade_status import upgrade_status
 from proto import clusters_pb2 as pb
@@ -53,7 +53,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         name=volume.name,
         engine=volume.engine,
         engine_version=known_version(state, volume.name),
-        requested=software_message(requested_software(state, volume.name)),
+        requested=software_message(spec.software),
         number=record.number,
         is_snapshot=not state.is_cluster(volume.name),
         ready=bool(volume.groups) and all(each.created_count >= WRITE_QUORUM for each in volume.groups),
@@ -72,6 +72,13 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         upgrade=upgrade_status(state, volume.name),
         capacity=capacity_message(spec.capacity),
         scaling=scaling_message(spec.scaling) if spec.scaling else None,
+        deletion_protection=spec.deletion_protection,
+        backup_schedule=[
+            pb.BackupSchedule(
+                job=it.job, expression=it.expression, next_s=it.next_s, **it.retention._asdict()
+            )
+            for it in spec.backup_schedules
+        ],
         window_s=volume.window_s,
         readable_since_s=time_of(forkable_from(volume, segments), readable_samples(state, volume.id)) or 0,
         endpoint=addresses.get(WRITER_ENDPOINT, ""),
@@ -111,3 +118,28 @@ def _instance(state: State, instance: Instance, report: InstanceReport, *, serve
         leaving=instance.leaving,
         scaled=instance.scaled,
     )
+
+
+def describe_parameters(state: State, poller: NodePoller, name: str) -> list[pb.Parameter]:
+    """Return the cluster's parameters by name, and for each name in the order in which they override each other."""
+    reports = poller.instance_reports() if state.spec(name).runs else {}
+    found = list(_chosen_parameters(state, name))
+    for id in (each.id for each in state.instances_of(name) if each.id in reports):
+        for waiting in reports[id].report.needs_restart:
+            applying = [each for each in found if each.name == waiting and each.instance in ("", id)]
+            if not applying:
+                applying = [pb.Parameter(name=waiting, source="default")]
+                found = applying + found
+            applying[-1].pending_restart.append(id)
+    return sorted(found, key=lambda each: each.name)
+
+
+def _chosen_parameters(state: State, cluster: str) -> Iterator[pb.Parameter]:
+    for name, value in state.spec(cluster).options.settings:
+        yield pb.Parameter(name=name, value=value, source="cluster")
+    for instance in state.instances_of(cluster):
+        for name, value in instance.settings:
+            yield pb.Parameter(name=name, value=value, source="instance", instance=instance.id)
+    if (engine := state.engine_of(cluster)) is state.shared.engine:
+        for name, _, value in (each.partition("=") for each in state.shared.engine_settings):
+            yield pb.Parameter(name=canonical_name(engine, name), value=value, source="deployment")

@@ -2,10 +2,10 @@
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict
 
 from clients.capacity import capacity_from
-from clients.instance import software_from
+from clients.instance import import_from, import_message, software_from
 from cluster.capacity import check_capacity
 from cluster.endpoint import WRITER_ENDPOINT, Endpoint, parse_balancing_policy
 from cluster.engine import EngineName, parse_engine_name
@@ -16,7 +16,8 @@ from control_plane.clusters import capacity_rules
 from control_plane.clusters.controller import ClusterController
 from control_plane.clusters.lifecycle import Clusters
 from control_plane.clusters.renaming import Renamer
-from control_plane.clusters.report import describe_all
+from control_plane.clusters.report import describe_all, describe_parameters
+from control_plane.clusters.settings import change_settings
 from control_plane.clusters.software import fetch_everywhere
 from control_plane.clusters.volume_rpc import bound_of, moment_of
 from control_plane.machines.operations import ClusterStartOptions, start_instance
@@ -26,10 +27,11 @@ from control_plane.probes.node_poller import NodePoller
 from control_plane.probes.rpc_clients import RpcClients
 from control_plane.routing.custom_endpoints import check_custom, put_custom
 from control_plane.state import aurora, clones, cluster_specs, rules
-from control_plane.state.api_records import check_client_may_write, put_api_records
 from control_plane.state.fork_points import RestorePoint
+from control_plane.state.imports import set_import
+from control_plane.state.legacy_records import put_client_records, records_for_clients
 from control_plane.state.model import ApiRecord, Instance, WriterTerm
-from control_plane.state.software import request_software, requested_software
+from control_plane.state.software import request_software
 from control_plane.state.state import Rule, State
 from control_plane.state.upgrades import is_upgrading
 from proto import clusters_pb2 as pb
@@ -84,11 +86,9 @@ class ClusterHandlers:
 
         def finish(state: State) -> State:
             state = clones.finish_clone(state, name, source)
-            state = rules.change_spec(state, name, port=request.port)
+            state = _with_initial_spec(state, request)
             state = cluster_specs.set_parameters(state, name, options)
             state = request_software(state, name, software)
-            if request.aurora_defaults or aurora.wants_aurora_defaults(state, source):
-                state = aurora.request_aurora_defaults(state, name)
             state = aurora.note_password(state, name, request.options.admin.password)
             state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
             state = rules.set_window(state, name, request.window_s) if request.window_s else state
@@ -131,6 +131,8 @@ class ClusterHandlers:
         name = request.name
 
         def finish(state: State) -> State:
+            if request.HasField("prepare_script"):
+                state = clones.set_script(state, name, request.prepare_script)
             return with_records(clones.finish_reset(state, name, request.staging), request.record)
 
         async with self._clusters.awake(name, "a reset"), self._clusters.lock(name):
@@ -149,27 +151,13 @@ class ClusterHandlers:
         name = request.name
 
         def rule(state: State) -> State:
-            options = _changed_parameters(state.engine_of(name), state.spec(name).options, request)
-            state = cluster_specs.set_parameters(state, name, options)
-            state = aurora.note_password(state, name, request.password)
+            # The records come first, because the API's record may repeat the former deletion protection.
+            state = change_settings(with_records(state, request.record), request, self._clock.now())
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
                 state = cluster_specs.set_stopped(state, name, request.stopped)
                 state = capacity_rules.resume(state, name, "`sixfold start-cluster`", self._clock.now())
-            if request.HasField("capacity"):
-                capacity = capacity_from(request.capacity, state.spec(name).capacity)
-                state = capacity_rules.set_capacity(state, name, capacity, self._clock.now())
-            if request.tokens:
-                state = capacity_rules.with_gateway_for_tokens(state, name, self._clock.now())
-            if request.HasField("ttl_s"):
-                state = cluster_specs.set_ttl(state, name, request.ttl_s, self._clock.now())
-            if request.HasField("window_s"):
-                state = rules.set_window(state, name, request.window_s)
-            if request.HasField("port"):
-                state = self._with_port(state, name, request.port)
-            if request.HasField("software"):
-                state = request_software(state, name, software_from(request.software))
-            return with_records(state, request.record)
+            return self._with_port(state, name, request.port) if request.HasField("port") else state
 
         await uninterrupted(self._controller.change(name, rule))
 
@@ -249,8 +237,21 @@ class ClusterHandlers:
 
         await uninterrupted(self._controller.change(request.cluster, rule))
 
+    async def get_parameters(self, request: pb.GetParametersRequest) -> pb.GetParametersReply:
+        cluster_specs.check_cluster(state := await self._metadata.state(), request.cluster)
+        return pb.GetParametersReply(parameter=describe_parameters(state, self._poller, request.cluster))
+
+    async def get_prepare_script(self, request: pb.GetPrepareScriptRequest) -> pb.GetPrepareScriptReply:
+        return pb.GetPrepareScriptReply(
+            script=(await self._metadata.state()).spec(request.cluster).prepare_script
+        )
+
+    async def get_import(self, request: pb.GetImportRequest) -> pb.ImportVersion:
+        spec = (await self._metadata.state()).spec(request.cluster)
+        return pb.ImportVersion(job=import_message(spec.importing), version=spec.import_version)
+
     async def get_records(self, request: pb.GetRecordsRequest) -> pb.GetRecordsReply:
-        api_records = (await self._metadata.state()).memos
+        api_records = records_for_clients(await self._metadata.state())
         keys = sorted(key for key in api_records if key.startswith(request.prefix))
         return pb.GetRecordsReply(record=[pb.Record(**asdict(api_records[key])) for key in keys])
 
@@ -284,9 +285,7 @@ class SoftwareHandlers:
 
 
 def with_records(state: State, records: Sequence[pb.Record]) -> State:
-    for each in records:
-        check_client_may_write(each.key)
-    return put_api_records(
+    return put_client_records(
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )
 
@@ -322,6 +321,23 @@ def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:
     return engine
 
 
+def _with_initial_spec(state: State, request: pb.MakeClusterRequest) -> State:
+    name = request.name
+    state = rules.change_spec(
+        state,
+        name,
+        port=request.port,
+        aurora_defaults=request.aurora_defaults or state.spec(request.source).aurora_defaults,
+        deletion_protection=request.deletion_protection,
+        is_staging=request.is_staging,
+    )
+    if request.HasField("prepare_script"):
+        state = clones.set_script(state, name, request.prepare_script)
+    return (
+        set_import(state, name, import_from(request.importing), 0) if request.HasField("importing") else state
+    )
+
+
 def _initial_software(state: State, engine: EngineName, request: pb.MakeClusterRequest) -> Software:
     if not request.source:
         return Software(request.engine_version and parse_version(engine, request.engine_version))
@@ -329,7 +345,7 @@ def _initial_software(state: State, engine: EngineName, request: pb.MakeClusterR
         raise InvalidRequest(f"cannot copy {request.source}: a copy has the version of its source")
     # A source that has never had a writer has an empty volume, which names no version.
     is_empty = not state.volume(request.source).first_opened_us
-    return requested_software(state, request.source) if is_empty else Software()
+    return state.spec(request.source).software if is_empty else Software()
 
 
 def _initial_parameters(
@@ -341,21 +357,3 @@ def _initial_parameters(
         admin = new_admin(engine, given.user, given.database, given.password, os.urandom(SALT_BYTES))
     settings = validate_settings(engine, spec.settings) or inherited.settings
     return ClusterParameters(settings=settings, admin=admin, tokens=spec.tokens or inherited.tokens)
-
-
-def _changed_parameters(
-    engine: EngineName, options: ClusterParameters, request: pb.ChangeClusterRequest
-) -> ClusterParameters:
-    if request.HasField("settings"):
-        options = replace(options, settings=validate_settings(engine, request.settings.all))
-    if request.HasField("tokens"):
-        options = replace(options, tokens=request.tokens)
-    if request.HasField("password"):
-        user, database = (options.admin.user, options.admin.database) if options.admin else (request.user, "")
-        if not user:
-            raise InvalidRequest(
-                f"{request.name} has no master user; set the passwords of its users with `ALTER USER`"
-            )
-        admin = new_admin(engine, user, database, request.password, os.urandom(SALT_BYTES))
-        options = replace(options, admin=admin)
-    return options

@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from cluster.versions import OLDER, VERSION
+from cluster.versions import OLDER, PREVIOUS, VERSION
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
@@ -15,7 +15,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import certify, policy_of, trusted_cas, trusted_etcd_cas
 from control_plane.state.machine_model import JoinToken
-from control_plane.state.machine_versions import machine_versions, older_machines, record_version
+from control_plane.state.machine_versions import older_machines, record_version
 from control_plane.state.model import segments_by_node
 from control_plane.state.pki_model import Rotation, RotationStep
 from control_plane.state.state import State
@@ -68,7 +68,10 @@ class MachineHandlers:
         self._conflicts.note_claim()
 
     async def get_older_machines(self, request: pb.GetOlderMachinesRequest) -> pb.GetOlderMachinesReply:
-        return pb.GetOlderMachinesReply(machine=older_machines(await self._metadata.state()))
+        state = await self._metadata.state()
+        return pb.GetOlderMachinesReply(
+            machine=older_machines(state), previous_machine=state.machines_running(PREVIOUS), version=VERSION
+        )
 
     async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
         self._registry_and_directory()
@@ -127,7 +130,7 @@ class MachineHandlers:
         machine = (await self._metadata.state()).machine(name)
         if not machine.removed:
             machine_registry.note(request)
-            if machine_versions(self._metadata.known).get(name) != (version := request.version or OLDER):
+            if machine.version != (version := request.version or OLDER):
                 await self._metadata.change(record_version, name, version)
         if request.fresh or not machine.arrived:
             async with machine_registry.placement_lock:

@@ -9,7 +9,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
+from cluster.versions import PREVIOUS
 from control_plane.state.audit_entries import AuditEntry
+from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
 from control_plane.state.model import ApiRecord, Event
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
@@ -24,6 +26,11 @@ _ONE_KEY_EACH: Final = {
 """The mappings of a State: the prefix of their keys, the type of the rest of a key, and that of a value."""
 
 
+def as_stored(state: State) -> State:
+    """Return the state in the newest format that every machine can read."""
+    return to_format_8(state) if state.machines_running(PREVIOUS) else state
+
+
 def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
     changed: dict[str, bytes | None] = {}
     for part, after in as_object(new).items():
@@ -32,13 +39,13 @@ def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
         if part in _ONE_KEY_EACH:
             changed |= _changes_of(_ONE_KEY_EACH[part][0], before, after)
         elif before != after:
-            changed[part] = None if after is None else as_json(after)
+            changed[part] = None if after is None else as_json(after, NEW_FIELDS)
     return changed
 
 
 def _changes_of(prefix: str, before: Mapping[Any, Any], after: Mapping[Any, Any]) -> dict[str, bytes | None]:
     return {f"{prefix}{id}": None for id in before.keys() - after.keys()} | {
-        f"{prefix}{id}": as_json(value)
+        f"{prefix}{id}": as_json(value, NEW_FIELDS)
         for id, value in after.items()
         if value is not before.get(id) and value != before.get(id)
     }

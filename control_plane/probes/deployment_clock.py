@@ -1,14 +1,16 @@
 """The deployment's wall clock, kept by the leader. Commit stamps and all expiry times are based on it."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from statistics import median_low
 from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from control_plane.metadata.metadata import Metadata
-from control_plane.state.clock_history import ClockHistory, stored_history, with_history
+from control_plane.state.clock_history import ClockHistory
 from control_plane.state.model import NodeId
+from control_plane.state.state import State
 from runtime.clock import LONG_IDLE_TICK_S, SKEW_S, Clock
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog, run_loop
@@ -75,7 +77,7 @@ class DeploymentClock:
         """
         monotonic_s = self.monotonic()
         if self._history is None:
-            self._history = stored_history(self._metadata.known).advanced(self.now(), 0, while_stopped=True)
+            self._history = _stored_history(self._metadata.known).advanced(self.now(), 0, while_stopped=True)
         else:
             self._history = self._history.advanced(self.now(), monotonic_s - self._history_s)
         self._history_s = monotonic_s
@@ -89,7 +91,7 @@ class DeploymentClock:
             await self._save()
 
     async def _save_if_due(self) -> None:
-        saved, history = stored_history(await self._metadata.state()), self.history()
+        saved, history = _stored_history(await self._metadata.state()), self.history()
         has_jumped = (saved.forward, saved.back) != (history.forward, history.back)
         if has_jumped and (jump := history.recent_jump()) and jump != saved.recent_jump():
             events.warning("clock.jumped", from_s=jump.from_s, to_s=jump.to_s)
@@ -99,7 +101,7 @@ class DeploymentClock:
 
     async def _save(self) -> None:
         with ErrorLog("clock.not_saved", VolumeError):
-            await self._metadata.change(lambda state: with_history(state, self.history()))
+            await self._metadata.change(lambda state: replace(state, clock=self.history()))
 
     def skews(self) -> dict[str, float]:
         """Return how far each wrong clock is ahead.
@@ -123,3 +125,8 @@ class DeploymentClock:
             "How far the worst machine's clock is from the deployment's time; 0 up to a second",
             max(map(abs, self.skews().values()), default=0),
         )
+
+
+def _stored_history(state: State) -> ClockHistory:
+    """Without a stored history, the meter tells when a control plane last ran."""
+    return state.clock or ClockHistory(state.meter.at_s)

@@ -5,50 +5,62 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from cluster.parameters import new_admin
 from cluster.schedule_expressions import next_time_s
-from cluster.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, backup_schedule_key, parse_schedule
+from cluster.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, parse_schedule
 from cluster.secret_versions import with_password
 from control_plane.state.api_records import put_api_records
+from control_plane.state.backups import set_backup_schedule
 from control_plane.state.cluster_specs import set_parameters
 from control_plane.state.model import ApiRecord
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
-from volume.errors import InvalidRequest
+from volume.errors import InvalidRequest, RecordChanged
 
 _NAME_LENGTH_MAX: Final = 63
 
 
 class StoredSchedule(NamedTuple):
-    """A schedule, and the version of its record that it was read from."""
+    """A cluster's schedule, as it was read."""
 
-    record: ApiRecord
+    cluster: str
     schedule: Schedule
-
-    @property
-    def cluster(self) -> str:
-        return self.record.cluster
+    record: ApiRecord | None = None
+    """The API record that holds it. A backup's schedules are in the cluster's spec instead."""
 
 
 def schedules_in(state: State) -> Iterator[StoredSchedule]:
+    for each in state.records.values():
+        yield from (StoredSchedule(each.volume.name, it) for it in each.profile.backup_schedules)
     for key, record in state.memos.items():
-        is_of_backup = any(key == backup_schedule_key(record.cluster, job) for job in BACKUP_JOBS)
-        if (is_of_backup or key.startswith(SCHEDULE_PREFIX)) and record.cluster:
+        if key.startswith(SCHEDULE_PREFIX) and record.cluster:
             with suppress(InvalidRequest):  # an operator can store any record under SCHEDULE_PREFIX
-                schedule = parse_schedule(record.json)
-                if (schedule.job in BACKUP_JOBS) == is_of_backup:
-                    yield StoredSchedule(record, schedule)
+                if (schedule := parse_schedule(record.json)).job not in BACKUP_JOBS:
+                    yield StoredSchedule(record.cluster, schedule, record)
 
 
-def advanced(state: State, due: StoredSchedule, now_s: float, **result: object) -> State:
+def is_current(state: State, stored: StoredSchedule) -> bool:
+    """Return whether the schedule is unchanged since it was read."""
+    if stored.record:
+        return state.memos.get(stored.record.key) == stored.record
+    return stored.schedule in state.spec(stored.cluster).backup_schedules
+
+
+def advanced(state: State, due: StoredSchedule, now_s: float, **result: Any) -> State:
     """Set the time of the next run, and the fields of the result.
 
     Raises RecordChanged if the schedule has changed since it was read.
     """
-    fields = json.loads(due.record.json) | result | {"next_s": next_time_s(due.schedule.expression, now_s)}
-    return put_api_records(state, [replace(due.record, json=json.dumps(fields))])
+    if not is_current(state, due):
+        raise RecordChanged(f"the schedule {due.schedule.name} of {due.cluster} has changed")
+    result["next_s"] = next_time_s(due.schedule.expression, now_s)
+    if due.record:
+        return put_api_records(
+            state, [replace(due.record, json=json.dumps(json.loads(due.record.json) | result))]
+        )
+    return set_backup_schedule(state, due.cluster, due.schedule.job, replace(due.schedule, **result))
 
 
 # Snapshots
@@ -98,6 +110,7 @@ class NewPassword(NamedTuple):
 
 def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -> State:
     """Change the master password and its secret together. Without that secret, the schedule is deleted."""
+    assert due.record is not None
     secret, options = state.memos.get(due.schedule.secret), state.spec(due.cluster).options
     if secret is None or secret.cluster != due.cluster or options.admin is None:
         return put_api_records(state, [replace(due.record, json="")])

@@ -13,8 +13,8 @@ from prometheus_client import Metric
 from prometheus_client.core import GaugeMetricFamily
 
 from control_plane.metadata.metadata import Metadata
-from control_plane.schedules.rules import StoredSchedule, schedules_in, with_retention
-from control_plane.state.model import ApiRecord
+from control_plane.schedules.rules import StoredSchedule, is_current, schedules_in, with_retention
+from control_plane.state.state import State
 from launcher.data_directory import DataDirectoryError
 from runtime.clock import LONG_IDLE_TICK_S, Clock
 from runtime.logs import get_logger
@@ -46,13 +46,13 @@ class Scheduler:
         self._jobs = jobs
         self._clock = clock
         self._rng = rng
-        self._records: Mapping[str, ApiRecord] | None = None
-        """The API records that `_schedules` was parsed from."""
+        self._source: object = None
+        """The parts of the state that `_schedules` was read from."""
         self._schedules: list[StoredSchedule] = []
-        self._retries: dict[ApiRecord, _Retry] = {}
+        self._retries: dict[StoredSchedule, _Retry] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         """By kind of job."""
-        self._running: set[ApiRecord] = set()
+        self._running: set[StoredSchedule] = set()
 
     async def run(self) -> None:
         try:
@@ -66,27 +66,26 @@ class Scheduler:
         # This comes first, so that the schedules that are read next include the changes of these tasks.
         for job in [job for job, task in self._tasks.items() if task.done()]:
             self._tasks.pop(job).result()
-        if (await self._metadata.state()).memos is not self._records:
+        if _source_of_schedules(await self._metadata.state()) != self._source:
             state = await self._metadata.change(with_retention)
-            self._records = state.memos
+            self._source = _source_of_schedules(state)
             self._schedules = [each for each in schedules_in(state) if each.schedule.job in self._jobs]
-            records = {each.record for each in self._schedules}
-            self._retries = {record: each for record, each in self._retries.items() if record in records}
+            self._retries = {it: self._retries[it] for it in self._schedules if it in self._retries}
         for job in self._jobs:
             due = [each for each in self._schedules if each.schedule.job == job and self._is_due(each)]
             if due and job not in self._tasks:
                 self._tasks[job] = asyncio.create_task(self._run_jobs(due))
 
     def _is_due(self, stored: StoredSchedule) -> bool:
-        retry = self._retries.get(stored.record, _Retry())
+        retry = self._retries.get(stored, _Retry())
         return stored.schedule.next_s <= self._clock.now() and retry.at_s <= self._clock.monotonic()
 
     async def _run_jobs(self, due: list[StoredSchedule]) -> None:
         for each in due:
-            if self._metadata.known.memos.get(each.record.key) == each.record:
-                self._running.add(each.record)
-                await self._run_job(each, self._retries.get(each.record, _Retry()))
-                self._running.remove(each.record)
+            if is_current(self._metadata.known, each):
+                self._running.add(each)
+                await self._run_job(each, self._retries.get(each, _Retry()))
+                self._running.remove(each)
 
     async def _run_job(self, due: StoredSchedule, retry: _Retry) -> None:
         about = {"cluster": due.cluster, "schedule": due.schedule.name, "job": due.schedule.job}
@@ -95,7 +94,7 @@ class Scheduler:
         except (VolumeError, OSError, DataDirectoryError) as error:
             delay_s = min(2 * retry.delay_s, _RETRY_S_MAX)
             at_s = self._clock.monotonic() + delay_s * self._rng.uniform(0.5, 1)
-            self._retries[due.record] = _Retry(delay_s, at_s)
+            self._retries[due] = _Retry(delay_s, at_s)
             events.warning("schedule.failed", **about, reason=str(error))
         else:
             events.info("schedule.ran", **about)
@@ -108,7 +107,11 @@ class Scheduler:
             labels=["cluster", "schedule"],
         )
         for each in self._schedules:
-            is_first_attempt = each.record in self._running and each.record not in self._retries
+            is_first_attempt = each in self._running and each not in self._retries
             overdue_s = 0 if is_first_attempt else max(0, self._clock.now() - each.schedule.next_s)
             overdue.add_metric([each.cluster, each.schedule.name], overdue_s)
         yield overdue
+
+
+def _source_of_schedules(state: State) -> object:
+    return state.memos, [(it.volume.name, it.profile.backup_schedules) for it in state.records.values()]

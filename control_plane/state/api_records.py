@@ -4,10 +4,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
-from cluster.imports import RECORD_PREFIX
-from cluster.networks import NETWORKS_PREFIX
-from cluster.schedules import BACKUP_JOBS, backup_schedule_prefix
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, RecordChanged
@@ -17,18 +13,6 @@ KEY_LENGTH_MAX: Final = 1024
 JSON_LENGTH_MAX: Final = 256 * 1024
 TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
-
-_OWN_PREFIX: Final = "sixfold:"
-OF_ADMINISTRATORS: Final = (*map(backup_schedule_prefix, BACKUP_JOBS), NETWORKS_PREFIX, RECORD_PREFIX)
-"""The records that only an administrator's commands may write: a backup's schedules, allowed networks, imports."""
-_OF_COMMANDS: Final = (SCRIPT_PREFIX, STAGING_PREFIX, *OF_ADMINISTRATORS)
-"""Sixfold's own records that commands write. The control plane writes all others, and trusts their content."""
-
-
-def check_client_may_write(key: str) -> None:
-    """Raise InvalidRequest for a record that would bypass the validation of a request, such as of settings."""
-    if key.startswith(_OWN_PREFIX) and not key.startswith(_OF_COMMANDS):
-        raise InvalidRequest(f"cannot change the record {key[:80]!r}: only the control plane writes it")
 
 
 def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:

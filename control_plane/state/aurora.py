@@ -1,79 +1,43 @@
-"""Rules for two parts of Aurora's model: a cluster's request for Aurora's defaults, and an instance's own settings.
+"""Rules for two parts of Aurora's model: the verifier that its MySQL defaults need, and an instance's own settings. Pure."""
 
-Both are API records, because older releases reject metadata with unknown fields. Pure.
-"""
-
-import json
 from dataclasses import replace
-from typing import Final
 
 from cluster.assignment import Assignment
 from cluster.aurora_parameters import Settings
 from cluster.engine import EngineName
 from cluster.passwords import native_verifier_of
-from control_plane.state.model import ApiRecord
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
-
-DEFAULTS_PREFIX: Final = "sixfold:aurora-defaults/"
-"""The key prefix of the request, whose record may hold a verifier of the admin's password."""
-_SETTINGS_PREFIX: Final = "sixfold:instance-settings/"
-
-
-def wants_aurora_defaults(state: State, cluster: str) -> bool:
-    return DEFAULTS_PREFIX + cluster in state.memos
-
-
-def request_aurora_defaults(state: State, cluster: str) -> State:
-    """Make the cluster's first writer create its database with Aurora's defaults. An existing database keeps its own."""
-    return _put(state, ApiRecord(DEFAULTS_PREFIX + cluster, "{}", 1, cluster))
 
 
 def note_password(state: State, cluster: str, password: str) -> State:
     """Store the admin's verifier for mysql_native_password. `password` is the one just set, or empty."""
-    admin = state.spec(cluster).options.admin
-    if not (
-        password
-        and admin
-        and wants_aurora_defaults(state, cluster)
-        and state.engine_of(cluster) is EngineName.MYSQL
-    ):
+    spec = state.spec(cluster)
+    admin = spec.options.admin
+    if not (password and admin and spec.aurora_defaults and state.engine_of(cluster) is EngineName.MYSQL):
         return state
-    verifiers = json.dumps({admin.mark: native_verifier_of(password)})
-    return _put(state, ApiRecord(DEFAULTS_PREFIX + cluster, verifiers, 1, cluster))
+    return change_spec(state, cluster, native_verifier=(admin.mark, native_verifier_of(password)))
 
 
 def set_instance_settings(state: State, id: str, settings: Settings) -> State:
     """Replace the settings that override the cluster's on one instance."""
-    if dict(settings) == _values(state, _SETTINGS_PREFIX + id):
+    if dict(settings) == dict((instance := state.instance(id)).settings):
         return state
-    cluster = state.instance(id).cluster
-    options = state.spec(cluster).options
-    state = change_spec(state, cluster, options=replace(options, version=options.version + 1))
-    return _put(state, ApiRecord(_SETTINGS_PREFIX + id, json.dumps(dict(settings)), 1, cluster, id))
+    options = state.spec(instance.cluster).options
+    state = change_spec(state, instance.cluster, options=replace(options, version=options.version + 1))
+    instances = (replace(each, settings=settings) if each.id == id else each for each in state.instances)
+    return replace(state, instances=tuple(instances))
 
 
 def assignment_for(state: State, cluster: str, id: str, assignment: Assignment) -> Assignment:
     """Complete the cluster's assignment for one of its instances."""
-    parameters = assignment.parameters
-    settings = dict(parameters.settings) | _values(state, _SETTINGS_PREFIX + id)
-    mark = parameters.admin.mark if parameters.admin else ""
+    spec, parameters = state.spec(cluster), assignment.parameters
+    own = next((each.settings for each in state.instances if each.id == id), ())
+    settings = dict(parameters.settings) | dict(own)
+    mark, verifier = spec.native_verifier or ("", "")
     return replace(
         assignment,
         parameters=replace(parameters, settings=tuple(sorted(settings.items()))),
-        aurora_defaults=wants_aurora_defaults(state, cluster),
-        native_verifier=_values(state, DEFAULTS_PREFIX + cluster).get(mark, ""),
+        aurora_defaults=spec.aurora_defaults,
+        native_verifier=verifier if parameters.admin and parameters.admin.mark == mark else "",
     )
-
-
-def _put(state: State, record: ApiRecord) -> State:
-    return replace(state, memos={**state.memos, record.key: record})
-
-
-def _values(state: State, key: str) -> dict[str, str]:
-    """Return the record's JSON object. Anything else counts as empty."""
-    try:
-        found = json.loads(state.memos[key].json) if key in state.memos else {}
-        return {name: str(value) for name, value in found.items()}
-    except (ValueError, AttributeError):
-        return {}

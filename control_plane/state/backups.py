@@ -4,9 +4,10 @@ from dataclasses import dataclass, replace
 
 from backup.contents import BackupIndex, ClusterProperties
 from cluster.phase import Phase
+from cluster.schedules import BACKUP_JOBS, Schedule
 from control_plane.state.model import Backup, PlacedVolume
 from control_plane.state.retention import is_incomplete_fork
-from control_plane.state.rules import cluster_of
+from control_plane.state.rules import change_spec, cluster_of
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
@@ -126,3 +127,15 @@ def properties_of(state: State, volume: VolumeId, configured: ClusterProperties)
         history=max(record.history, record.histories_used),
         options=state.spec(cluster_of(record)).options,
     )
+
+
+def backup_schedule(state: State, cluster: str, job: str) -> Schedule | None:
+    return next((each for each in state.spec(cluster).backup_schedules if each.job == job), None)
+
+
+def set_backup_schedule(state: State, cluster: str, job: str, schedule: Schedule | None) -> State:
+    """Replace or delete the schedule of one of BACKUP_JOBS."""
+    if job not in BACKUP_JOBS:
+        raise InvalidRequest(f"a backup has no job {job[:40]!r}: choose {' or '.join(BACKUP_JOBS)}")
+    found = (schedule if each == job else backup_schedule(state, cluster, each) for each in BACKUP_JOBS)
+    return change_spec(state, cluster, backup_schedules=tuple(filter(None, found)))

@@ -5,22 +5,17 @@ a forward jump, and does not count that time. Data from before the jump expires 
 for the whole retention period.
 """
 
-import json
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import Final, cast
+from typing import Final
 
-from control_plane.state.model import ApiRecord, ClusterSpec
-from control_plane.state.state import State
+from control_plane.state.model import ClusterSpec
 from volume.commit_stamps import JUMP_S
-from volume.typed_json import MALFORMED, as_json, typed
 
 PROBATION_S: Final = 24 * 3600.0
 """A jump delays the expiry of a TTL by at most this much running time, and `status` reports it as long."""
 
 _JUMPS_MAX: Final = 16
-_KEY: Final = "sixfold:clock"
-"""The history is stored as an API record, because older releases reject metadata with unknown fields."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,15 +83,3 @@ def _bounded(jumps: tuple[ClockJump, ...]) -> tuple[ClockJump, ...]:
     first, second = min(pairwise(jumps), key=lambda pair: pair[1].run_s - pair[0].run_s)
     merged = replace(second, from_s=second.from_s - (first.to_s - first.from_s))
     return tuple(merged if each is second else each for each in jumps if each is not first)
-
-
-def stored_history(state: State) -> ClockHistory:
-    """Return the stored history. If it is unreadable, the meter tells when a control plane last ran."""
-    try:
-        return cast(ClockHistory, typed(ClockHistory, json.loads(state.memos[_KEY].json)))
-    except MALFORMED:
-        return ClockHistory(state.meter.at_s)
-
-
-def with_history(state: State, history: ClockHistory) -> State:
-    return replace(state, memos={**state.memos, _KEY: ApiRecord(_KEY, as_json(history).decode(), 1)})

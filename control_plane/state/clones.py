@@ -4,29 +4,42 @@ A script never runs in the clone that users connect to. It runs in a staging clo
 fork of the result. So a script that fails or is interrupted changes nothing.
 """
 
+import json
 from dataclasses import replace
+from typing import Final
 
-from cluster.clone_records import SCRIPT_PREFIX, SOURCE_PREFIX, STAGING_PREFIX
 from control_plane.state.backups import backup_of
 from control_plane.state.fork_points import ANY_LSN
 from control_plane.state.history_starts import history_start, set_history_start
-from control_plane.state.model import ApiRecord
-from control_plane.state.rules import check_no_regions
+from control_plane.state.rules import change_spec, check_no_regions
 from control_plane.state.state import State
 from volume.errors import InvalidRequest
 
+SCRIPT_LENGTH_MAX: Final = 256 * 1024
+SCRIPTS_LENGTH_MAX: Final = 8 * 1024 * 1024
+"""The limit for all scripts together. The whole metadata must fit into one etcd transaction."""
 
-def is_staging(state: State, name: str) -> bool:
-    return STAGING_PREFIX + name in state.memos
+
+def set_script(state: State, name: str, script: str | None) -> State:
+    """Store the script that every reset of the clone must run."""
+    length = len(json.dumps(script))
+    if length > SCRIPT_LENGTH_MAX:
+        raise InvalidRequest(f"a script has at most {SCRIPT_LENGTH_MAX // 1024} KiB")
+    others = (it.profile.prepare_script for it in state.records.values() if it.volume.name != name)
+    is_longer = length > len(json.dumps(state.spec(name).prepare_script))
+    if is_longer and length + sum(len(json.dumps(each)) for each in others) > SCRIPTS_LENGTH_MAX:
+        raise InvalidRequest(
+            "the scripts of all prepared clones are too large together: delete a clone first"
+        )
+    return change_spec(state, name, prepare_script=script)
 
 
 def finish_clone(state: State, name: str, source: str) -> State:
     """If the new cluster is a copy of a staging clone, make it a prepared clone of that one's source."""
-    if not is_staging(state, source):
+    if not state.spec(source).is_staging:
         return state
     if original := state.source_of(source):
-        record = ApiRecord(SOURCE_PREFIX + name, str(state.record(original).number), 1, name)
-        state = replace(state, memos={**state.memos, record.key: record})
+        state = change_spec(state, name, source_number=state.record(original).number)
     return _hide_unprepared_history(state, name)
 
 
@@ -47,9 +60,9 @@ def reset_origin(state: State, name: str, staging: str) -> str:
     """Return the cluster or snapshot that a reset must fork. Raises InvalidRequest."""
     check_resettable(state, name)
     source = state.source_of(name)
-    if staging and not (is_staging(state, staging) and state.source_of(staging) == source):
+    if staging and not (state.spec(staging).is_staging and state.source_of(staging) == source):
         raise InvalidRequest(f"cannot reset {name}: {staging} is not a staging clone of {source}")
-    if not staging and SCRIPT_PREFIX + name in state.memos:
+    if not staging and state.spec(name).prepare_script is not None:
         raise InvalidRequest(f"cannot reset {name}: its script must run first; use `sixfold reset`")
     return staging or source
 

@@ -11,12 +11,9 @@ from cluster.assignment import Assignment
 from cluster.endpoint import BUILT_IN_ENDPOINTS, READER_ENDPOINT, domain_of
 from cluster.parameters import ClusterParameters, Sibling
 from cluster.phase import STOPPED_PHASES, Phase, Transition
-from control_plane.state.clones import is_staging
-from control_plane.state.imports import import_of
 from control_plane.state.model import Instance
 from control_plane.state.proxies import proxy_endpoints
 from control_plane.state.rules import change_spec, check_no_regions, put_endpoints, put_nodes, transition
-from control_plane.state.software import requested_software
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, no_such_cluster
 from volume.ids import MAIN_VOLUME
@@ -181,7 +178,7 @@ def as_configured(state: State, configured: Instance) -> Instance:
 
 def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assignment:
     """Return the assignment of a cluster's instances, with the writer and the engine's configuration."""
-    instances = state.instances_of(name)
+    spec, instances = state.spec(name), state.instances_of(name)
     endpoints = [each.address for each in (*state.endpoints, *proxy_endpoints(state)) if each.cluster == name]
     ports = sorted(int(each.rpartition(":")[2]) for each in endpoints) if state.machines else []
     if state.machines:  # every machine listens on the endpoints' ports, also on loopback
@@ -197,11 +194,11 @@ def assignment_of(state: State, name: str, writer: Instance, term: int) -> Assig
         writer.id,
         writer.address,
         writer.sql,
-        parameters=state.spec(name).options,
+        parameters=spec.options,
         siblings=tuple(Sibling(each.id, each.sql.rpartition(":")[0]) for each in instances),
         reached_at=(*endpoints, *(each.sql for each in instances), *named),
-        capacity=state.spec(name).capacity,
-        importing=import_of(state, name),
-        is_staging=is_staging(state, name),
-        software=requested_software(state, name),
+        capacity=spec.capacity,
+        importing=spec.importing,
+        is_staging=spec.is_staging,
+        software=spec.software,
     )

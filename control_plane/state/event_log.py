@@ -136,6 +136,7 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
         ("use of IAM tokens was", was.options.tokens, now.options.tokens),
         ("time to live was", was.expires_s, now.expires_s),
         ("capacity was", was.capacity, now.capacity),
+        ("deletion protection was", was.deletion_protection, now.deletion_protection),
         ("port was", was.port, now.port),
         ("window was", old.volume.window_s, new.volume.window_s),
     ):

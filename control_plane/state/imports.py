@@ -1,13 +1,16 @@
-"""Queries and checks for clusters that import a database (cluster/imports.py). Pure."""
+"""Rules for clusters that import a database (cluster/imports.py). Pure."""
 
-from cluster.imports import RECORD_PREFIX, Import, parse_import
+from cluster.imports import Import
+from control_plane.state.rules import change_spec
 from control_plane.state.state import State
-from volume.errors import ImportRuns
+from volume.errors import ImportRuns, RecordChanged
 
 
-def import_of(state: State, cluster: str) -> Import | None:
-    record = state.memos.get(RECORD_PREFIX + cluster)
-    return parse_import(record.json) if record else None
+def set_import(state: State, cluster: str, job: Import | None, expected_version: int) -> State:
+    """Replace or delete the cluster's import. Raises RecordChanged if another command has changed it."""
+    if (version := state.spec(cluster).import_version) != expected_version:
+        raise RecordChanged(f"another command has changed the import of {cluster}: try again")
+    return change_spec(state, cluster, importing=job, import_version=version + 1 if job else 0)
 
 
 def check_no_import(state: State, cluster: str) -> None:
@@ -15,7 +18,7 @@ def check_no_import(state: State, cluster: str) -> None:
 
     On another volume it would skip changes, and after its deletion the source would keep its log forever.
     """
-    if (found := import_of(state, cluster)) and found.follows:
+    if (found := state.spec(cluster).importing) and found.follows:
         raise ImportRuns(
             f"{cluster} is importing {found.source}: complete the import with `sixfold cut-over {cluster}`,"
             " or end it by adding --abandon"

@@ -34,6 +34,8 @@ class Machine:
     leaving: bool = False
     removed: bool = False
     """Its certificate is no longer accepted."""
+    version: str = ""
+    """The version of Sixfold that it has reported last; empty if that is unknown."""
 
     @property
     def is_schedulable(self) -> bool:

@@ -6,15 +6,18 @@ instances report about themselves, and is kept only in memory.
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NewType
 
 from cluster import volume_names
 from cluster.capacity import NO_CAPACITY, Capacity, Scaling
 from cluster.engine import EngineName
+from cluster.imports import Import
 from cluster.parameters import NO_PARAMETERS, ClusterParameters
 from cluster.phase import Flags, Phase, phase_of
+from cluster.schedules import Schedule
+from cluster.software import DEFAULT_SOFTWARE, Software
 from cluster.writer_group import GroupBootstrap
 from control_plane.state.machine_model import LOOPBACK
 from proto import instance_pb2
@@ -76,6 +79,8 @@ class Instance:
     """Autoscaling has added it, and may remove it."""
     dismissed_s: float = 0.0
     """Since when it gets no new connections, because autoscaling is about to remove it."""
+    settings: tuple[tuple[str, str], ...] = ()
+    """The engine's parameters that override the cluster's on this instance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +113,26 @@ class ClusterSpec:
     """When it last paused."""
     woken_s: float = 0.0
     woken_by: str = ""
+    deletion_protection: bool = False
+    allowed_networks: tuple[str, ...] = ()
+    """The networks from which the endpoints admit clients. Without any, every client is allowed."""
+    software: Software = DEFAULT_SOFTWARE
+    """The requested binaries. Those that run follow the volume (db_instance/software.py)."""
+    aurora_defaults: bool = False
+    """The first writer creates the database with Aurora's defaults. An existing database keeps its own."""
+    native_verifier: tuple[str, str] | None = field(default=None, repr=False)
+    """An admin's `mark`, and the verifier of that admin's password for mysql_native_password."""
+    is_staging: bool = False
+    """It is the temporary clone in which a script runs, and admits only administrators."""
+    prepare_script: str | None = field(default=None, repr=False)
+    """The script of a prepared clone. Every reset must run it again."""
+    source_number: int = 0
+    """The number of a prepared clone's source. The origin of its volume is only the staging clone."""
+    importing: Import | None = None
+    import_version: int = 0
+    """Increases with each change of `importing`, and is 0 without one."""
+    backup_schedules: tuple[Schedule, ...] = ()
+    """At most one for each of BACKUP_JOBS, in that order."""
 
     @property
     def flags(self) -> Flags:

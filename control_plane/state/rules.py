@@ -40,7 +40,7 @@ HISTORIES_UNREPORTED: Final = 4
 
 
 def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]) -> State:
-    """Add or update nodes and instances. A node keeps its `draining` flag, and an instance keeps its cluster.
+    """Add or update nodes and instances. A node keeps its `draining` flag, and an instance its cluster and settings.
 
     Members know each other by address, so a group with a member that has moved gets a new membership epoch.
     """
@@ -57,7 +57,8 @@ def put_nodes(state: State, nodes: Sequence[Node], instances: Sequence[Instance]
     state = replace(state, nodes=tuple(known[id] for id in sorted(known)))
     by_id = {each.id: each for each in state.instances}
     for each in instances:
-        by_id[each.id] = replace(each, cluster=by_id.get(each.id, each).cluster)
+        known_instance = by_id.get(each.id, each)
+        by_id[each.id] = replace(each, cluster=known_instance.cluster, settings=known_instance.settings)
     return replace(state, instances=tuple(by_id[id] for id in sorted(by_id)))
 
 
@@ -228,9 +229,8 @@ def delete_volume(state: State, name: str) -> State:
     groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
     gone = replace(old.volume, name=volume_names.deleted(old.volume.id), groups=groups)
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
-    state = _with(
-        state, *later, VolumeRecord(gone, deleted=True, profile=ClusterSpec(number=old.profile.number))
-    )
+    spec = ClusterSpec(number=old.profile.number)
+    state = _with(state, *later, VolumeRecord(gone, deleted=True, profile=spec, release=old.release))
     state = replace(state, memos={it.key: it for it in state.memos.values() if it.cluster != name})
     state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
     state = replace(state, region_states=tuple(each for each in state.region_states if each[0] != name))
@@ -267,6 +267,10 @@ def rename(state: State, old: str, new: str) -> State:
 
 def _with(state: State, *records: VolumeRecord) -> State:
     return replace(state, records={**state.records, **{each.volume.id: each for each in records}})
+
+
+def change_record(state: State, id: VolumeId, /, **fields: Any) -> State:
+    return _with(state, replace(state.records[id], **fields))
 
 
 def change_volume(state: State, id: VolumeId, /, **fields: Any) -> State:

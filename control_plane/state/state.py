@@ -1,17 +1,18 @@
 """The control plane's whole persistent state as one immutable value, with its queries. Pure."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
-from cluster.clone_records import SOURCE_PREFIX
 from cluster.endpoint import Endpoint
 from cluster.engine import Database, EngineName
 from cluster.phase import PAUSED_PHASES, STOPPED_PHASES, Phase, phase_of
 from cluster.ports import CONTROL_PORT
 from cluster.regions import NO_REGION_STATE, Region, RegionState
+from cluster.versions import OLDER
 from cluster.volume_names import USER_NAME, without_member
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.audit_entries import AuditEntry
+from control_plane.state.clock_history import ClockHistory
 from control_plane.state.etcd_model import EtcdCluster
 from control_plane.state.machine_model import JoinToken, Machine, ProcessOverride, SharedSettings
 from control_plane.state.model import (
@@ -33,7 +34,7 @@ from control_plane.state.retention import VdlSample
 from control_plane.state.upgrade_model import Upgrade
 from control_plane.state.usage_model import MeterState
 from volume.errors import InvalidRequest
-from volume.ids import MAIN_VOLUME, VolumeId
+from volume.ids import LSN_ZERO, MAIN_VOLUME, Lsn, VolumeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,10 @@ class VolumeRecord:
     left: tuple[str, float] | None = None
     """The cluster that has left the volume in a backtrack, and when."""
     profile: ClusterSpec = DEFAULT_SPEC
+    release: str = ""
+    """The release of the engine that a writer ran last on the volume."""
+    history_start: Lsn = LSN_ZERO
+    """Users cannot read the volume below this LSN (history_starts.py)."""
 
     @property
     def number(self) -> int:
@@ -105,6 +110,7 @@ class State:
     """The region states of the clusters other than `main`, by name. The key exists only once there has been one."""
     rotation: Rotation | None = None
     """The key exists only during a rotation, because older releases reject it."""
+    clock: ClockHistory | None = None
 
     def machine(self, name: str) -> Machine:
         for each in self.machines:
@@ -114,6 +120,10 @@ class State:
 
     def present_machines(self) -> list[Machine]:
         return [each for each in self.machines if not each.removed]
+
+    def machines_running(self, versions: Collection[str]) -> list[str]:
+        """Return the machines that run one of these releases. An unknown version counts as OLDER."""
+        return [it.name for it in self.present_machines() if it.arrived and (it.version or OLDER) in versions]
 
     def control_planes(self) -> list[str]:
         return [each.at(CONTROL_PORT) for each in self.present_machines() if each.runs_control]
@@ -159,9 +169,10 @@ class State:
 
     def source_of(self, name: str) -> str:
         """The cluster or snapshot that this one is a copy of; empty if there is none, or if it is deleted."""
-        if (noted := self.memos.get(SOURCE_PREFIX + name)) is not None:
-            return next((it for it, each in self.named().items() if str(each.number) == noted.json), "")
-        origin = self.records[VolumeId(self.record(name).number)].volume.origin
+        record = self.record(name)
+        if number := record.profile.source_number:
+            return next((it for it, each in self.named().items() if each.number == number), "")
+        origin = self.records[VolumeId(record.number)].volume.origin
         if origin is None:
             return ""
         source = self.records[origin.source]

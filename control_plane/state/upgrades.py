@@ -15,7 +15,7 @@ from control_plane.state import rules
 from control_plane.state.cluster_specs import check_cluster, check_not_idle
 from control_plane.state.imports import check_no_import
 from control_plane.state.model import WriterTerm
-from control_plane.state.software import request_software, requested_software
+from control_plane.state.software import request_software
 from control_plane.state.state import State
 from control_plane.state.upgrade_model import Step, Upgrade
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy
@@ -193,7 +193,7 @@ def switch(state: State, upgrade: Upgrade, result: str, now_s: float) -> State:
 
 def request_release(state: State, upgrade: Upgrade) -> State:
     """Make every start of an engine use the new minor release."""
-    before = requested_software(state, upgrade.cluster).version
+    before = state.spec(upgrade.cluster).software.version
     state = advance(state, upgrade, step=Step.RESTARTING, requested_before=before)
     return _request_version(state, upgrade.cluster, upgrade.to_version)
 
@@ -219,7 +219,7 @@ def cancel(state: State, cluster: str) -> State:
 
 
 def _request_version(state: State, cluster: str, version: str) -> State:
-    return request_software(state, cluster, replace(requested_software(state, cluster), version=version))
+    return request_software(state, cluster, replace(state.spec(cluster).software, version=version))
 
 
 def _resume_writer(state: State, upgrade: Upgrade, outcome: str) -> State:

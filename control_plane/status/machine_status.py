@@ -10,9 +10,7 @@ from control_plane.machines.rebalance_rules import instances_to_move
 from control_plane.probes.health import answers
 from control_plane.probes.reports import AgedReport
 from control_plane.state.machine_model import Machine
-from control_plane.state.machine_versions import machine_versions
 from control_plane.state.model import NodeId, NodeReport, segments_by_node
-from control_plane.state.networks import allowed_networks
 from control_plane.state.state import State
 from proto import status_pb2 as pb
 from volume.quorum import COPIES, READ_QUORUM, WRITE_QUORUM
@@ -25,9 +23,9 @@ def add_machines(
     reports: Mapping[NodeId, AgedReport[NodeReport]],
 ) -> None:
     """Add the machines and the allowed networks. `reporting` names the machines that are reporting."""
-    status.allowed_networks.extend(allowed_networks(state, status.volume.name))
+    status.allowed_networks.extend(state.spec(status.volume.name).allowed_networks)
     held, to_move = segments_by_node(state.volumes()), _segments_to_move(state)
-    copies, versions = _copies_without(state, reports), machine_versions(state)
+    copies = _copies_without(state, reports)
     instances = Counter(each.machine for each in instances_to_move(state))
     for machine in state.machines:
         nodes = [each for each in state.nodes if each.machine == machine.name]
@@ -38,7 +36,7 @@ def add_machines(
             az=machine.az,
             host=machine.host,
             state=_state_of(machine, reporting),
-            version=versions.get(machine.name),
+            version=machine.version or None,
             runs_control=machine.runs_control,
             stands_in_for=sorted({each.az for each in nodes} - {machine.az}),
             segments=sum(held[each.id] for each in nodes),

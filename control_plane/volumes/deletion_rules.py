@@ -13,7 +13,6 @@ from typing import Final
 
 from cluster import volume_names
 from control_plane.state.model import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
-from control_plane.state.software import prune_releases
 from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.restore_rules import first_ancestor, unfinished
 from volume.ids import LSN_ZERO, Epoch, GroupId, VolumeId
@@ -64,7 +63,7 @@ def prune_records(state: State) -> State:
     unused = (id for id, each in state.records.items() if each.deleted and id not in kept)
     removed = set(islice(unused, REMOVED_AT_ONCE_MAX))
     records = {id: kept.get(id, each) for id, each in state.records.items() if id not in removed}
-    return state if records == state.records else prune_releases(replace(state, records=records))
+    return state if records == state.records else replace(state, records=records)
 
 
 def skip_volume_ids(state: State) -> State:

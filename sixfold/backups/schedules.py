@@ -1,20 +1,18 @@
-"""The options of `sixfold backup` that schedule snapshots and verification, and the records that they change."""
+"""The options of `sixfold backup` that schedule snapshots and verification, and the request that they make."""
 
-import json
 import re
 import time
-from dataclasses import asdict, replace
 from typing import Annotated, Final, NamedTuple
 
 import typer
 
 from cluster.schedule_expressions import next_time_s
-from cluster.schedules import SNAPSHOTS_KEPT_MAX, Job, Schedule, backup_schedule_prefix, parse_schedule
-from proto.clusters_pb2 import PutRecordsRequest, Record
-from sixfold.api_records import record_of
+from cluster.schedules import SNAPSHOTS_KEPT_MAX, Job
+from proto.clusters_pb2 import BackupSchedule, ChangeClusterRequest
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.parsing.times import parse_duration
+from sixfold.software import described
 
 _PANEL: Final = "Schedules"
 _SNAPSHOT_AT: Final = "cron(0 3 * * ? *)"
@@ -77,42 +75,30 @@ class ScheduleOptions(NamedTuple):
 NO_CHANGES: Final = ScheduleOptions()
 
 
-def changed_schedules(client: ControlClient, cluster: str, options: ScheduleOptions) -> PutRecordsRequest:
+def changed_schedules(client: ControlClient, cluster: str, options: ScheduleOptions) -> ChangeClusterRequest:
     """Return the request that applies the options. A new schedule is due at once."""
-    request = PutRecordsRequest()
+    request = ChangeClusterRequest(name=cluster)
     if options._replace(verify_every=None) != NO_CHANGES:
-        record, old = _stored(client, cluster, Job.BACKUP_SNAPSHOT)
-        request.record.append(_with_schedule(record, _snapshot_schedule(old, options)))
+        stored = (it for it in described(client, cluster).backup_schedule if it.job == Job.BACKUP_SNAPSHOT)
+        old = next(stored, BackupSchedule(next_s=time.time()))
+        request.backup_schedule.append(_snapshot_schedule(old, options))
     if every := options.verify_every:
-        record, old = _stored(client, cluster, Job.BACKUP_VERIFY)
-        new = None if every == _OFF else replace(old, expression=every, next_s=time.time())
-        request.record.append(_with_schedule(record, new))
+        expression = "" if every == _OFF else every
+        request.backup_schedule.add(job=Job.BACKUP_VERIFY, expression=expression, next_s=time.time())
     return request
 
 
-def _stored(client: ControlClient, cluster: str, job: Job) -> tuple[Record, Schedule]:
-    record = record_of(client, backup_schedule_prefix(job), cluster)
-    return record, parse_schedule(record.json) if record.json else Schedule(job, job, "", time.time())
-
-
-def _snapshot_schedule(old: Schedule, options: ScheduleOptions) -> Schedule | None:
-    new = replace(
-        old,
+def _snapshot_schedule(old: BackupSchedule, options: ScheduleOptions) -> BackupSchedule:
+    new = BackupSchedule(
+        job=Job.BACKUP_SNAPSHOT,
         expression=options.snapshot_at or old.expression or _SNAPSHOT_AT,
         daily=old.daily if options.daily is None else options.daily,
         weekly=old.weekly if options.weekly is None else options.weekly,
         monthly=old.monthly if options.monthly is None else options.monthly,
     )
-    if not any(new.retention):
+    if not (new.daily or new.weekly or new.monthly):
         if options.snapshot_at:
             raise CommandFailed("--snapshot-at also needs --keep-daily, --keep-weekly or --keep-monthly")
-        return None
-    if old.next_s > time.time():
-        return replace(new, next_s=next_time_s(new.expression, time.time()))
+        return BackupSchedule(job=new.job)
+    new.next_s = next_time_s(new.expression, time.time()) if old.next_s > time.time() else old.next_s
     return new
-
-
-def _with_schedule(record: Record, schedule: Schedule | None) -> Record:
-    """Without a schedule, the record is deleted. The fields of later releases are kept."""
-    record.json = json.dumps(json.loads(record.json or "{}") | asdict(schedule)) if schedule else ""
-    return record

@@ -8,8 +8,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from clients.capacity import scaling_from, scaling_message
-from cluster.capacity import Load, Scaling
-from control_plane.capacity.scaling_rules import COOLDOWN_S_MAX, READERS_MAX
+from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load, Scaling
 from proto import clusters_pb2
 from proto.capacity_pb2 import CapacityReply, SetScalingRequest
 from sixfold.control_client import ControlClient

@@ -194,7 +194,7 @@ def _configure(
     before = client.status(cluster)
     if not before.HasField("volume"):
         raise CommandFailed(no_such_cluster(cluster))
-    has_schedules = bool(changed_schedules(client, cluster, schedules).record)  # this validates the options
+    has_schedules = bool(changed_schedules(client, cluster, schedules).backup_schedule)  # validates them
     if has_schedules and where is None and not before.backup.url:
         raise CommandFailed(f"{cluster} has no backup configured: specify its URL too")
     if where == "off":

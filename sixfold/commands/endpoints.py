@@ -15,13 +15,12 @@ from cluster.endpoint import (
     BalancingPolicy,
     Endpoint,
 )
-from cluster.networks import NETWORKS_PREFIX, parse_networks, record_text
+from cluster.networks import parse_networks
 from cluster.ports import CUSTOM_PORTS, READER_PORT
 from endpoints.balancing import rank_targets, readers_or_writer
 from proto import control_pb2 as pb
-from proto.clusters_pb2 import CustomEndpoint, DropEndpointRequest, PutEndpointRequest, PutRecordsRequest
+from proto.clusters_pb2 import ChangeClusterRequest, CustomEndpoint, DropEndpointRequest, PutEndpointRequest
 from runtime.addresses import host_and_port
-from sixfold.api_records import record_of
 from sixfold.control_client import ControlClient
 from sixfold.display.output import console, new_table
 from sixfold.display.region_status import is_secondary
@@ -91,9 +90,9 @@ def _allow(client: ControlClient, cluster: str, texts: list[str]) -> None:
             "allowed networks need a deployment that was started with `up --listen`: in this one, clients reach"
             " the writer without passing an endpoint that knows their address"
         )
-    record = record_of(client, NETWORKS_PREFIX, cluster)
-    record.json = record_text(networks) if networks else ""
-    client.change(PutRecordsRequest(record=[record]))
+    client.change(
+        ChangeClusterRequest(name=cluster, allowed_networks=ChangeClusterRequest.Networks(all=networks))
+    )
     if not networks:
         console.out(f"The endpoints of {cluster} admit clients from all networks.")
     elif tuple(client.status(cluster).allowed_networks) != networks:

@@ -1,6 +1,5 @@
 """`sixfold reset`: replace a clone's data with the newest data of its source."""
 
-import json
 import time
 from contextlib import nullcontext
 from pathlib import Path
@@ -8,10 +7,8 @@ from typing import Annotated
 
 import typer
 
-from cluster.clone_records import SCRIPT_PREFIX
-from proto.clusters_pb2 import Record, ResetClusterRequest
+from proto.clusters_pb2 import ResetClusterRequest
 from proto.control_pb2 import BacktrackReply
-from sixfold.api_records import record_of
 from sixfold.catch_up import catch_up
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
@@ -19,7 +16,7 @@ from sixfold.display.output import console
 from sixfold.local.readiness import status_with_retry, wait_for_writer
 from sixfold.options import DEFAULT_DIR, Control, Dir, connect
 from sixfold.parsing.times import format_time_us
-from sixfold.prepared_clones import read_script, staging_clone
+from sixfold.prepared_clones import read_script, staging_clone, stored_script
 
 
 def reset(
@@ -41,14 +38,13 @@ def reset(
     """
     started_s = time.monotonic()
     with connect(dir, control) as client, text_output(as_json=as_json):
-        source, script = _source_of(client, name), record_of(client, SCRIPT_PREFIX, name)
-        if prepare is not None:
-            script.json = json.dumps(read_script(prepare))
+        source = _source_of(client, name)
+        script = stored_script(client, name) if prepare is None else read_script(prepare)
         catch_up(client, source)
         term, time_us = _replace_data(client, name, source, script, dir, control)
         wait_for_writer(client, term, name)
         status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
-        prepared = ", and ran its script," if script.json else ""
+        prepared = "" if script is None else ", and ran its script,"
         console.out(
             f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s."
         )
@@ -64,13 +60,13 @@ def _source_of(client: ControlClient, name: str) -> str:
 
 
 def _replace_data(
-    client: ControlClient, name: str, source: str, script: Record, dir: Path, control: str | None
+    client: ControlClient, name: str, source: str, script: str | None, dir: Path, control: str | None
 ) -> tuple[int, int]:
     """Return the new writer term, and the restore point in the source."""
-    prepared = (
-        staging_clone(client, source, 0, json.loads(script.json), dir, control) if script.json else None
-    )
+    prepared = None if script is None else staging_clone(client, source, 0, script, dir, control)
     with prepared or nullcontext() as staging:
-        request = ResetClusterRequest(name=name, staging=staging.name if staging else "", record=[script])
+        request = ResetClusterRequest(
+            name=name, staging=staging.name if staging else "", prepare_script=script
+        )
         reply = client.ask(request, BacktrackReply, SLOW_S_MAX)
     return reply.term, staging.time_us if staging else reply.landed.time_us

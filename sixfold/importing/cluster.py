@@ -7,12 +7,12 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final, cast
 
+from clients.instance import import_from, import_message
 from cluster.engine import EngineName, parse_engine_name
-from cluster.imports import RECORD_PREFIX, Import, ImportPhase, parse_import
+from cluster.imports import Import, ImportPhase
 from launcher.data_directory import DataDirectory
-from proto.clusters_pb2 import ChangeClusterRequest, Record
+from proto.clusters_pb2 import ChangeClusterRequest, GetImportRequest, ImportVersion
 from proto.instance_pb2 import ImportStatus
-from sixfold.api_records import record_of
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.import_status import import_report
@@ -24,7 +24,6 @@ from sixfold.local.readiness import READY_S_MAX, status_with_retry
 from sixfold.software import described
 from sixfold.sql_target import status_and_address
 from volume.errors import NotAllowed
-from volume.typed_json import as_json
 
 _POLL_S: Final = 0.05
 _LOGIN_S_MAX: Final = 5.0
@@ -67,10 +66,11 @@ class ImportingCluster:
         self.dir: Final = dir
         self.control: Final = control
         try:
-            self._record = record_of(client, RECORD_PREFIX, name)
+            stored = client.ask(GetImportRequest(cluster=name), ImportVersion)
         except NotAllowed as error:
             raise CommandFailed(f"cannot start or end an import: {error}") from error
-        self.job = parse_import(self._record.json)
+        self._version = stored.version
+        self.job = import_from(stored.job) if stored.HasField("job") else None
 
     def command(self, word: str, *options: str) -> str:
         return command(word, self.name, *options, dir=self.dir, control=self.control)
@@ -78,21 +78,20 @@ class ImportingCluster:
     def engine(self) -> EngineName:
         return parse_engine_name(status_with_retry(self.client, self.name).engine)
 
-    def updated_record(self, job: Import | None) -> Record:
-        """Return the record to send with the next request. That request fails if another command has changed it."""
-        record = Record(key=self._record.key, version=self._record.version, cluster=self.name)
-        record.json = as_json(job).decode() if job else ""
-        self._record, self.job = Record(key=record.key, version=record.version + 1), job
-        return record
+    def next_version(self, job: Import | None) -> ImportVersion:
+        """Return the change to send with the next request. That request fails if another command has made one."""
+        change = ImportVersion(job=import_message(job), version=self._version)
+        self._version, self.job = self._version + 1 if job else 0, job
+        return change
 
     def store(self, job: Import) -> None:
-        self.client.change(ChangeClusterRequest(name=self.name, record=[self.updated_record(job)]))
+        self.client.change(ChangeClusterRequest(name=self.name, importing=self.next_version(job)))
 
     def settings(self) -> dict[str, str]:
         return dict(described(self.client, self.name).options.settings)
 
     def store_with_settings(self, job: Import | None, settings: Mapping[str, str]) -> None:
-        request = ChangeClusterRequest(name=self.name, record=[self.updated_record(job)])
+        request = ChangeClusterRequest(name=self.name, importing=self.next_version(job))
         request.settings.CopyFrom(ChangeClusterRequest.Settings(all=settings))
         self.client.change(request)
 

@@ -185,7 +185,7 @@ def _create_cluster(
         engine=engine,
         engine_version=version,
         options=Options(settings=settings),
-        record=[cluster.updated_record(job)],
+        importing=cluster.next_version(job).job,
     )
     created = make_cluster(cluster.client, request)
     wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)

@@ -3,8 +3,8 @@
 from itertools import count
 
 import pytest
-
 from cluster.clone_records import SCRIPT_PREFIX
+
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import BacktrackRequest, DeleteClusterRequest, GetClustersRequest
 from tests.simulation.sim_clock import SimClock

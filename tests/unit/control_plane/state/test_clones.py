@@ -1,9 +1,9 @@
 """The rules for prepared clones, resets and importing clusters."""
 
 import pytest
+from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
 
 from clients.instance import assignment_from, assignment_message
-from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
 from cluster.imports import RECORD_PREFIX, Import, ImportSource
 from cluster.roles import Action
 from control_plane.auth.actions import action_of
