@@ -18,6 +18,9 @@ class AccessRole(StrEnum):
     ADMINISTER = "administer"
 
 
+_LABELS: Final = {"look": "viewer", "operate": "operator", "administer": "admin"}
+
+
 class Action(Enum):
     """A class of requests that need the same authorization."""
 
@@ -81,15 +84,21 @@ def denial_reason(who: Principal, action: Action, what: str) -> str:
         return who.problem
     if action is Action.SERVE:
         return f"{what} is reserved for the deployment's own processes"
-    return f"{what} requires the role {_NEEDS[action]}, but {who.name} has the role {who.right}"
+    needed, own = role_label(_NEEDS[action]), role_label(who.right)
+    return f"{what} requires the role {needed}, but {who.name} has the role {own}"
+
+
+def role_label(role: str) -> str:
+    """Return the name under which users know a stored role."""
+    return _LABELS.get(role, role)
 
 
 def parse_role(text: str) -> AccessRole:
     name = text.strip().lower()
     for role in AccessRole:
-        if name in (role, {"look": "read", "operate": "operator", "administer": "admin"}[role]):
+        if name in (role, _LABELS[role]) or (name, role) == ("read", AccessRole.LOOK):
             return role
-    raise InvalidRequest(f"unknown role {text[:40]!r}: choose look, operate or administer")
+    raise InvalidRequest(f"unknown role {text[:40]!r}: choose viewer, operator or admin")
 
 
 _BY_ACTION: Final = {

@@ -15,8 +15,8 @@ from proto.status_pb2 import ClusterStatus
 from sixfold.catch_up import catch_up
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import print_disabled, print_json, text_output
-from sixfold.display.output import console, print_lines
+from sixfold.display.disabled import print_copy_json, print_disabled
+from sixfold.display.output import console, print_lines, text_output
 from sixfold.engines import writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
@@ -45,7 +45,7 @@ def wait_for_new_cluster(
         return wait_until_ready(DataDirectory(dir), instance, client, new)
     except CommandFailed as error:
         raise CommandFailed(
-            f"{error}; remove {new} with `{command('delete', new, dir=dir, control=control)}`"
+            f"{error}; remove {new} with `{command('clusters delete', new, dir=dir, control=control)}`"
         ) from error
 
 
@@ -85,7 +85,7 @@ def clone_and_report(
         print_disabled(status)
         print_lines(writer_connection_lines(status, DataDirectory(dir)))
     if as_json:
-        print_json(new, created.landed.time_us, status)
+        print_copy_json(new, created.landed.time_us, status)
 
 
 @contextmanager

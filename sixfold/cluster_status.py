@@ -7,6 +7,8 @@ from launcher import pids
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, ProcessSpec
 from proto import status_pb2 as pb
+from sixfold.errors import CommandFailed
+from sixfold.names import suggestion
 from sixfold.options import connect
 from sixfold.rolling_upgrade import complete_machines
 from volume.errors import NotAllowed, NotTrusted, VolumeError
@@ -35,6 +37,12 @@ def status_of(
                 raise
         except VolumeError:
             pass
+    if not spec.machine and cluster != MAIN_VOLUME and not spec.instances_of(cluster):
+        known = {MAIN_VOLUME, *(each.cluster for each in spec.instances)}
+        raise CommandFailed(
+            f"the control plane is not responding, and no cluster with instances is named {cluster!r}"
+            + suggestion(cluster, known)
+        )
     alive = pids.search_all(data_dir, [process.id for process in spec.processes])
     processes = [_process_status(process, alive.get(process.id)) for process in spec.processes]
     status = pb.ClusterStatus(cluster=cluster, processes=processes, control_plane="down")

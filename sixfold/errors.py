@@ -1,5 +1,10 @@
 """The errors of commands. Each is printed as one line, with exit status 1."""
 
+from typing import Final
+
+from launcher.data_directory import DataDirectoryError
+from volume.errors import VolumeError
+
 
 class CommandFailed(Exception):
     """A valid command failed. The message is all that the user sees."""
@@ -7,3 +12,7 @@ class CommandFailed(Exception):
 
 class OlderCluster(CommandFailed):
     """The deployment still runs an older release, which does not support the request."""
+
+
+REPORTED_ERRORS: Final = (CommandFailed, DataDirectoryError, VolumeError, OSError)
+"""The errors whose message is meant for the user. Any other one is a bug, and shows its traceback."""

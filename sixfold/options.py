@@ -1,7 +1,8 @@
 """Options that several commands have."""
 
 import os
-import sys
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -13,8 +14,10 @@ from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, DeploymentSpec, Stage
 from runtime.addresses import address_at
 from sixfold.control_client import ControlClient, ControlTarget
-from sixfold.errors import CommandFailed
+from sixfold.errors import REPORTED_ERRORS, CommandFailed
+from sixfold.names import check_cluster_exists, cluster_names, instance_names, snapshot_names
 from sixfold.parsing.hosts import parse_address
+from volume.errors import VolumeError
 from volume.ids import MAIN_VOLUME
 
 DEFAULT_DIR: Final = Path(".sixfold")
@@ -37,26 +40,50 @@ Control = Annotated[
     typer.Option(
         metavar="HOST:PORT",
         envvar="SIXFOLD_CONTROL",
+        is_eager=True,
         callback=_unless_dir_is_given,
         help="Address of a remote control plane. SIXFOLD_TOKEN provides the access token.",
     ),
 ]
 
 
-def _is_remote(context: typer.Context) -> bool:
-    """Return whether the command targets a remote control plane. --control may follow the option that is
-    being parsed.
-    """
-    typed = any(word.startswith("--control") for word in sys.argv)
-    return typed or bool(_unless_dir_is_given(context, os.environ.get("SIXFOLD_CONTROL")))
-
-
 def resolve_cluster_name(context: typer.Context, name: str) -> str:
-    data_dir = DataDirectory(Path(context.params.get("dir", DEFAULT_DIR)))
-    if name == MAIN_VOLUME or _is_remote(context) or not data_dir.exists():
-        return name
-    return data_dir.load().resolve_cluster(name)
+    """Return the control plane's name of a cluster or snapshot. Raises CommandFailed if there is none.
 
+    If the control plane does not respond, the name passes, and the command itself reports that.
+    """
+    dir, control = _target_of(context)
+    if name in ("", MAIN_VOLUME) or context.resilient_parsing:
+        return name
+    if not control:
+        if not DataDirectory(dir).exists():
+            return name
+        spec = DataDirectory(dir).load()
+        if spec.instances_of(name) or spec.resolve_cluster(name) != name:
+            return spec.resolve_cluster(name)
+    with suppress(VolumeError), connect(dir, control) as client:
+        check_cluster_exists(client, name)
+    return name
+
+
+def _target_of(context: typer.Context) -> tuple[Path, str | None]:
+    """Return --dir and --control. They are eager, so they are known before the other parameters."""
+    return Path(context.params.get("dir") or DEFAULT_DIR), context.params.get("control")
+
+
+def _completion_of(names: Callable[[ControlClient], list[str]]) -> Callable[[typer.Context], list[str]]:
+    def complete(context: typer.Context) -> list[str]:
+        with suppress(*REPORTED_ERRORS), connect(*_target_of(context)) as client:
+            return names(client)
+        return []
+
+    return complete
+
+
+complete_cluster: Final = _completion_of(cluster_names)
+complete_snapshot: Final = _completion_of(snapshot_names)
+complete_source: Final = _completion_of(lambda client: cluster_names(client) + snapshot_names(client))
+complete_instance: Final = _completion_of(instance_names)
 
 Cluster = Annotated[
     str,
@@ -64,9 +91,13 @@ Cluster = Annotated[
         metavar="NAME",
         envvar="SIXFOLD_CLUSTER",
         callback=resolve_cluster_name,
+        autocompletion=complete_cluster,
         help="The cluster: `main`, or another one such as a clone.",
     ),
 ]
+AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")]
+NewCluster = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
 
 
 def token_in_environment() -> str:

@@ -27,23 +27,24 @@ def check_supports_regions(client: ControlClient, cluster: str) -> None:
         )
 
 
-def leave_region(client: ControlClient, cluster: str, region: str | None) -> None:
-    """Permanently detach this region, or remove the named secondary region."""
+def leave_region(client: ControlClient, cluster: str, region: str | None) -> str:
+    """Permanently detach this region, or remove the named secondary region. Returns its name."""
     check_supports_regions(client, cluster)
     last = client.ask_region(pb.LeaveRequest(region=region or "", cluster=cluster))
     if region and region != last.own:
         console.out(
-            f"Removed {region}. If it is still running, it serves stale reads until you run `sixfold"
-            " leave` there."
+            f"Removed {region}. If it is still running, it serves stale reads until you run"
+            " `sixfold regions remove` there."
         )
-        return
+        return region
     console.out(f"Detached {last.own}. It now accepts writes.")
     print_disabled(status_with_retry(client, cluster))
     if last.charter and last.charter.region(last.own):
         console.out(
             f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
-            f" `sixfold leave {last.own}` there."
+            f" `sixfold regions remove {last.own}` there."
         )
+    return last.own
 
 
 def wait_for_regions(

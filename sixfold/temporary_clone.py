@@ -92,7 +92,7 @@ def temporary_clone(
 
 def _start_cleaner(name: str, dir: Path, control: str | None) -> subprocess.Popen[bytes]:
     where = ["--control", control] if control else ["--dir", str(dir)]
-    delete = [sys.executable, "-P", "-m", "sixfold", "delete", *where, name]
+    delete = [sys.executable, "-P", "-m", "sixfold", "clusters", "delete", "--yes", *where, name]
     return subprocess.Popen(
         ["/bin/sh", "-c", _CLEANER, "/" if control else str(dir), *delete],
         stdin=subprocess.PIPE,

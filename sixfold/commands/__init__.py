@@ -1,1 +1,1 @@
-"""One module for each command or group of commands. sixfold/cli.py lists them."""
+"""One module for each group of commands or everyday verb. sixfold/cli/tree.py lists them."""

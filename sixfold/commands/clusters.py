@@ -1,23 +1,24 @@
-"""`sixfold create`, `clone`, `snapshot`, `backtrack`, `window` and `delete`.
+"""Manage clusters: databases with their own volume, writer and readers.
 
-A clone or a snapshot is a fork: a new volume that starts as another one was at a point in time. The control
-plane creates it.
+Example:
+    sixfold clusters
+    sixfold clusters set main --set work_mem=64MB --deletion-protection
 """
 
-import math
+import json
 import time
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from cluster.engine import EngineName, parse_engine_name
-from cluster.software import parse_version, series_of
 from launcher.data_directory import DataDirectory
-from proto import control_pb2 as pb
-from proto.clusters_pb2 import MakeClusterRequest
+from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
+from sixfold.billing.estimate import DEFAULT_CLASS, estimate_cost
+from sixfold.billing.prices import OWN_PRICES, read_prices
+from sixfold.billing.table import print_bill
 from sixfold.capacity import (
     Gateway,
     MaxAcu,
@@ -27,38 +28,106 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.catch_up import catch_up
-from sixfold.clones import (
-    ClusterMaker,
-    clone_and_report,
-    explaining_early_times,
-    make_cluster,
-    wait_for_new_cluster,
+from sixfold.cluster_settings import parameters_of, restart_cluster, settings_of
+from sixfold.clusters.changes import apply_changes, parse_parameters
+from sixfold.clusters.events import all_events, writer_changes
+from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
+from sixfold.clusters.reset import reset_clone
+from sixfold.clusters.scaling import (
+    InCooldown,
+    MaxReaders,
+    MinReaders,
+    NoAutoscaling,
+    OutCooldown,
+    Target,
+    scaling_changes,
 )
-from sixfold.control_client import SLOW_S_MAX
+from sixfold.display.cluster_list import cluster_object, clusters_table
+from sixfold.display.cluster_settings import (
+    change_lines,
+    parameter_notes,
+    parameter_object,
+    parameters_table,
+    print_settings,
+    settings_object,
+)
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
-from sixfold.display.output import console, print_lines
-from sixfold.engines import (
-    AuroraDefaults,
-    EngineVersion,
-    fetch_for,
-    parse_engine,
-    running_version,
-    writer_connection_lines,
-)
+from sixfold.display.disabled import print_copy_json, print_json
+from sixfold.display.output import confirm, console, json_result, print_lines, text_output
+from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import status_with_retry, wait_for_writer
-from sixfold.options import DEFAULT_DIR, At, Cluster, Control, Dir, connect
-from sixfold.parsing.times import format_duration, format_time, format_time_us, parse_duration, parse_time_us
-from volume.errors import ImportRuns, no_such_cluster
+from sixfold.names import snapshot_names
+from sixfold.options import (
+    DEFAULT_DIR,
+    AsJson,
+    Control,
+    Dir,
+    NewCluster,
+    Yes,
+    complete_cluster,
+    connect,
+    resolve_cluster_name,
+)
+from sixfold.parsing.times import format_time, parse_duration
 from volume.ids import MAIN_VOLUME
 
-NewName = Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")]
+_name: Final = partial(
+    typer.Argument, metavar="NAME", callback=resolve_cluster_name, autocompletion=complete_cluster
+)
+Name = Annotated[str, _name(help="`main`, or another cluster.")]
+OptionalName = Annotated[str, _name(envvar="SIXFOLD_CLUSTER", help="The cluster.")]
+Parameters = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=VALUE",
+        help="Set a PostgreSQL or MySQL parameter. Repeatable. NAME= resets it; \"NAME=''\" sets an empty value.",
+    ),
+]
+Retention = Annotated[
+    str | None,
+    typer.Option(
+        metavar="LENGTH",
+        help="The retention window for backtracks and clones, such as '3 days'; '0 s' keeps no history.",
+    ),
+]
+DeletionProtection = Annotated[
+    bool | None,
+    typer.Option("--deletion-protection/--no-deletion-protection", help="Refuse to delete the cluster."),
+]
+
+
+def list_(dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """List clusters and snapshots, with their source, expiry time and size.
+
+    Example:
+        sixfold clusters list
+    """
+    with connect(dir, control) as client:
+        found = client.clusters()
+    if as_json:
+        print_json([cluster_object(each) for each in found])
+    else:
+        console.print(clusters_table(found))
+
+
+def show(
+    name: OptionalName = MAIN_VOLUME, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
+) -> None:
+    """Show a cluster's addresses and settings.
+
+    Example:
+        sixfold clusters show dev
+    """
+    with connect(dir, control) as client:
+        found = settings_of(client, name)
+    if as_json:
+        print_json(settings_object(found))
+    else:
+        print_settings(found)
 
 
 def create(
-    new: NewName,
+    new: NewCluster,
     engine: Annotated[
         EngineName | None,
         typer.Option(
@@ -74,205 +143,265 @@ def create(
     max_acu: MaxAcu = None,
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
+    as_json: AsJson = False,
 ) -> None:
-    """Create an empty cluster on the same storage nodes, with either engine and any version."""
+    """Create an empty cluster, with either engine and any version.
+
+    Example:
+        sixfold clusters create shop --engine mysql
+    """
     started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    with connect(dir, control) as client:
-        chosen = engine or parse_engine_name(client.status().engine)
-        version = "" if engine_version is None else parse_version(chosen, engine_version)
-        if control is None:
-            fetch_for(DataDirectory(dir), chosen, version)
-        request = MakeClusterRequest(
-            name=new, engine=chosen, engine_version=version, aurora_defaults=aurora_defaults, capacity=spec
-        )
-        created = make_cluster(client, request)
-        status = wait_for_new_cluster(client, created.instance, new, dir, control)
-    if version and series_of(chosen, running_version(status)) != series_of(chosen, version):
-        raise CommandFailed(
-            f"{new} was created with the default version, because an older release of Sixfold runs the control"
-            " plane or the instance: delete it, upgrade Sixfold on every machine, and try again"
-        )
-    console.out(f"Created the empty {chosen.label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
-    print_lines(writer_connection_lines(status, DataDirectory(dir)))
+    request = MakeClusterRequest(name=new, engine=engine, aurora_defaults=aurora_defaults, capacity=spec)
+    with json_result(as_json, cluster=new) as result, connect(dir, control) as client:
+        status = create_cluster(client, request, engine_version, dir, control)
+        result.update(engine=status.engine, endpoint=status.endpoint)
+        label = parse_engine_name(status.engine).label
+        console.out(f"Created the empty {label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
+        print_lines(writer_connection_lines(status, DataDirectory(dir)))
 
 
-def clone(
-    new: NewName,
-    at: At = None,
-    ttl: Annotated[
-        str | None,
-        typer.Option(
-            metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
-        ),
-    ] = None,
-    prepare: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="Run this SQL script, such as masking, before anyone can connect."),
-    ] = None,
-    upgrade: Annotated[
-        str | None,
-        typer.Option(
-            metavar="VERSION", help="Upgrade the clone's engine, such as to 18. The source is unchanged."
-        ),
-    ] = None,
-    dir: Dir = DEFAULT_DIR,
-    cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
+def set_(
+    name: OptionalName = MAIN_VOLUME,
+    set: Parameters = None,
+    retention: Retention = None,
+    deletion_protection: DeletionProtection = None,
     gateway: Gateway = None,
     min_acu: MinAcu = None,
     max_acu: MaxAcu = None,
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
+    min_readers: MinReaders = None,
+    max_readers: MaxReaders = None,
+    target: Target = None,
+    out_cooldown: OutCooldown = None,
+    in_cooldown: InCooldown = None,
+    no_autoscaling: NoAutoscaling = False,
+    yes: Yes = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
     as_json: AsJson = False,
 ) -> None:
-    """Create a copy-on-write clone of a cluster. No data is copied.
+    """Change parameters, retention, deletion protection, capacity or scaling.
 
-    The clone and its source are independent, and either can be deleted first.
-    Anything in the clone that would reach other servers is disabled, such as
-    subscriptions, foreign servers, WAL archiving and scheduled jobs. The
-    command lists these, and how to enable them.
+    Omitted options keep their values. On a single machine, enabling or
+    disabling the gateway restarts the writer. Auto scaling removes only the
+    readers that it added, once their sessions have closed or after 5 minutes.
+
+    Example:
+        sixfold clusters set dev --set work_mem=64MB
+        sixfold clusters set dev --deletion-protection --retention '3 days'
     """
-    ttl_s = 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
-    if ttl is not None and not ttl_s:
-        raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
-    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    make: ClusterMaker = make_cluster
-    if prepare is not None:
-        from sixfold.prepared_clones import make_prepared_clone, read_script  # other clones start sooner
-
-        make = partial(make_prepared_clone, read_script(prepare), dir, control)
-    clone_and_report(
-        cluster,
-        new,
-        dir,
-        control,
-        at=at,
-        ttl_s=ttl_s,
-        capacity=spec,
-        make=make,
-        upgrade=upgrade,
-        as_json=as_json,
+    scaling = scaling_changes(min_readers, max_readers, target, out_cooldown, in_cooldown)
+    if no_autoscaling and scaling:
+        raise typer.BadParameter("use either --no-autoscaling, or options such as --max-readers 4")
+    request = ChangeClusterRequest(
+        parameters=parse_parameters(set),
+        window_s=None if retention is None else int(parse_duration(retention).total_seconds()),
+        deletion_protection=deletion_protection,
+        capacity=capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients),
+        scaling=ChangeClusterRequest.AutoScaling() if no_autoscaling else None,
     )
+    if not (request.ListFields() or scaling):
+        raise typer.BadParameter("specify a setting to change; `sixfold clusters show` shows them")
+    request.name = name
+    with json_result(as_json) as result, connect(dir, control) as client:
+        found = apply_changes(client, request, scaling, is_here=control is None, yes=yes)
+        result |= settings_object(found)
+        print_lines(change_lines(request, found))
+        if set:
+            restart = command("clusters restart", name, dir=dir, control=control)
+            print_lines(parameter_notes(parameters_of(client, name), restart))
 
 
-def snapshot(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The snapshot's name.")],
-    at: At = None,
-    dir: Dir = DEFAULT_DIR,
-    cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
+def parameters(
+    name: OptionalName = MAIN_VOLUME, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
 ) -> None:
-    """Create a snapshot of a cluster's current or past state. It is kept until you delete it."""
-    with connect(dir, control) as client, explaining_early_times(client, cluster):
-        catch_up(client, cluster, at)
-        # MakeSnapshot has no point in time. An older control plane would ignore a new field for it.
-        request = pb.ForkVolumeRequest(volume=cluster, name=name, at=pb.Moment(time_us=parse_time_us(at)))
-        restore_point = client.ask(request, pb.ForkVolumeReply, SLOW_S_MAX).landed.time_us
-    console.out(f"Created snapshot {name} of {cluster} as of {format_time_us(restore_point)}.")
+    """List the parameters that were set, and those that wait for a restart.
 
+    The source of a value is `cluster` (`sixfold clusters set`), `instance` (the
+    RDS API) or `deployment` (`sixfold up --set`). Each overrides those before it.
 
-def delete(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A snapshot, or a cluster other than `main`.")],
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
-) -> None:
-    """Permanently delete a cluster or a snapshot, and free its unshared space.
-
-    `main` and clusters with deletion protection cannot be deleted. If the
-    cluster has an import, its replication slot at the source is dropped first.
+    Example:
+        sixfold clusters parameters dev
     """
     with connect(dir, control) as client:
-        try:
-            client.change(pb.DeleteClusterRequest(name=name))
-        except ImportRuns:
-            from sixfold.importing.cluster import ImportingCluster
-            from sixfold.importing.cut_over import end_before_deletion
-
-            end_before_deletion(ImportingCluster(client, name, dir, control))
-            client.change(pb.DeleteClusterRequest(name=name))
-    console.out(f"Deleted {name}.")
-
-
-def backtrack(
-    to: Annotated[
-        str,
-        typer.Argument(
-            metavar="TIME", help="The point in time, such as 'yesterday 14:00' or '5 minutes ago'."
-        ),
-    ],
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Show the restore point, and change nothing.")
-    ] = False,
-    dir: Dir = DEFAULT_DIR,
-    cluster: Cluster = MAIN_VOLUME,
-    control: Control = None,
-    as_json: AsJson = False,
-) -> None:
-    """Rewind a cluster in place to an earlier point in time. Clients must reconnect.
-
-    Later changes are kept for the retention window, so another backtrack can
-    undo this one. External replicas have already applied those changes, and
-    must be rebuilt. Subscriptions are disabled, because they would skip the
-    undone rows.
-    """
-    time_us, started_s = parse_time_us(to), time.monotonic()
-    if dry_run and as_json:
-        raise typer.BadParameter("--json cannot be combined with --dry-run")
-    with connect(dir, control) as client, text_output(as_json=as_json):
-        console.out(f"Requested time: {_with_offset(time_us / 1000000.0)}.")
-        with explaining_early_times(client, cluster):
-            if dry_run:
-                request = pb.FindPointRequest(volume=cluster, at=pb.Moment(time_us=time_us))
-                restore_point = client.ask(request, pb.FindPointReply, SLOW_S_MAX).landed.time_us
-                console.out(f"Would backtrack {cluster} to {format_time_us(restore_point)}.")
-                return
-            reply = client.ask(
-                pb.BacktrackRequest(cluster=cluster, time_us=time_us), pb.BacktrackReply, SLOW_S_MAX
-            )
-        wait_for_writer(client, reply.term, cluster)
-        status, elapsed_s = status_with_retry(client, cluster), time.monotonic() - started_s
-        undo = command(
-            "backtrack", _with_offset(int(reply.left_s)), dir=dir, control=control, cluster=cluster
-        )
-        console.out(f"Backtracked {cluster} to {format_time_us(reply.landed.time_us)} in {elapsed_s:.1f} s.")
-        print_disabled(status)
-        console.out(f"To undo the backtrack: {undo}")
+        found = parameters_of(client, name)
     if as_json:
-        print_json(cluster, reply.landed.time_us, status)
+        print_json([parameter_object(each) for each in found])
+    elif found:
+        console.print(parameters_table(found))
+    else:
+        how = command("clusters set", name, "--set", "NAME=VALUE", dir=dir, control=control)
+        console.out(f"All parameters of {name} have their defaults. Change one with `{how}`.")
 
 
-def window(
-    length: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="LENGTH",
-            help="The retention window, such as '3 days' or '12 hours'; '0 s' keeps no history.",
+def start(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """Start the instances of a stopped cluster.
+
+    Example:
+        sixfold clusters start dev
+    """
+    started_s = time.monotonic()
+    with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
+        status = start_cluster(client, name, dir)
+        result.update(endpoint=status.endpoint, instances=[each.id for each in status.instances])
+        done = f"Started {name} at {status.endpoint} in {time.monotonic() - started_s:.1f} s"
+        console.out(f"{done if status.instances else status.trouble}.")
+
+
+def stop(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """Shut down one cluster's instances. Its data and addresses are kept.
+
+    It stays stopped until `sixfold clusters start`, even after `down` and `up`.
+
+    Example:
+        sixfold clusters stop dev
+    """
+    with json_result(as_json, cluster=name, stopped=True), connect(dir, control) as client:
+        client.change(ChangeClusterRequest(name=name, stopped=True))
+        console.out(
+            f"Stopped {name}. Start it with `{command('clusters start', name, dir=dir, control=control)}`."
+        )
+
+
+def restart(name: Name, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False) -> None:
+    """Restart the engines one at a time, to apply pending parameters.
+
+    The readers come first. There is no failover, and clients must reconnect.
+
+    Example:
+        sixfold clusters restart dev
+    """
+    started_s = time.monotonic()
+    with json_result(as_json, cluster=name) as result, connect(dir, control) as client:
+        check_not_stopped(client, name)
+        result["restarted"] = names = restart_cluster(client, name)
+        done = f"Restarted {', '.join(names)} in {time.monotonic() - started_s:.1f} s."
+        console.out(done if names else f"No engine of {name} is running, so nothing was restarted.")
+
+
+def reset(
+    name: Annotated[str, _name(metavar="CLONE", help="The clone whose data is replaced.")],
+    prepare: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Run this SQL script first, now and at later resets. Default: the last one."
         ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
-    cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    as_json: AsJson = False,
+    yes: Yes = False,
 ) -> None:
-    """Show or change a cluster's retention window, which is one day by default.
+    """Replace a clone's data with the newest data of its source. Clients must reconnect.
 
-    A longer window fills as time passes. Nearly full disks shorten it.
+    The clone keeps its addresses, instances and parameters. If it was created
+    with --prepare, that script runs again before anyone sees the new data.
+
+    Example:
+        sixfold clusters reset dev
+    """
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        time_us, status = reset_clone(client, name, prepare, dir, control, yes=yes)
+    if as_json:
+        print_copy_json(name, time_us, status)
+
+
+def delete(
+    name: Annotated[str, _name(help="A cluster other than `main`.")],
+    yes: Yes = False,
+    or_snapshot: Annotated[bool, typer.Option("--or-snapshot", hidden=True)] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Permanently delete a cluster, and free its unshared space.
+
+    `main` and clusters with deletion protection cannot be deleted. If the
+    cluster has an import, its replication slot at the source is dropped first.
+
+    Example:
+        sixfold clusters delete dev
+    """
+    with json_result(as_json, deleted=name), connect(dir, control) as client:
+        if not or_snapshot and name in snapshot_names(client):
+            raise CommandFailed(f"{name} is a snapshot: use `sixfold snapshots delete {name}`")
+        confirm(
+            f"The data and history of {name} will be lost. Its snapshots, clones and backup are kept.",
+            yes=yes,
+        )
+        delete_cluster(client, name, dir, control)
+        console.out(f"Deleted {name}.")
+
+
+def events(
+    name: OptionalName = MAIN_VOLUME,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Show the events of all clusters, instances and snapshots.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """List each change of writer or primary region, with reason and downtime.
+
+    Example:
+        sixfold clusters events --all
     """
     with connect(dir, control) as client:
-        if length is not None:
-            window_s = int(parse_duration(length).total_seconds())
-            client.ask(pb.SetWindowRequest(volume=cluster, window_s=window_s), pb.SetWindowReply)
-        found = next((each.volume for each in client.clusters() if each.volume.name == cluster), None)
-    if found is None:
-        raise CommandFailed(no_such_cluster(cluster))
-    kept = f"{format_duration(found.window_s)} of history" if found.window_s else "no history"
-    console.out(f"{cluster} retains {kept}.")
-    if found.readable_since_s:
-        console.out(f"The earliest restorable time is {format_time(found.readable_since_s)}.")
+        found = sorted(
+            all_events(client) if everything else writer_changes(client, name), key=lambda it: it[0]
+        )
+    if as_json:
+        print_json([{"time_s": time_s, "message": " ".join(line.split())} for time_s, line in found])
+    else:
+        print_lines(f"{format_time(time_s)}  {line}" for time_s, line in found)
 
 
-def _with_offset(time_s: float) -> str:
-    """Format a local time with its UTC offset, so that it is unambiguous across zones and daylight saving
-    time.
+def bill(
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", autocompletion=complete_cluster, help="Show only this cluster.")
+    ] = "",
+    dir: Dir = DEFAULT_DIR,
+    control: Control = None,
+    month: Annotated[
+        str, typer.Option(metavar="YYYY-MM", help="The month to show (UTC). Default: the current month.")
+    ] = "",
+    prices: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", envvar="SIXFOLD_PRICES", help="A file with your own prices."),
+    ] = None,
+    size: Annotated[
+        str,
+        typer.Option(
+            "--class",
+            metavar="CLASS",
+            help="Instance class to assume where none was set through the RDS API.",
+        ),
+    ] = DEFAULT_CLASS,
+    acus: Annotated[
+        float,
+        typer.Option(
+            metavar="N",
+            help="ACUs to assume for db.serverless instances in clusters without a maximum capacity.",
+        ),
+    ] = 0.5,
+    show_prices: Annotated[
+        bool, typer.Option("--show-prices", help="Print the built-in price list.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Estimate this month's cost on Aurora Standard and I/O-Optimized.
+
+    Example:
+        sixfold clusters bill --class db.r6g.xlarge
     """
-    return str(datetime.fromtimestamp(time_s, UTC).astimezone())
+    if show_prices:
+        print(OWN_PRICES.read_text(), end="")
+        return
+    found = estimate_cost(dir, control, name, month, read_prices(prices or OWN_PRICES), size.strip(), acus)
+    if as_json:
+        print(json.dumps(found, indent=2, default=lambda number: f"{number:f}"))
+    else:
+        print_bill(found)

@@ -1,18 +1,18 @@
 """`sixfold doctor`: checks a machine before or after set-up, and prints the fix for each finding."""
 
-import json
-from typing import Annotated, Final
+from typing import Final
 
 import typer
 from rich.text import Text
 
 from launcher.data_directory import DataDirectory
+from sixfold.display.disabled import print_json
 from sixfold.display.output import console
 from sixfold.engines import EngineOption
 from sixfold.local.health_checks import findings
 from sixfold.local.options import BasePort
 from sixfold.local.settings import Settings, saved_or_new_spec
-from sixfold.options import DEFAULT_DIR, Dir
+from sixfold.options import DEFAULT_DIR, AsJson, Dir
 
 _COLOURS: Final = {"ok": "green", "warning": "yellow", "error": "red"}
 
@@ -21,7 +21,7 @@ def doctor(
     dir: Dir = DEFAULT_DIR,
     engine: EngineOption = None,
     base_port: BasePort = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print a JSON list.")] = False,
+    as_json: AsJson = False,
 ) -> None:
     """Check this machine and its deployment, and print the fix for each finding.
 
@@ -31,11 +31,14 @@ def doctor(
     and --base-port choose the ports to check.
 
     Exit status 1 means that it found an error. Warnings do not change it.
+
+    Example:
+        sixfold doctor
     """
     folder = DataDirectory(dir)
     found = list(findings(folder, saved_or_new_spec(folder, Settings(engine=engine, base_port=base_port))))
     if as_json:
-        typer.echo(json.dumps([each._asdict() for each in found]))
+        print_json([each._asdict() for each in found])
     else:
         for check, level, message in found:
             console.print(

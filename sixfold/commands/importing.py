@@ -1,6 +1,5 @@
 """`sixfold import` and `cut-over`: move a live database into a new cluster."""
 
-import json
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -9,20 +8,20 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
-from sixfold.display.disabled import AsJson, text_output
-from sixfold.display.output import console, counted, on_interrupt, print_lines
+from sixfold.display.disabled import print_json
+from sixfold.display.output import console, on_interrupt, print_lines, text_output
 from sixfold.engines import writer_connection_lines
 from sixfold.importing.cluster import ImportingCluster
-from sixfold.importing.cut_over import CutOver, SidesDiffer, abandon_import, cut_over_import
-from sixfold.importing.findings import difference_lines, named_lines
+from sixfold.importing.findings import named_lines
 from sixfold.importing.first_copy import ImportOptions, start_import
+from sixfold.importing.report import cut_over_and_report
 from sixfold.local.readiness import status_with_retry
-from sixfold.options import DEFAULT_DIR, Control, Dir, connect
+from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, NewCluster, complete_cluster, connect
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE, parse_source_url, source_password
 
 
 def import_(
-    name: Annotated[str, typer.Argument(metavar="NEW", help="The new cluster's name.")],
+    name: NewCluster,
     url: Annotated[
         str,
         typer.Option(
@@ -54,6 +53,9 @@ def import_(
     The source needs no superuser, and stays writable. `sixfold status` shows
     the lag, and `sixfold cut-over` completes the move. After an interruption,
     run the same command again.
+
+    Example:
+        sixfold import shop --from postgresql://app@db.example.com/shop
     """
     started_s, (engine, source) = time.monotonic(), parse_source_url(url)
     options = ImportOptions(
@@ -62,7 +64,7 @@ def import_(
     with connect(dir, control) as client, text_output(as_json=as_json):
         cluster = ImportingCluster(client, name, dir, control)
         with on_interrupt(
-            f"Interrupted. Run the same command again, or give up with `{cluster.command('delete')}`."
+            f"Interrupted. Run the same command again, or give up with `{cluster.command('clusters delete')}`."
         ):
             inventory = start_import(cluster, options)
         status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
@@ -81,12 +83,17 @@ def import_(
             "follows": bool(cluster.job),
             "inventory": [each._asdict() for each in inventory],
         }
-        typer.echo(json.dumps(result | {"elapsed_s": elapsed_s}))
+        print_json(result | {"elapsed_s": elapsed_s})
 
 
 def cut_over(
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="The cluster that `sixfold import` has created.")
+        str,
+        typer.Argument(
+            metavar="NAME",
+            autocompletion=complete_cluster,
+            help="The cluster that `sixfold import` has created.",
+        ),
     ],
     abandon: Annotated[
         bool,
@@ -106,53 +113,12 @@ def cut_over(
 
     The cluster catches up, gets the source's sequences, and is compared with
     the source. Only if both are equal does it stop following.
+
+    Example:
+        sixfold cut-over shop
     """
-    started_s, accepted = time.monotonic(), accept or []
-    if abandon and accepted:
+    if abandon and accept:
         raise typer.BadParameter("--abandon compares nothing, so it takes no --accept")
-
-    def print_json(result: CutOver, *, is_done: bool) -> None:
-        fields = result._asdict() | {
-            "cluster": name,
-            "endpoint": status_with_retry(client, name).endpoint,
-            "equal": not (abandon or result.differences),
-            "follows": not is_done,
-            "elapsed_s": time.monotonic() - started_s,
-            "inventory": [each._asdict() for each in result.inventory],
-            "differences": [it._asdict() | {"accepted": it.name in accepted} for it in result.differences],
-        }
-        typer.echo(json.dumps(fields))
-
     with connect(dir, control) as client:
         cluster = ImportingCluster(client, name, dir, control)
-        try:
-            with text_output(as_json=as_json):
-                result = _abandon(cluster) if abandon else _cut_over(cluster, accepted, started_s)
-        except SidesDiffer as refusal:
-            if as_json:
-                print_json(refusal.result, is_done=False)
-            raise
-        if as_json:
-            print_json(result, is_done=True)
-
-
-def _abandon(cluster: ImportingCluster) -> CutOver:
-    abandon_import(cluster)
-    console.out(
-        f"{cluster.name} no longer follows its source. It may lack rows, and its sequences may be behind."
-    )
-    return CutOver()
-
-
-def _cut_over(cluster: ImportingCluster, accepted: list[str], started_s: float) -> CutOver:
-    result, outcome = cut_over_import(cluster, accepted), "equals its source"
-    print_lines(named := named_lines(result.inventory))
-    if result.differences:
-        print_lines(["Accepted differences:", *difference_lines(result.differences)])
-        outcome = f"has {counted(len(result.differences), 'accepted difference')} from its source"
-    elif named:
-        outcome += " except as listed above"
-    status, elapsed_s = status_with_retry(cluster.client, cluster.name), time.monotonic() - started_s
-    console.out(f"Cut over in {elapsed_s:.1f} s: {cluster.name} {outcome}, and no longer follows it.")
-    print_lines(writer_connection_lines(status, DataDirectory(cluster.dir)))
-    return result
+        cut_over_and_report(cluster, accept or [], abandon=abandon, as_json=as_json)

@@ -1,43 +1,79 @@
-"""`sixfold add-reader`, `remove-reader`, `failover` and `events`: commands about db instances."""
+"""Manage a cluster's instances: its writer, and up to 15 readers.
+
+Example:
+    sixfold instances
+    sixfold instances add
+"""
 
 import time
 from typing import Annotated
 
 import typer
 
+from clients.as_json import json_object
 from launcher.data_directory import DataDirectory
-from proto.clusters_pb2 import GetEventsReply, GetEventsRequest
+from proto.clusters_pb2 import ChangeInstanceRequest
 from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
-from sixfold.control_client import SLOW_S_MAX, ControlClient
-from sixfold.display.output import console
-from sixfold.display.region_status import primary_changes
+from sixfold.clusters.lifecycle import check_not_stopped
+from sixfold.control_client import SLOW_S_MAX
+from sixfold.display.disabled import print_json
+from sixfold.display.output import console, json_result
+from sixfold.display.status import print_instances
 from sixfold.local.readiness import wait_for_writer, wait_until_ready
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
-from sixfold.parsing.times import format_time
+from sixfold.names import cluster_of_instance
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
+from sixfold.software import restart_instance
 from volume.ids import MAIN_VOLUME
 from volume.limits import TIER_DEFAULT, TIER_MAX
 
+Instance = Annotated[
+    str, typer.Argument(metavar="ID", autocompletion=complete_instance, help="An instance such as db2.")
+]
+Tier = Annotated[
+    int,
+    typer.Option(
+        min=0,
+        max=TIER_MAX,
+        help=f"Promotion tier, from 0 to {TIER_MAX}. A failover promotes a reader of the lowest tier.",
+    ),
+]
 
-def add_reader(
-    dir: Dir = DEFAULT_DIR,
+
+def list_(
+    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
+) -> None:
+    """List a cluster's instances, with their role, address and lag.
+
+    Example:
+        sixfold instances list --cluster dev
+    """
+    with connect(dir, control) as client:
+        status = client.status(cluster)
+    if as_json:
+        print_json([json_object(each) for each in status.instances])
+    else:
+        print_instances(status)
+
+
+def add(
     az: Annotated[
         str | None,
         typer.Option(metavar="AZ", help="Availability zone. Default: the one with the fewest instances."),
     ] = None,
-    tier: Annotated[
-        int,
-        typer.Option(
-            min=0, max=TIER_MAX, help="Promotion tier. A failover promotes a reader of the lowest tier."
-        ),
-    ] = TIER_DEFAULT,
+    tier: Tier = TIER_DEFAULT,
+    dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    as_json: AsJson = False,
 ) -> None:
     """Add a reader (read replica) to a cluster.
 
     A reader shares the writer's volume, so it starts in about a second at any
     database size. If the writer is lost, a reader is promoted. In a cluster
     without instances, the new instance becomes the writer.
+
+    Example:
+        sixfold instances add --cluster dev
     """
     started_s = time.monotonic()
     with connect(dir, control) as client:
@@ -47,61 +83,77 @@ def add_reader(
         added = client.ask(request, AddInstanceReply, SLOW_S_MAX)
         status = wait_until_ready(DataDirectory(dir), added.instance, client, cluster)
     role = "writer" if status.writer == added.instance else "reader"
-    console.out(
-        f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - started_s:.1f} s."
-    )
+    with json_result(
+        as_json, cluster=cluster, instance=added.instance, role=role, az=added.az, address=added.sql
+    ):
+        console.out(
+            f"Added {role} {added.instance} ({added.az}, {added.sql}) in {time.monotonic() - started_s:.1f} s."
+        )
 
 
-def remove_reader(
-    reader: Annotated[str, typer.Argument(metavar="ID", help="An instance such as db2.")],
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
+def set_(
+    instance: Instance, tier: Tier, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
 ) -> None:
-    """Stop a reader, and remove it from its cluster."""
-    with connect(dir, control) as client:
-        client.change(RemoveInstanceRequest(instance=reader))  # unlike DropInstance, it refuses the writer
-    console.out(f"Removed {reader}.")
+    """Change an instance's promotion tier.
+
+    Example:
+        sixfold instances set db2 --tier 0
+    """
+    with json_result(as_json, instance=instance, tier=tier), connect(dir, control) as client:
+        cluster_of_instance(client, instance)
+        client.change(ChangeInstanceRequest(name=instance, tier=tier))
+        console.out(f"{instance} has promotion tier {tier}.")
+
+
+def restart(
+    instance: Instance, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
+) -> None:
+    """Restart an instance's engine, without a failover. Its clients must reconnect.
+
+    Example:
+        sixfold instances restart db2
+    """
+    started_s = time.monotonic()
+    with json_result(as_json, restarted=[instance]), connect(dir, control) as client:
+        check_not_stopped(client, cluster := cluster_of_instance(client, instance))
+        restart_instance(client, cluster, instance)
+        console.out(f"Restarted {instance} in {time.monotonic() - started_s:.1f} s.")
+
+
+def remove(
+    instance: Instance, dir: Dir = DEFAULT_DIR, control: Control = None, as_json: AsJson = False
+) -> None:
+    """Stop a reader, and remove it from its cluster.
+
+    Example:
+        sixfold instances remove db2
+    """
+    with json_result(as_json, removed=instance), connect(dir, control) as client:
+        client.change(RemoveInstanceRequest(instance=instance))  # unlike DropInstance, it refuses the writer
+        console.out(f"Removed {instance}.")
 
 
 def failover(
     to: Annotated[
-        str | None, typer.Option(metavar="ID", help="The instance to promote. Default: the best reader.")
+        str | None,
+        typer.Option(
+            metavar="ID",
+            autocompletion=complete_instance,
+            help="The instance to promote. Default: the best reader.",
+        ),
     ] = None,
     dir: Dir = DEFAULT_DIR,
     control: Control = None,
     cluster: Cluster = MAIN_VOLUME,
+    as_json: AsJson = False,
 ) -> None:
-    """Switch over: promote another instance to writer. The old writer becomes a reader."""
-    with connect(dir, control) as client:
+    """Switch over: promote another instance to writer. The old writer becomes a reader.
+
+    Example:
+        sixfold failover --to db2
+    """
+    with json_result(as_json, cluster=cluster) as result, connect(dir, control) as client:
         started_s = time.monotonic()
         _, term = client.fail_over(to or "", cluster)
-        writer = wait_for_writer(client, term, cluster)
-    console.out(f"Promoted {writer} to writer in {time.monotonic() - started_s:.1f} s.")
-
-
-def events(
-    dir: Dir = DEFAULT_DIR,
-    control: Control = None,
-    cluster: Cluster = MAIN_VOLUME,
-    everything: Annotated[
-        bool, typer.Option("--all", help="Show the events of all clusters, instances and snapshots.")
-    ] = False,
-) -> None:
-    """List each change of writer or primary region, with its time, reason and downtime."""
-    with connect(dir, control) as client:
-        if everything:
-            found = client.ask(GetEventsRequest(), GetEventsReply).event
-            lines = [(each.time_s, f"{each.subject}: {each.message}") for each in found]
-        else:
-            lines = _writer_changes(client, cluster)
-    for time_s, line in sorted(lines, key=lambda each: each[0]):
-        console.out(f"{format_time(time_s)}  {line}")
-
-
-def _writer_changes(client: ControlClient, cluster: str) -> list[tuple[float, str]]:
-    writers = client.writers(cluster)
-    lines = primary_changes(client.status(cluster).regions)
-    for each in reversed(writers):
-        took = "not yet" if each.served_at_s is None else f"{each.served_at_s - each.lost_at_s:.1f} s"
-        lines.append((each.lost_at_s, f"{each.writer:6} writer  {took:>8}  {each.reason}"))
-    return lines
+        result["writer"] = writer = wait_for_writer(client, term, cluster)
+        console.out(f"Promoted {writer} to writer in {time.monotonic() - started_s:.1f} s.")

@@ -1,51 +1,96 @@
-"""`sixfold regions`, `switchover` and `promote`: commands about a global database."""
+"""Manage a global database: a primary region, and secondary regions that replicate it.
 
-import json
-import time
-from typing import Annotated, Final
+Example:
+    sixfold regions
+    sixfold regions switchover --to west
+"""
+
+import getpass
+import sys
+from dataclasses import replace
+from typing import Annotated
 
 import typer
 
 from clients.as_json import json_object
-from cluster.regions import PrimaryTerm, RegionState
 from proto import regions_pb2 as pb
-from sixfold.control_client import ControlClient
-from sixfold.display.disabled import print_disabled
-from sixfold.display.output import console
-from sixfold.display.region_status import backup_warning, exact_time, region_notes, regions_table
+from runtime.user_files import chunks_of, decode_text
+from sixfold.clusters.primary_change import promote_region, switch_over
+from sixfold.display.disabled import print_json
+from sixfold.display.output import confirm, console, json_result
+from sixfold.display.region_status import region_notes, regions_table
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import status_with_retry
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
-from sixfold.parsing.times import parse_duration
-from sixfold.regions import check_supports_regions, wait_for_regions
+from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
+from sixfold.parsing.times import parse_lag_limit
+from sixfold.regions import check_supports_regions, leave_region
 from volume.ids import MAIN_VOLUME
 
-_NO_LIMIT: Final = ("off", "none")
+PrimaryUrl = Annotated[
+    str, typer.Argument(metavar="CLUSTER_URL", help="The primary region: HOST:PORT, or its URL.")
+]
+PrimaryBackup = Annotated[
+    str, typer.Option("--from", metavar="URL", help="The primary region's backup location.")
+]
+PrimaryCluster = Annotated[
+    str, typer.Option(metavar="NAME", help="The cluster of the primary region. It is `main` in the new one.")
+]
+RegionName = Annotated[
+    str, typer.Option(metavar="REGION", help="This region's name. Default: region2, region3, ...")
+]
+PrimaryName = Annotated[str, typer.Option(metavar="REGION", help="The primary's name, if it has none yet.")]
+OwnUrl = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        help="The address at which other regions reach this one. Default: its cluster endpoint.",
+    ),
+]
 
 
-def regions(
+def list_(
+    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
+) -> None:
+    """Show the primary and secondary regions, and their lag.
+
+    Example:
+        sixfold regions list
+    """
+    with connect(dir, control) as client:
+        check_supports_regions(client, cluster)
+        _print(client.status(cluster).regions, as_json=as_json)
+
+
+def set_(
     max_lag: Annotated[
-        str | None,
+        str,
         typer.Option(
             metavar="LENGTH",
             help="Block commits while every secondary region lags by more than this, such as '20 s'; or off.",
         ),
-    ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
+    ],
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    as_json: AsJson = False,
 ) -> None:
-    """Show the primary and secondary regions and their lag, or limit the lag."""
+    """Limit the lag of the secondary regions.
+
+    Example:
+        sixfold regions set --max-lag '20 s'
+    """
     with connect(dir, control) as client:
         check_supports_regions(client, cluster)
-        if max_lag is not None:
-            client.ask_region(pb.LimitLagRequest(max_lag_s=parse_limit(max_lag), cluster=cluster))
-        found = client.status(cluster).regions
+        client.ask_region(pb.LimitLagRequest(max_lag_s=parse_lag_limit(max_lag), cluster=cluster))
+        _print(client.status(cluster).regions, as_json=as_json)
+
+
+def _print(found: pb.GlobalStatus, *, as_json: bool) -> None:
     if as_json:
-        typer.echo(json.dumps(json_object(found)))
+        print_json(json_object(found))
     elif not found.members:
-        console.out("This cluster has no other regions. Create one with `sixfold follow`.")
+        console.out("This cluster has no other regions. Create one with `sixfold regions follow`.")
     else:
         console.print(regions_table(found))
         if found.max_lag_s:
@@ -54,16 +99,39 @@ def regions(
             console.print(note, soft_wrap=True)
 
 
-def parse_limit(text: str) -> float:
-    """Parse a lag limit into seconds; 0 means no limit. A limit of zero is rejected, because it would promise
-    no data loss.
+def follow(
+    cluster_url: PrimaryUrl,
+    backup: PrimaryBackup,
+    cluster: PrimaryCluster = MAIN_VOLUME,
+    name: RegionName = "",
+    primary_name: PrimaryName = "",
+    own_url: OwnUrl = None,
+    readers: Annotated[int, typer.Option(min=0, max=15, help="Start this many readers.")] = 0,
+    dir: Dir = DEFAULT_DIR,
+    base_port: BasePort = None,
+    set: Set = None,
+    postgres: Postgres = None,
+    mysql: MySql = None,
+    master_key_file: MasterKeyFile = None,
+    master_key_command: MasterKeyCommand = None,
+    as_json: AsJson = False,
+) -> None:
+    """Create a secondary region in an empty data directory.
+
+    Its reader endpoint serves reads, and its cluster endpoint routes to the
+    primary region.
+
+    Example:
+        sixfold regions follow 10.0.0.1:5440 --from s3://bucket/shop --name west --dir west
     """
-    text = text.strip().lower()
-    if text in _NO_LIMIT:
-        return 0.0
-    if seconds := parse_duration(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
-        return seconds
-    raise CommandFailed("the lag limit must be at least 1 second, or off")
+    from sixfold.clusters.follow import Primary, follow_primary  # the other verbs start sooner without it
+
+    primary = Primary(cluster_url, primary_name, cluster, backup)
+    settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
+    with json_result(as_json) as result:
+        result |= follow_primary(
+            primary, name, own_url, dir, settings, key_source(master_key_file, master_key_command)
+        )
 
 
 def switchover(
@@ -76,20 +144,15 @@ def switchover(
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    as_json: AsJson = False,
 ) -> None:
-    """Make a secondary region the primary, without data loss. The old primary becomes a secondary."""
-    started_s = time.monotonic()
-    with connect(dir, control) as client:
-        check_supports_regions(client, cluster)
-        primary_term = _wait_for_primary(
-            client, cluster, client.ask_region(pb.SwitchoverRequest(to=to or "", cluster=cluster))
-        )
-        warning = backup_warning(status_with_retry(client, cluster).regions)
-    console.out(
-        f"Switched over to {primary_term.primary} in {time.monotonic() - started_s:.1f} s. No commits were lost."
-    )
-    if warning:
-        typer.echo(f"Warning: {warning}", err=True)
+    """Make a secondary region the primary, without data loss. The old primary becomes a secondary.
+
+    Example:
+        sixfold regions switchover --to west
+    """
+    with json_result(as_json) as result, connect(dir, control) as client:
+        result["primary"] = switch_over(client, cluster, to or "").primary
 
 
 def promote(
@@ -97,42 +160,77 @@ def promote(
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
+    yes: Yes = False,
+    as_json: AsJson = False,
 ) -> None:
     """Promote this region after the primary is lost. The latest commits may be missing.
 
     When the old primary returns, it saves those commits in a snapshot, and
     becomes a secondary region.
+
+    Example:
+        sixfold regions promote --dir west
     """
-    started_s = time.monotonic()
+    with json_result(as_json) as result, connect(dir, control) as client:
+        confirm("Commits that have not reached this region will be missing from the new primary.", yes=yes)
+        term = promote_region(client, cluster, force=force)
+        result.update(primary=term.primary, time_s=term.cut_s)
+
+
+def remove(
+    region: Annotated[
+        str | None,
+        typer.Argument(metavar="REGION", help="A region that is permanently lost. Default: this one."),
+    ] = None,
+    yes: Yes = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Permanently detach a secondary region. It keeps its data, and starts to accept writes.
+
+    Example:
+        sixfold regions remove --dir west
+    """
+    with json_result(as_json) as result, connect(dir, control) as client:
+        confirm(f"{region or 'This region'} will stop replicating, and cannot be attached again.", yes=yes)
+        result["removed"] = leave_region(client, cluster, region)
+
+
+def token(
+    region: Annotated[str, typer.Argument(metavar="REGION", help="The other region.")],
+    remove: Annotated[
+        bool, typer.Option("--remove", help="Remove the token, and connect to the region without TLS.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Store an access token for another region that requires TLS.
+
+    The command prompts for the token, or reads it from a pipe.
+
+    Example:
+        sixfold regions token west < west.token
+    """
+    secret = ""
+    if not remove:
+        secret = (
+            getpass.getpass(f"Access token of {region}: ")
+            if sys.stdin.isatty()
+            else decode_text(chunks_of(sys.stdin.buffer), "the token")
+        ).strip()
+        if not secret:
+            raise CommandFailed(f"no token was given: create one with `sixfold token make` in {region}")
     with connect(dir, control) as client:
         check_supports_regions(client, cluster)
-        before = client.status(cluster).regions
-        region_state = client.ask_region(pb.PromoteRequest(force=force, cluster=cluster))
-        primary_term = _wait_for_primary(client, cluster, region_state)
-        after = status_with_retry(client, cluster)
-    console.out(f"Promoted {primary_term.primary} to primary in {time.monotonic() - started_s:.1f} s.")
-    console.out(
-        f"It has everything that {before.primary} committed up to {exact_time(primary_term.cut_s)}, {max(0.0, primary_term.since_s - primary_term.cut_s):.1f}"
-        " s before the promotion. Later commits are missing here."
-    )
-    console.out(
-        f"When {before.primary} returns, it saves them in a snapshot, and becomes a secondary region."
-        " Until then, keep clients away from it."
-    )
-    if before.max_lag_s and region_state.charter and not region_state.charter.max_lag_s:
-        console.out("Disabled the lag limit, because no secondary region remains.")
-    print_disabled(after)
-    if warning := backup_warning(after.regions):
-        typer.echo(f"Warning: {warning}", err=True)
-
-
-def _wait_for_primary(client: ControlClient, cluster: str, region_state: RegionState) -> PrimaryTerm:
-    assert region_state.charter is not None
-    primary_term = region_state.charter.primary_term
-    wait_for_regions(
-        client,
-        cluster,
-        lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
-        f"{primary_term.primary} is the primary, but is not accepting connections yet",
-    )
-    return primary_term
+        client.ask(
+            pb.SetRegionTokenRequest(region=region, token=secret, cluster=cluster), pb.SetRegionTokenReply
+        )
+    with json_result(as_json, region=region, has_token=bool(secret)):
+        console.out(
+            f"Now connecting to {region} {'with this token' if secret else 'without TLS'}. `sixfold regions`"
+            " shows whether it is reachable."
+        )

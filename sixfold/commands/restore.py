@@ -1,60 +1,181 @@
-"""`sixfold restore`: creates a cluster from a snapshot or a backup."""
+"""`sixfold clone`, `backtrack` and `restore`: return to a point in time, in a new cluster or in place."""
 
-import asyncio
+import math
 import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
-from launcher.data_directory import DataDirectory
-from proto.archive_pb2 import ObjectAccess, SetBackupRequest
-from proto.status_pb2 import ClusterStatus
-from runtime.objects.access import access_from_environment
-from sixfold.backups.restore import NO_SETTINGS, inspect_backup, restore_from
-from sixfold.backups.takeover import TakeOver, take_over_backup
-from sixfold.clones import clone_and_report
+from sixfold.backups.takeover import TakeOver
+from sixfold.capacity import (
+    Gateway,
+    MaxAcu,
+    MinAcu,
+    PauseAfter,
+    QuietClients,
+    capacity_request,
+    check_new_capacity,
+)
+from sixfold.clones import ClusterMaker, clone_and_report, make_cluster
+from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import AsJson, print_disabled, print_json, text_output
-from sixfold.display.output import console, print_lines
-from sixfold.engines import login_of, writer_connection_lines
+from sixfold.display.disabled import print_copy_json, print_disabled, print_json
+from sixfold.display.output import console, text_output
 from sixfold.errors import CommandFailed
-from sixfold.local.launch import next_steps
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
-from sixfold.master_key import MasterKeyCommand, MasterKeyFile, backup_access, key_source, key_source_of
-from sixfold.options import DEFAULT_DIR, At, Control, Dir, connect
-from sixfold.parsing.times import format_duration, format_time_us, parse_time_us
-from volume.errors import VolumeError
+from sixfold.local.readiness import status_with_retry
+from sixfold.local.settings import Settings
+from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
+from sixfold.options import (
+    DEFAULT_DIR,
+    AsJson,
+    At,
+    Cluster,
+    Control,
+    Dir,
+    NewCluster,
+    complete_snapshot,
+    connect,
+)
+from sixfold.parsing.times import format_time_us, parse_duration, parse_time_us
 from volume.ids import MAIN_VOLUME
 
-_NOT_RESTORED: Final = (
-    "scheduled snapshots",
-    "scheduled verification",
-    "readers",
-    "auto-pause",
-    "autoscaling",
-    "allowed networks",
-    "deletion protection",
-    "password rotation",
-    "Data API",
-)
-"""A backup does not record whether its cluster had these, and they are off in a restored cluster."""
+
+def clone(
+    new: NewCluster,
+    at: At = None,
+    ttl: Annotated[
+        str | None,
+        typer.Option(
+            metavar="LENGTH", help="Delete the clone after this time, such as '2 hours' or '7 days'."
+        ),
+    ] = None,
+    prepare: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Run this SQL script, such as masking, before anyone can connect."),
+    ] = None,
+    upgrade: Annotated[
+        str | None,
+        typer.Option(
+            metavar="VERSION", help="Upgrade the clone's engine, such as to 18. The source is unchanged."
+        ),
+    ] = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    gateway: Gateway = None,
+    min_acu: MinAcu = None,
+    max_acu: MaxAcu = None,
+    pause_after: PauseAfter = None,
+    quiet_clients: QuietClients = None,
+    as_json: AsJson = False,
+) -> None:
+    """Create a copy-on-write clone of a cluster. No data is copied.
+
+    The clone and its source are independent, and either can be deleted first.
+    Anything in the clone that would reach other servers is disabled, such as
+    subscriptions, foreign servers, WAL archiving and scheduled jobs. The
+    command lists these, and how to enable them.
+
+    Example:
+        sixfold clone dev --ttl '7 days'
+        sixfold clone last-night --at 'yesterday 23:00'
+    """
+    ttl_s = 0 if ttl is None else math.ceil(parse_duration(ttl).total_seconds())
+    if ttl is not None and not ttl_s:
+        raise CommandFailed("--ttl must be above zero; omit it to keep the clone indefinitely")
+    check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
+    make: ClusterMaker = make_cluster
+    if prepare is not None:
+        from sixfold.prepared_clones import make_prepared_clone, read_script  # other clones start sooner
+
+        make = partial(make_prepared_clone, read_script(prepare), dir, control)
+    clone_and_report(
+        cluster,
+        new,
+        dir,
+        control,
+        at=at,
+        ttl_s=ttl_s,
+        capacity=spec,
+        make=make,
+        upgrade=upgrade,
+        as_json=as_json,
+    )
+
+
+def backtrack(
+    to: Annotated[
+        str,
+        typer.Argument(
+            metavar="TIME", help="The point in time, such as 'yesterday 14:00' or '5 minutes ago'."
+        ),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the restore point, and change nothing.")
+    ] = False,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Rewind a cluster in place to an earlier point in time. Clients must reconnect.
+
+    Later changes are kept for the retention window, so another backtrack can
+    undo this one. External replicas have already applied those changes, and
+    must be rebuilt. Subscriptions are disabled, because they would skip the
+    undone rows.
+
+    Example:
+        sixfold backtrack '10 minutes ago' --dry-run
+    """
+    time_us, started_s = parse_time_us(to), time.monotonic()
+    with connect(dir, control) as client, text_output(as_json=as_json):
+        console.out(f"Requested time: {with_offset(time_us / 1e6)}.")
+        if dry_run:
+            time_us = find_restore_point(client, cluster, time_us)
+            console.out(f"Would backtrack {cluster} to {format_time_us(time_us)}.")
+        else:
+            reply = backtrack_cluster(client, cluster, time_us)
+            time_us, status = reply.landed.time_us, status_with_retry(client, cluster)
+            undo = command(
+                "backtrack", with_offset(int(reply.left_s)), dir=dir, control=control, cluster=cluster
+            )
+            console.out(
+                f"Backtracked {cluster} to {format_time_us(time_us)} in {time.monotonic() - started_s:.1f} s."
+            )
+            print_disabled(status)
+            console.out(f"To undo the backtrack: {undo}")
+    if as_json and dry_run:
+        print_json({"cluster": cluster, "time_s": time_us / 1e6})
+    elif as_json:
+        print_copy_json(cluster, time_us, status)
+
+
+SourceAndNew = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[SNAPSHOT] NEW",
+        autocompletion=complete_snapshot,
+        help="The names of the snapshot and of the new cluster.",
+    ),
+]
+FromBackup = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        metavar="URL",
+        help="Backup location: a directory, s3://, gs:// or az://. Without NEW, show its contents.",
+    ),
+]
 
 
 def restore(
-    names: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="[SNAPSHOT] NEW", help="The names of the snapshot and of the new cluster."),
-    ] = None,
-    url: Annotated[
-        str | None,
-        typer.Option(
-            "--from",
-            metavar="URL",
-            help="Backup location: a directory, s3://, gs:// or az://. Without NEW, show its contents.",
-        ),
-    ] = None,
+    names: SourceAndNew = None,
+    url: FromBackup = None,
     at: At = None,
     take_over: TakeOver = False,
     dir: Dir = DEFAULT_DIR,
@@ -69,81 +190,42 @@ def restore(
 ) -> None:
     """Restore a snapshot or a backup into a new cluster. With --at, do a point-in-time restore.
 
+    Within a cluster's retention window, no backup is needed: use `sixfold clone
+    NEW --at TIME`.
+
     Only --take-over modifies the source. With --from, the cluster is
     available at once, and fetches its data in the background. If the data
     directory has no deployment, the command starts one, and takes --base-port,
     --set, --postgres and --mysql as `up` does.
+
+    Example:
+        sixfold restore before-release copy
+        sixfold restore --from s3://bucket/shop --at 'yesterday 23:00' shop
     """
-    names = names or []
+    names, key = names or [], key_source(master_key_file, master_key_command)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port)
-    key = key_source(master_key_file, master_key_command)
-    if len(names) > 2 or (url is None and (len(names) != 2 or at or key or settings != NO_SETTINGS)):
-        raise typer.BadParameter("expected `restore SNAPSHOT NEW`, or `restore --from URL [--at TIME] NEW`")
-    if at and len(names) == 2:
-        raise typer.BadParameter("a snapshot has a fixed point in time: omit either --at or the snapshot")
-    if as_json and not names:
-        raise typer.BadParameter("--json requires the name of the new cluster")
-    if take_over and not (url and names):
-        raise typer.BadParameter("--take-over requires --from and the name of the new cluster")
+    _check_restore(names, url, at, take_over=take_over, starts=bool(key) or settings != Settings())
     if url is None:
         clone_and_report(names[0], names[1], dir, control, as_json=as_json)
-    elif not names:
-        access = backup_access(url, key or key_source_of(DataDirectory(dir)))
-        asyncio.run(inspect_backup(access, parse_time_us(at) if at else None, ""))
+        return
+    # Imported only here, so that a clone starts sooner.
+    from sixfold.backups.restore_report import describe_backup, restore_and_report
+
+    if names:
+        restore_and_report(url, names, at, dir, control, settings, key, take_over=take_over, as_json=as_json)
     else:
-        started_s, new, snapshot = time.monotonic(), names[-1], "".join(names[:-1])
-        with text_output(as_json=as_json):
-            found = restore_from(
-                url, new, dir, settings, control, at, snapshot, key, keeps_data_key=take_over
-            )
-            elapsed_s = time.monotonic() - started_s
-            console.out(f"Restored {new} to {format_time_us(found.restore.time_us)} in {elapsed_s:.1f} s.")
-            if take_over:
-                found = _take_over(url, found.volume.name, dir, control)
-            _print_result(found, dir, control)
-        if as_json:
-            print_json(new, found.restore.time_us, found, switched_off=_switched_off(found))
+        describe_backup(url, at, dir, key, as_json=as_json)
 
 
-def _take_over(url: str, cluster: str, dir: Path, control: str | None) -> ClusterStatus:
-    access = access_from_environment(url)
-    request = SetBackupRequest(cluster=cluster, access=ObjectAccess(url=access.url, keys=access.keys))
-    with connect(dir, control) as client:
-        try:
-            take_over_backup(client, request)
-        except VolumeError as error:
-            again = command("backup", access.url, "--take-over", dir=dir, control=control, cluster=cluster)
-            raise CommandFailed(
-                f"{error}.\nThe restored cluster is running without a backup, and lacks any later commits of"
-                f" its source. To repeat only the takeover: {again}"
-            ) from None
-        return client.status(cluster)
-
-
-def _switched_off(status: ClusterStatus) -> list[str]:
-    return [*([] if status.backup.url else ["backup"]), *_NOT_RESTORED]
-
-
-def _print_result(status: ClusterStatus, dir: Path, control: str | None) -> None:
-    cluster, login = status.volume.name, login_of(status.instances)
-    if status.restore.state != "complete":
-        watch = command("status", dir=dir, control=control, cluster=cluster)
-        console.out(
-            f"The remaining data is fetched in the background. Keep the backup until `{watch}` no"
-            " longer shows the restore."
+def _check_restore(
+    names: list[str], url: str | None, at: str | None, *, take_over: bool, starts: bool
+) -> None:
+    """`starts` means that an option for a new deployment was given."""
+    if len(names) > 2 or (url is None and (len(names) != 2 or at or starts)):
+        raise typer.BadParameter(
+            "expected `restore SNAPSHOT NEW`, `restore --from URL [--at TIME] NEW`, or `clone NEW --at TIME`"
         )
-    if status.backup.url:
-        period = format_duration(status.backup.keep_s)
-        console.out(f"Took over the backup at {status.backup.url}. Its retention period is {period}.")
-    else:
-        start = command("backup", "URL", dir=dir, control=control, cluster=cluster)
-        console.out(f"The new cluster has no backup. Start one with `{start}`.")
-    console.out(f"These are off until you configure them again: {', '.join(_NOT_RESTORED)}.")
-    print_disabled(status)
-    data_dir = DataDirectory(dir)
-    is_first = cluster == MAIN_VOLUME and control is None
-    print_lines(
-        next_steps(data_dir.load(), data_dir, login)
-        if is_first
-        else writer_connection_lines(status, data_dir)
-    )
+    if at and len(names) == 2:
+        raise typer.BadParameter("a snapshot has a fixed point in time: omit either --at or the snapshot")
+    if take_over and not (url and names):
+        raise typer.BadParameter("--take-over requires --from and the name of the new cluster")

@@ -4,10 +4,12 @@ from typing import Annotated
 
 import typer
 
-from cluster.engine import parse_engine_name
+from cluster.engine import EngineName, Login, parse_engine_name
 from launcher.data_directory import DataDirectory
+from sixfold.display.disabled import print_json
 from sixfold.engines import CLIENTS, client_bindir, login_of, use_password
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.errors import CommandFailed
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
 from sixfold.sql_target import status_and_address
 from volume.ids import MAIN_VOLUME
 
@@ -19,18 +21,31 @@ def sql(
     ] = None,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
-    instance: Annotated[str | None, typer.Option(metavar="ID", help="Connect to this instance.")] = None,
+    instance: Annotated[
+        str | None,
+        typer.Option(metavar="ID", autocompletion=complete_instance, help="Connect to this instance."),
+    ] = None,
     reader: Annotated[bool, typer.Option("--reader", help="Connect to a reader.")] = False,
     at: Annotated[
         str | None, typer.Option(metavar="TIME", help="Query the database as of this point in time.")
     ] = None,
     control: Control = None,
+    as_json: AsJson = False,
 ) -> None:
     """Run a statement, a script from standard input, or an interactive prompt, with psql or mysql.
 
     The script may come from pg_dump, pg_dumpall or mysqldump. The few
     statements that Sixfold cannot run are rewritten or skipped, with a notice.
+
+    With --json, it prints the columns and rows of the last statement, with each
+    value as text or null.
+
+    Example:
+        sixfold sql "SELECT count(*) FROM orders"
+        sixfold sql --cluster dev < dump.sql
     """
+    if as_json and statement is None:
+        raise typer.BadParameter("--json requires the statement as an argument")
     data_dir = DataDirectory(dir)
     if control is None:
         use_password(data_dir)
@@ -38,6 +53,9 @@ def sql(
     def run(name: str) -> bool:
         status, address = status_and_address(data_dir, control, name, instance, reader=reader)
         engine, login = parse_engine_name(status.engine), login_of(status.instances)
+        if as_json:
+            _print_result(engine, address, login, statement or "", read_only=at is not None)
+            return True
         bindir = client_bindir(data_dir, status, downloads=True)
         return CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
 
@@ -52,3 +70,14 @@ def sql(
         with clone_at(cluster, at, dir, control) as copy:
             done = run(copy)
     raise typer.Exit(0 if done else 1)
+
+
+def _print_result(name: EngineName, address: str, login: Login, statement: str, *, read_only: bool) -> None:
+    from sixfold.history.engine import Server
+    from sixfold.history.past import history_engine
+
+    engine = history_engine(name)
+    try:
+        print_json(engine.result(Server(name, address, login), statement, read_only=read_only)._asdict())
+    except engine.ERROR as error:
+        raise CommandFailed(engine.error_text(error)) from error

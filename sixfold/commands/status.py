@@ -1,92 +1,68 @@
-"""`sixfold status`: prints the health of a cluster, as tables or as JSON."""
+"""`sixfold status` and `top`: the health of a cluster, once or every second."""
 
-import json
-from typing import Annotated, Any
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
 
-import typer
-
-from clients.as_json import json_object
-from cluster.engine import parse_engine_name
 from launcher.data_directory import DataDirectory
-from proto import status_pb2 as pb
+from proto.status_pb2 import ClusterStatus
 from sixfold.cluster_status import status_of
-from sixfold.display.backup_status import backup_line, encryption_label
-from sixfold.display.capacity_status import pause_lines
-from sixfold.display.machine_status import machines_table, metadata_line
-from sixfold.display.output import console, print_lines, size_text
-from sixfold.display.region_status import regions_table
-from sixfold.display.status_tables import changes_table, instances_table, processes_table, segments_table
-from sixfold.display.status_warnings import warnings
-from sixfold.multi_writer import members_table, writer_summary
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir
+from sixfold.display.disabled import print_json
+from sixfold.display.output import console
+from sixfold.display.status import live_view, print_status, status_object
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME
+
+REFRESH_S: Final = 1.0
 
 
 def status(
-    dir: Dir = DEFAULT_DIR,
-    cluster: Cluster = MAIN_VOLUME,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
-    control: Control = None,
+    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, as_json: AsJson = False, control: Control = None
 ) -> None:
-    """Show the health of a cluster: its machines, processes, instances, segments and backup."""
+    """Show the health of a cluster: its machines, processes, instances, segments and backup.
+
+    Example:
+        sixfold status --cluster dev
+    """
     found = status_of(DataDirectory(dir), cluster, control)
     if as_json:
-        typer.echo(json.dumps(status_object(found)))
+        print_json(status_object(found))
     else:
         print_status(found)
 
 
-def status_object(status: pb.ClusterStatus) -> dict[str, Any]:
-    """What `--json` prints. Fields that only the control plane knows are left out while it is down."""
-    shown = json_object(status)
-    if status.control_plane == "down":
-        del shown["volume"], shown["endpoint"], shown["restore"], shown["backup"], shown["allowed_networks"]
-        for process in shown["processes"]:
-            del process["crashes"], process["last_exit"]
-    return shown
+def top(
+    dir: Dir = DEFAULT_DIR, cluster: Cluster = MAIN_VOLUME, control: Control = None, as_json: AsJson = False
+) -> None:
+    """Show a live view of zones, processes, instances and replica lag. Ctrl-C exits.
+
+    With --json, it prints the object of `sixfold status --json` on a new line every second.
+
+    Example:
+        sixfold top
+    """
+    read = partial(status_of, DataDirectory(dir), cluster, control)
+    with suppress(KeyboardInterrupt):
+        (_print_lines if as_json else _redraw)(read)
 
 
-def print_status(status: pb.ClusterStatus) -> None:
-    parts = [
-        f"cluster [bold]{status.cluster}[/]",
-        parse_engine_name(status.engine).label,
-        writer_summary(status),
-    ]
-    parts += [f"epoch {status.epoch}", f"vdl {status.vdl}"] if status.HasField("epoch") else []
-    parts += [encryption_label(status.master_key)] if status.encrypted else []
-    console.print("   ".join(parts))
-    if not any(process.pid for process in status.processes):
-        console.print("The deployment is not running. Start it with `sixfold up`.")
-    elif status.control_plane == "down":
-        console.print("The control plane is down. This status comes from pid files and the instances.")
-    if status.HasField("volume"):
-        console.out(volume_size_line(status.volume))
-        console.print(backup_line(status.backup), soft_wrap=True)
-    if status.allowed_networks:
-        console.out(f"The endpoints admit clients from {', '.join(status.allowed_networks)}.")
-    print_lines(pause_lines(status))
-    for warning in warnings(status):
-        console.print(warning, soft_wrap=True)
-    if status.machines:
-        console.print(machines_table(status.machines))
-        console.out(metadata_line(status.metadata))
-    console.print(processes_table(status.processes, status.nodes))
-    if status.instances and status.HasField("writer_group"):
-        console.print(members_table(status.instances))
-    elif status.instances:
-        console.print(instances_table(status.instances, parse_engine_name(status.engine)))
-    if status.HasField("regions"):
-        console.print(regions_table(status.regions))
-    if status.segments:
-        console.print(segments_table(status.segments))
-    if status.changes:
-        console.print(changes_table(status.changes))
+def _print_lines(read: Callable[[], ClusterStatus]) -> None:
+    while True:
+        print_json(status_object(read()))
+        time.sleep(REFRESH_S)
 
 
-def volume_size_line(volume: pb.VolumeSize) -> str:
-    disks = f"{size_text(volume.disk_bytes)} on disk"
-    if volume.HasField("history_bytes"):
-        disks += f" ({size_text(volume.live_bytes)} live, {size_text(volume.history_bytes)} history)"
-    if not volume.used_bytes:
-        return disks
-    return f"{size_text(volume.used_bytes)} used   high-water mark {size_text(volume.used_up_to)}   {disks}"
+def _redraw(read: Callable[[], ClusterStatus]) -> None:
+    from rich.live import Live  # `status` starts sooner without it
+
+    before_s, before = time.monotonic(), 0
+    with Live(console=console, auto_refresh=False, screen=console.is_terminal) as live:
+        while True:
+            found, now_s = read(), time.monotonic()
+            # A reopened volume may have a lower VDL than before.
+            grown = max(0, found.vdl - before) if before and found.vdl else 0
+            live.update(live_view(found, grown / (now_s - before_s)), refresh=True)
+            before_s, before = now_s, found.vdl
+            time.sleep(REFRESH_S)

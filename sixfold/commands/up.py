@@ -1,175 +1,45 @@
-"""`sixfold up`: starts a deployment, and waits until its writer accepts connections."""
+"""`sixfold up` and `down`: start and stop a deployment."""
 
 import os
 from dataclasses import replace
-from functools import partial
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
-from clients.capacity import capacity_from
-from cluster.ports import BASE_PORT_MAX
-from cluster.postgres_settings import REQUIRE_PASSWORDS
-from cluster.writer_group import MEMBERS_MAX
 from launcher.data_directory import DataDirectory
-from proto.capacity_pb2 import Capacity
-from runtime.aws_signature import AccessKey
-from sixfold.api_access import parse_access_key, parse_aws_fallback
-from sixfold.capacity import (
-    Gateway,
-    MaxAcu,
-    MinAcu,
-    PauseAfter,
-    QuietClients,
-    capacity_request,
-    check_new_capacity,
+from proto.control_pb2 import ShutdownRequest
+from sixfold.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
+from sixfold.cluster_status import status_of
+from sixfold.deployment.up_options import (
+    KEY_VARIABLE,
+    AllowWeakAccessKey,
+    AwsFallback,
+    ChosenAccessKey,
+    Existing,
+    Listen,
+    LocalCache,
+    Locale,
+    Readers,
+    RequirePasswords,
+    SegmentSize,
+    Writers,
+    Zone,
+    check_first_capacity,
+    check_json_detaches,
+    with_listen_address,
 )
+from sixfold.display.disabled import print_json
+from sixfold.display.output import console, json_result, text_output
+from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
-from sixfold.errors import CommandFailed
 from sixfold.local.launch import run
-from sixfold.local.layout import parse_size
-from sixfold.local.options import (
-    Api,
-    BasePort,
-    Detach,
-    Dns,
-    MySql,
-    Postgres,
-    Set,
-    engine_option,
-    engine_options,
-    network_option,
-)
+from sixfold.local.options import Api, BasePort, Detach, Dns, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import requiring_passwords
 from sixfold.local.starting import check_exists
+from sixfold.local.stop import running, stop
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source, use_master_key
-from sixfold.options import DEFAULT_DIR, Dir
-from sixfold.parsing.hosts import own_address, parse_address, parse_zone
+from sixfold.options import DEFAULT_DIR, AsJson, Dir, connect
 from sixfold.parsing.locales import parse_locale
-from volume.limits import (
-    GIB,
-    LOCAL_CACHE_BYTES,
-    LOCAL_CACHE_BYTES_MAX,
-    MIB,
-    PAGE_SIZE_BYTES,
-    SEGMENT_BYTES_MAX,
-)
-
-SEGMENT_BYTES_MIN: Final = 64 * 1024
-
-_storage_option: Final = partial(typer.Option, rich_help_panel="Storage")
-_aws_option: Final = partial(typer.Option, rich_help_panel="AWS APIs")
-_KEY_VARIABLE: Final = "SIXFOLD_ACCESS_KEY"
-
-
-def _segment_size(text: str) -> int:
-    try:
-        size = parse_size(text)
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from error
-    if size < SEGMENT_BYTES_MIN or size % PAGE_SIZE_BYTES:
-        raise typer.BadParameter(
-            f"invalid size {text}: it must be at least {SEGMENT_BYTES_MIN} bytes, and a multiple of {PAGE_SIZE_BYTES}"
-        )
-    if size > SEGMENT_BYTES_MAX:
-        raise typer.BadParameter(f"invalid size {text}: it must be less than 16TiB")
-    return size
-
-
-def _local_cache_mib(text: str) -> int:
-    try:
-        size = 0 if text.strip().lower() == "off" else parse_size(text)
-    except ValueError as error:
-        raise typer.BadParameter(f"{error}, or off") from error
-    if size and not MIB <= size <= LOCAL_CACHE_BYTES_MAX:
-        raise typer.BadParameter(
-            f"invalid size {text}: choose from 1MiB to {LOCAL_CACHE_BYTES_MAX // GIB}GiB, or off"
-        )
-    return size // MIB
-
-
-Readers = Annotated[int, typer.Option(min=0, max=15, help="Minimum number of readers.")]
-Writers = Annotated[
-    int | None,
-    typer.Option(
-        min=1,
-        max=MEMBERS_MAX,
-        help="MySQL only: run 3 or more writers, each on its own volume. It is saved.",
-    ),
-]
-Existing = Annotated[
-    bool,
-    typer.Option("--existing", help="Fail if the data directory has no deployment, instead of creating one."),
-]
-SegmentSize = Annotated[
-    int | None,
-    _storage_option(parser=_segment_size, metavar="SIZE", help="Size of a protection group. Default: 10GiB."),
-]
-Locale = Annotated[
-    str | None,
-    engine_option(
-        metavar="NAME",
-        help="Collation of a new PostgreSQL cluster: a language such as sv-SE, or C for byte order."
-        " Default: language-neutral.",
-    ),
-]
-RequirePasswords = Annotated[
-    bool,
-    engine_option(
-        "--require-passwords",
-        help="PostgreSQL: check the password of every role but the superusers on loopback, too. It is saved"
-        f" until --set {REQUIRE_PASSWORDS}= removes it.",
-    ),
-]
-LocalCache = Annotated[
-    int | None,
-    _storage_option(
-        parser=_local_cache_mib,
-        metavar="SIZE",
-        help=f"Size of each instance's page cache on local disk, or off. It is saved. Default: {LOCAL_CACHE_BYTES // GIB}GiB.",
-    ),
-]
-Listen = Annotated[
-    str | None,
-    network_option(
-        metavar="ADDRESS",
-        help="This machine's address or host name, which lets other machines join. It is saved.",
-    ),
-]
-Zone = Annotated[
-    str | None,
-    network_option(
-        "--az",
-        parser=parse_zone,
-        metavar="AZ",
-        help="With --listen: this machine's availability zone. Default: az1.",
-    ),
-]
-AwsFallback = Annotated[
-    str | None,
-    _aws_option(
-        parser=parse_aws_fallback,
-        metavar="URL",
-        help="Forward other AWS services, such as EC2 and IAM, to moto or LocalStack at this URL, or off. It is saved.",
-    ),
-]
-ChosenAccessKey = Annotated[
-    AccessKey | None,
-    _aws_option(
-        parser=parse_access_key,
-        metavar="ID:SECRET",
-        envvar=_KEY_VARIABLE,
-        help="The deployment's access key, such as test:test. Give a real secret in the environment variable,"
-        " because other users can see command lines. It is saved. Default: a random key.",
-    ),
-]
-AllowWeakAccessKey = Annotated[
-    bool,
-    _aws_option(
-        "--allow-weak-access-key",
-        help="Accept an access key that is easy to guess, although --api or --listen is beyond loopback.",
-    ),
-]
 
 
 def up(
@@ -203,19 +73,22 @@ def up(
     max_acu: MaxAcu = None,
     pause_after: PauseAfter = None,
     quiet_clients: QuietClients = None,
+    as_json: AsJson = False,
 ) -> None:
     """Start a deployment: six storage nodes in three zones, a control plane and a writer.
 
     The engine is downloaded on first use, and is fixed for the data directory.
     With --listen, other machines can join. On a machine that has joined, this
     command starts that machine.
+
+    Example:
+        sixfold up --detach --readers 1
     """
-    os.environ.pop(_KEY_VARIABLE, None)  # the engines must not inherit it
+    os.environ.pop(KEY_VARIABLE, None)  # the engines must not inherit it
+    check_json_detaches(as_json=as_json, detach=detach)
+    folder = DataDirectory(dir)
     if existing:
-        check_exists(DataDirectory(dir))
-    written = None if listen is None else parse_address(listen)
-    if written and written.port:
-        base_port = _port_of_listen(written.port, base_port)
+        check_exists(folder)
     settings = replace(
         engine_options(set, postgres, mysql),
         engine=engine,
@@ -232,28 +105,54 @@ def up(
         aws_fallback=aws_fallback,
         access_key=access_key,
         allows_weak_key=allow_weak_access_key,
-        listen=own_address(written.host) if written else None,
         az=az,
     )
+    settings = with_listen_address(settings, listen)
     if require_passwords:
-        settings = requiring_passwords(DataDirectory(dir), settings)
-    spec = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
-    _check_spec(spec, DataDirectory(dir), writers or 1)
-    use_master_key(DataDirectory(dir), key_source(master_key_file, master_key_command))
-    run(dir, settings, detach=detach, capacity=spec)
+        settings = requiring_passwords(folder, settings)
+    capacity = capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients)
+    check_first_capacity(capacity, folder, writers or 1)
+    use_master_key(folder, key_source(master_key_file, master_key_command))
+    with text_output(as_json=as_json):
+        run(dir, settings, detach=detach, capacity=capacity)
+    if as_json:
+        print_json(status_object(status_of(folder)))
 
 
-def _port_of_listen(port: int, base_port: int | None) -> int:
-    if base_port not in (None, port) or not 1024 <= port <= BASE_PORT_MAX:
-        raise typer.BadParameter(
-            "the port in --listen is the base port: it must match --base-port, and be between 1024 and"
-            f" {BASE_PORT_MAX}"
+def down(
+    dir: Dir = DEFAULT_DIR,
+    everywhere: Annotated[
+        bool, typer.Option("--all", help="Also stop the deployment's other machines.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Stop the deployment, or only this machine if there are several. The data is kept.
+
+    Example:
+        sixfold down
+    """
+    data_dir = DataDirectory(dir)
+    with json_result(as_json, stopped=[]) as result:
+        if not data_dir.exists():
+            console.out(f"There is no deployment in {data_dir.path}, so nothing was stopped.")
+            return
+        spec = data_dir.load()
+        result["stopped"] = alive = running(data_dir, spec)
+        if spec.machine and everywhere:
+            _stop_all_machines(data_dir)
+        if alive:
+            stop(data_dir, spec)
+            console.out(f"Stopped {', '.join(alive)}.")
+        else:
+            console.out(f"The deployment in {data_dir.path} is not running.")
+
+
+def _stop_all_machines(data_dir: DataDirectory) -> None:
+    with connect(data_dir.path) as client:
+        machines = client.status().machines
+        client.change(ShutdownRequest())
+    for each in machines:
+        state = (
+            "is unreachable: if it is running, stop it on that machine" if each.state == "silent" else "stops"
         )
-    return port
-
-
-def _check_spec(spec: Capacity | None, folder: DataDirectory, writers: int) -> None:
-    if not folder.exists():
-        check_new_capacity(spec)
-    if spec and capacity_from(spec).has_gateway and writers > 1:
-        raise CommandFailed("a multi-writer cluster supports neither the gateway nor auto-pause")
+        console.out(f"{each.name} {state}.")

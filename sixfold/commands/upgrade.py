@@ -1,29 +1,18 @@
 """`sixfold upgrade`: upgrade a cluster's engine to a later major version, or to its newest minor release."""
 
-import json
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from clients.as_json import json_object
-from cluster.engine import parse_engine_name
-from cluster.software import parse_version
-from control_plane.state.upgrade_model import Step
-from launcher.data_directory import DataDirectory
-from proto.status_pb2 import ClusterStatus
-from proto.upgrades_pb2 import CancelUpgradeRequest, StartUpgradeRequest, Upgrade
-from sixfold.control_client import SLOW_S_MAX, ControlClient
+from proto.upgrades_pb2 import CancelUpgradeRequest, Upgrade
+from sixfold.clusters.upgrade import failure_message, upgrade_cluster
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import AsJson, text_output
-from sixfold.display.output import console, on_interrupt
-from sixfold.display.upgrade_status import is_running
+from sixfold.display.disabled import print_json
+from sixfold.display.output import console, on_interrupt, text_output
 from sixfold.errors import CommandFailed
-from sixfold.local.readiness import resume_and_wait, status_with_retry, wait_until_ready
-from sixfold.options import DEFAULT_DIR, Cluster, Control, Dir, connect
-from sixfold.parsing.times import format_duration
-from sixfold.upgrades import follow, has_failed, is_current, running_release, target_version
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, connect
+from sixfold.upgrades import has_failed
 from volume.ids import MAIN_VOLUME
 
 
@@ -50,6 +39,9 @@ def upgrade(
     few seconds, while readers keep serving. If anything fails, the old version
     serves again; afterwards, a backtrack returns to it. A minor upgrade restarts
     the readers one at a time, and then switches over.
+
+    Example:
+        sixfold upgrade 18 --dry-run
     """
     if cancel and (version or dry_run):
         raise typer.BadParameter("--cancel cannot be combined with a version or --dry-run")
@@ -60,66 +52,8 @@ def upgrade(
         else:
             how = command("upgrade", "--cancel", dir=dir, control=control, cluster=cluster)
             with on_interrupt(f"An upgrade that has started continues. To cancel it: {how}"):
-                result = _run(client, cluster, version, dir, control, dry_run=dry_run)
+                result = upgrade_cluster(client, cluster, version, dir, control, dry_run=dry_run)
     if as_json:
-        typer.echo(json.dumps(json_object(result)))
+        print_json(json_object(result))
     if has_failed(result) and not cancel:
-        raise CommandFailed(_failure(result, dir, control))
-
-
-def _run(
-    client: ControlClient, cluster: str, typed: str | None, dir: Path, control: str | None, *, dry_run: bool
-) -> Upgrade:
-    status = client.status(cluster)
-    if status.paused:
-        status = resume_and_wait(client, cluster, "`sixfold upgrade`", with_readers=True)
-    engine = parse_engine_name(status.engine)
-    if is_running(status.upgrade):  # the control plane accepts only a repetition of that upgrade
-        version = parse_version(engine, typed) if typed else status.upgrade.to_version
-    else:
-        version, running = target_version(status, typed), running_release(status)
-        if is_current(status, version):
-            console.out(f"{cluster} already runs {engine.label} {running}.")
-            return Upgrade(cluster=cluster, from_version=running, to_version=running, step=Step.DONE)
-    request = StartUpgradeRequest(cluster=cluster, version=version, dry_run=dry_run)
-    result = follow(client, client.ask(request, Upgrade, SLOW_S_MAX))
-    if has_failed(result):
-        return result
-    if dry_run:
-        console.out(f"{cluster} can be upgraded to {engine.label} {version}. Nothing was changed.")
-    else:
-        _report(_with_readers(client, cluster, dir), result, dir, control)
-    return result
-
-
-def _with_readers(client: ControlClient, cluster: str, dir: Path) -> ClusterStatus:
-    """Return the status once the readers have restarted on the new version."""
-    status = status_with_retry(client, cluster)
-    for each in status.instances:
-        status = wait_until_ready(DataDirectory(dir), each.id, client, cluster)
-    return status
-
-
-def _report(status: ClusterStatus, result: Upgrade, dir: Path, control: str | None) -> None:
-    release = next(each.report.engine_version for each in status.instances if each.id == status.writer)
-    done = f"Upgraded {result.cluster} from {parse_engine_name(status.engine).label} {result.from_version} to {release}."
-    if not result.is_major:
-        console.out(done)
-        return
-    console.out(f"{done} It had no writer for {result.downtime_s:.1f} s.")
-    if window_s := status.volume.window_s:
-        console.out(
-            f"To go back within {format_duration(window_s)}, without later commits: {_undo(result, dir, control)}"
-        )
-
-
-def _failure(result: Upgrade, dir: Path, control: str | None) -> str:
-    if result.HasField("switched_s"):
-        return f"{result.problem}. To go back to {result.from_version}: {_undo(result, dir, control)}"
-    return f"{result.cluster} was not upgraded: {result.problem}"
-
-
-def _undo(result: Upgrade, dir: Path, control: str | None) -> str:
-    before = datetime.fromtimestamp(result.switched_s - 0.001, UTC).astimezone()
-    time = before.isoformat(" ", "milliseconds")
-    return command("backtrack", time, dir=dir, control=control, cluster=result.cluster)
+        raise CommandFailed(failure_message(result, dir, control))

@@ -10,7 +10,7 @@ from volume.ids import MAIN_VOLUME
 
 def command(*words: str, dir: Path, control: str | None = None, cluster: str | None = None) -> str:
     """Return a shell-quoted `sixfold` command. It names the data directory and the cluster unless the
-    environment implies them.
+    environment implies them. The first word may name a group too, as in "clusters delete".
     """
     options = []
     if control is not None:
@@ -22,4 +22,4 @@ def command(*words: str, dir: Path, control: str | None = None, cluster: str | N
         options += ["--dir", str(dir.resolve())]
     if cluster is not None and cluster != (os.environ.get("SIXFOLD_CLUSTER") or MAIN_VOLUME):
         options += ["--cluster", cluster]
-    return shlex.join(["sixfold", words[0], *options, *words[1:]])
+    return shlex.join(["sixfold", *words[0].split(), *options, *words[1:]])

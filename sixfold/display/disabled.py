@@ -1,21 +1,11 @@
 """What a clone, a restore, a backtrack or a promotion has disabled, as commands print it."""
 
-import json
-import sys
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext, redirect_stdout
-from typing import Annotated
-
-import typer
 
 from clients.as_json import json_object
 from proto.instance_pb2 import Disabled
 from proto.status_pb2 import ClusterStatus
-from sixfold.display.output import console
-
-AsJson = Annotated[
-    bool, typer.Option("--json", help="Print one JSON object; all other text goes to standard error.")
-]
+from sixfold.display.output import console, print_json
 
 
 def disabled_in(status: ClusterStatus) -> list[Disabled]:
@@ -43,13 +33,8 @@ def _sentences(item: Disabled) -> Iterator[str]:
         yield f"To enable it: {item.statement};"
 
 
-def text_output(*, as_json: bool) -> AbstractContextManager[object]:
-    """With --json, the text that a command prints in this block goes to standard error."""
-    return redirect_stdout(sys.stderr) if as_json else nullcontext()
-
-
-def print_json(cluster: str, time_us: int, status: ClusterStatus, **more: object) -> None:
+def print_copy_json(cluster: str, time_us: int, status: ClusterStatus, **more: object) -> None:
     """Print the JSON result. `time_us` is the restore point."""
     disabled = [json_object(each) for each in disabled_in(status)]
     result = {"cluster": cluster, "time_s": time_us / 1e6, "endpoint": status.endpoint, "disabled": disabled}
-    typer.echo(json.dumps(result | more))
+    print_json(result | more)

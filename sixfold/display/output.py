@@ -1,13 +1,19 @@
 """The console that commands print to, and the formatting of tables, counts and sizes."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+import json
+import os
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stdout
 from typing import Final
 
 import typer
 from rich import box
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
+
+from sixfold.errors import CommandFailed
 
 console: Final = Console(highlight=False)
 if not console.is_terminal:
@@ -22,6 +28,37 @@ _INTERRUPTED: Final = 130
 def print_lines(lines: Iterable[str]) -> None:
     for line in lines:
         console.out(line)
+
+
+def print_progress(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+def print_json(result: object) -> None:
+    print(json.dumps(result), flush=True)
+
+
+def text_output(*, as_json: bool) -> AbstractContextManager[object]:
+    """With --json, the text that a command prints in this block goes to standard error."""
+    return redirect_stdout(sys.stderr) if as_json else nullcontext()
+
+
+@contextmanager
+def json_result(as_json: bool, /, **fields: object) -> Iterator[dict[str, object]]:
+    """Yield the fields of a command's result. With --json, they are printed after the block, whose text goes to
+    standard error.
+    """
+    with text_output(as_json=as_json):
+        yield fields
+    if as_json:
+        print_json(fields)
+
+
+def confirm(loss: str, *, yes: bool) -> None:
+    """On a terminal, say what will be lost, and ask whether to continue. Raises CommandFailed if not."""
+    is_asked = not yes and os.isatty(0) and os.isatty(1)
+    if is_asked and not typer.confirm(f"{loss} Continue?", err=True):
+        raise CommandFailed("cancelled; nothing was changed")
 
 
 @contextmanager
@@ -54,3 +91,23 @@ def some_of(items: Sequence[str], separator: str = ", ") -> str:
     """List the first items, and count the others."""
     more = len(items) - _ITEMS_SHOWN_MAX
     return separator.join(items[:_ITEMS_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def text_table(headings: Iterable[str], rows: Iterable[Iterable[str]]) -> Table:
+    """Build a table of users' text, in which neither markup nor a terminal's control characters take effect."""
+    table = new_table(*headings)
+    for column in table.columns:
+        column.overflow = "fold"
+    for row in rows:
+        table.add_row(*(Text(_inert(cell)) for cell in row))
+    return table
+
+
+def print_fields(fields: Mapping[str, str]) -> None:
+    """Print a name and its value on each line, and leave out empty values."""
+    width = max(map(len, fields))
+    print_lines(f"{name:{width}}  {_inert(value)}" for name, value in fields.items() if value)
+
+
+def _inert(text: str) -> str:
+    return "".join(each if each.isprintable() else "?" for each in text)

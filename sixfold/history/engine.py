@@ -1,4 +1,4 @@
-"""The engine-specific part of `when`, `diff`, `undo` and `restore-table`."""
+"""The engine-specific part of `when`, `diff`, `undo`, `restore-table` and `sql --json`."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -32,6 +32,14 @@ class Answer(NamedTuple):
     error: str = ""
 
 
+class Result(NamedTuple):
+    """The result of a statement. `row_count` is the number of rows that it returned or changed."""
+
+    columns: list[str]
+    rows: list[tuple[Value, ...]]
+    row_count: int
+
+
 class HistoryEngine(Protocol):
     """An engine's driver. Failures raise `ERROR`, or CommandFailed."""
 
@@ -47,6 +55,9 @@ class HistoryEngine(Protocol):
 
     def answer(self, server: Server, query: str) -> Answer:
         """Run the query read-only, and return at most one row more than ANSWER_ROWS_MAX."""
+
+    def result(self, server: Server, statements: str, *, read_only: bool) -> Result:
+        """Run the statements, and return the result of the last one."""
 
     def reader(self, server: Server) -> AbstractContextManager[TableReader]: ...
 

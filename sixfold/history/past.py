@@ -53,7 +53,7 @@ class Past:
     def __init__(
         self, client: ControlClient, cluster: str, dir: Path, control: str | None, database: str | None
     ):
-        self.client, self._dir, self._control, self._database = client, dir, control, database
+        self.client, self.dir, self.control, self._database = client, dir, control, database
         self._clusters = client.clusters()
         self._engine_name = self._engine_of(cluster)
         self.engine: HistoryEngine = history_engine(parse_engine_name(self._engine_name))
@@ -99,21 +99,21 @@ class Past:
                 catch_up(self.client, each.source)
         with ExitStack() as stack:
             clones = [
-                stack.enter_context(temporary_clone(self.client, *each, self._dir, self._control))
+                stack.enter_context(temporary_clone(self.client, *each, self.dir, self.control))
                 for each in states
             ]
             yield list(map(self._server_of, clones))
 
     def _server_of(self, clone: TemporaryClone) -> Server:
-        status = clone.wait(self.client, self._dir)
+        status = clone.wait(self.client, self.dir)
         # Only PostgreSQL's client programs are needed.
         downloads = self._engine_name == EngineName.POSTGRES
-        bindir = client_bindir(DataDirectory(self._dir), status, downloads=downloads)
+        bindir = client_bindir(DataDirectory(self.dir), status, downloads=downloads)
         return self.writer_of(clone.name)._replace(bindir=bindir, time_us=clone.time_us)
 
     def writer_of(self, cluster: str) -> Server:
-        data_dir = DataDirectory(self._dir)
-        engine, address, login = connection_target(data_dir, self._control, cluster, None, reader=False)
+        data_dir = DataDirectory(self.dir)
+        engine, address, login = connection_target(data_dir, self.control, cluster, None, reader=False)
         login = login._replace(database=self._database or login.database)
         return Server(engine, address, login, only_database=bool(self._database))
 

@@ -91,7 +91,7 @@ def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> Impo
 
 def _check_repeated_options(cluster: ImportingCluster, earlier: Import, options: ImportOptions) -> None:
     """Refuse the options that an import cannot change once its cluster exists."""
-    start_over = f"run `{cluster.command('delete')}`, and import again"
+    start_over = f"run `{cluster.command('clusters delete')}`, and import again"
     if options.once and earlier.follows:
         raise CommandFailed(f"{cluster.name} has begun to follow its source: for --once, {start_over}")
     if options.version is not None:
@@ -222,5 +222,5 @@ def _advising_to_repeat(cluster: ImportingCluster) -> Iterator[None]:
     except CommandFailed as error:
         raise CommandFailed(
             f"{str(error).rstrip('. ')}. The copy is incomplete: run the same command again, or give up with"
-            f" `{cluster.command('delete')}`"
+            f" `{cluster.command('clusters delete')}`"
         ) from error

@@ -54,7 +54,7 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     print_lines(machine_up.how_to_join(spec, found, folder) if spec.machine else ())
     for process in spec.processes:
         if process.wanted in (DesiredState.KILLED, DesiredState.PAUSED):
-            start_it = command("start", process.id, dir=dir)
+            start_it = command("faults restart", process.id, dir=dir)
             console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
     for warning in notes:
         console.print(warning, soft_wrap=True)

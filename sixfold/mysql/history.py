@@ -8,7 +8,7 @@ from typing import Any, Final
 import pymysql
 from pymysql.constants import ER
 
-from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
+from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from sixfold.mysql.connections import connect as connect
 from sixfold.mysql.connections import execute as execute
 from sixfold.mysql.quoting import quote_name, quote_text
@@ -61,6 +61,20 @@ def answer(server: Server, query: str) -> Answer:
                 raise
             return Answer(error=error_text(error))
         return Answer(tuple(tuple(map(_as_text, row)) for row in rows))
+
+
+def result(server: Server, statements: str, *, read_only: bool) -> Result:
+    with connect(server) as connection, connection.cursor() as cursor:
+        connection.decoders = {}
+        if read_only:
+            cursor.execute("SET SESSION TRANSACTION READ ONLY")
+        if server.login.database:
+            connection.select_db(server.login.database)
+        cursor.execute(statements)
+        while cursor.nextset():
+            pass
+        rows = [tuple(map(_as_text, row)) for row in cursor.fetchall()]
+        return Result([each[0] for each in cursor.description or ()], rows, cursor.rowcount)
 
 
 def _as_text(value: bytes | str | None) -> str | None:

@@ -47,7 +47,7 @@ def parse_time(text: str, now: datetime) -> datetime:
     future time.
     """
     out_of_range = CommandFailed(
-        f"{text!r} is out of range: `sixfold window` shows the earliest restorable time"
+        f"{text!r} is out of range: `sixfold clusters show` shows the earliest restorable time"
     )
     try:
         found = sorted(_meanings(" ".join(text.split()), now))
@@ -88,6 +88,18 @@ def parse_duration(text: str) -> timedelta:
         raise CommandFailed(f"{text!r} is too long: use a duration such as '3 days' or '10 years'") from None
     except ValueError:
         raise CommandFailed(f"{text!r} is not a duration such as '3 days' or '12 hours'") from None
+
+
+def parse_lag_limit(text: str) -> float:
+    """Parse a lag limit into seconds; 0 means no limit. A limit of zero is rejected, because it would promise
+    no data loss.
+    """
+    text = text.strip().lower()
+    if text in ("off", "none"):
+        return 0.0
+    if seconds := parse_duration(f"{text} s" if text[-1:].isdecimal() else text).total_seconds():
+        return seconds
+    raise CommandFailed("the lag limit must be at least 1 second, or off")
 
 
 def format_duration(seconds: int) -> str:

@@ -12,7 +12,7 @@ from psycopg.adapt import AdaptersMap
 from psycopg.types.string import TextLoader
 
 from sixfold.errors import CommandFailed
-from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Server
+from sixfold.history.engine import ANSWER_ROWS_MAX, Answer, Result, Server
 from sixfold.postgres import connections
 from sixfold.postgres.connections import error_text as error_text
 from sixfold.postgres.restore_table import restore_table as restore_table
@@ -58,6 +58,17 @@ def answer(server: Server, query: str) -> Answer:
             if not error.sqlstate or error.sqlstate.startswith(_NOT_ANSWERS):
                 raise
             return Answer(error=error_text(error))
+
+
+def result(server: Server, statements: str, *, read_only: bool) -> Result:
+    with closing(connections.connect(server, _ONLY_TEXT)) as connection:
+        if read_only:
+            connection.execute("SET default_transaction_read_only = on")
+        cursor = connection.execute(statements)
+        while cursor.nextset():
+            pass
+        columns = [each.name for each in cursor.description or ()]
+        return Result(columns, cursor.fetchall() if columns else [], max(cursor.rowcount, 0))
 
 
 @contextmanager

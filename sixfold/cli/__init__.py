@@ -1,0 +1,23 @@
+"""The entry point of the command line: finds a command's function, calls it, and reports its error.
+
+Exit status: 0 for success, 1 for a failure (with one line on stderr), 2 for a usage error.
+"""
+
+import os
+import sys
+
+from sixfold.cli.aliases import UnknownSpelling, respelled
+from sixfold.cli.tree import root_command
+from sixfold.errors import REPORTED_ERRORS
+
+
+def main() -> None:
+    if "_SIXFOLD_COMPLETE" in os.environ:  # the script of `sixfold completion` asks
+        from typer._completion_classes import completion_init
+
+        completion_init()
+    try:
+        root_command().main(respelled(sys.argv[1:]), prog_name="sixfold")
+    except (UnknownSpelling, *REPORTED_ERRORS) as error:
+        print(f"sixfold: {' '.join(str(error).split())}", file=sys.stderr)
+        raise SystemExit(2 if isinstance(error, UnknownSpelling) else 1) from None

@@ -1,0 +1,59 @@
+"""Turns the options of `clusters set` into one change of a cluster's settings."""
+
+import re
+from typing import Any
+
+import typer
+
+from clients.capacity import scaling_message
+from proto import clusters_pb2 as pb
+from proto.capacity_pb2 import SetScalingRequest
+from sixfold.cluster_settings import change_settings, settings_of
+from sixfold.clusters.scaling import changed_policy
+from sixfold.control_client import ControlClient
+from sixfold.display.output import confirm
+from sixfold.parsing.times import format_duration
+
+
+def parse_parameters(settings: list[str] | None) -> pb.ChangeClusterRequest.Parameters | None:
+    """Parse the values of --set. As in `up --set`, NAME= resets a parameter, and a value may be quoted."""
+    if not settings:
+        return None
+    values = {}
+    for setting in settings:
+        name, equals, value = (each.strip() for each in setting.partition("="))
+        if not equals or not name:
+            raise typer.BadParameter(f"{setting!r} is not NAME=VALUE, such as work_mem=64MB")
+        values[name] = value
+    return pb.ChangeClusterRequest.Parameters(
+        set={name: _unquoted(value) for name, value in values.items() if value},
+        reset=[name for name, value in values.items() if not value],
+    )
+
+
+def _unquoted(value: str) -> str:
+    quoted = re.fullmatch(r"'((?:[^']|'')*)'", value)
+    return quoted[1].replace("''", "'") if quoted else value
+
+
+def apply_changes(
+    client: ControlClient,
+    request: pb.ChangeClusterRequest,
+    scaling: dict[str, Any],
+    *,
+    is_here: bool,
+    yes: bool,
+) -> pb.Cluster:
+    """Apply the request together with changes to the auto scaling policy, and return the new settings."""
+    before = settings_of(client, name := request.name)
+    if request.HasField("window_s") and request.window_s < before.window_s:
+        older = f"that is older than {format_duration(request.window_s)} " if request.window_s else ""
+        confirm(f"The history of {name} {older}will be deleted. Snapshots and backups are kept.", yes=yes)
+    if scaling:
+        request.scaling.policy.CopyFrom(scaling_message(changed_policy(before, scaling)))
+    if {field.name for field, _ in request.ListFields()} == {"name", "scaling"}:
+        # Unlike the general request, this one also works during a rolling upgrade.
+        policy = request.scaling.policy if scaling else None
+        client.change(SetScalingRequest(cluster=name, scaling=policy))
+        return settings_of(client, name)
+    return change_settings(client, request, is_here=is_here)

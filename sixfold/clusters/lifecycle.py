@@ -1,0 +1,62 @@
+"""Creates, starts, resets and deletes clusters."""
+
+from pathlib import Path
+
+from cluster.engine import parse_engine_name
+from cluster.software import parse_version, series_of
+from launcher.data_directory import DataDirectory
+from proto import control_pb2 as pb
+from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
+from proto.status_pb2 import ClusterStatus
+from sixfold.clones import make_cluster, wait_for_new_cluster
+from sixfold.cluster_settings import settings_of
+from sixfold.control_client import ControlClient
+from sixfold.engines import fetch_for, running_version
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import wait_until_ready
+from volume.errors import ImportRuns
+
+
+def create_cluster(
+    client: ControlClient, request: MakeClusterRequest, version: str | None, dir: Path, control: str | None
+) -> ClusterStatus:
+    """Create an empty cluster, and return its status once it serves. Its engine defaults to that of `main`."""
+    engine = parse_engine_name(request.engine or client.status().engine)
+    request.engine, request.engine_version = engine, "" if version is None else parse_version(engine, version)
+    if control is None:
+        fetch_for(DataDirectory(dir), engine, request.engine_version)
+    status = wait_for_new_cluster(client, make_cluster(client, request).instance, request.name, dir, control)
+    if request.engine_version and series_of(engine, running_version(status)) != series_of(
+        engine, request.engine_version
+    ):
+        raise CommandFailed(
+            f"{request.name} was created with the default version, because an older release of Sixfold runs the control"
+            " plane or the instance: delete it, upgrade Sixfold on every machine, and try again"
+        )
+    return status
+
+
+def start_cluster(client: ControlClient, name: str, dir: Path) -> ClusterStatus:
+    """Start a stopped cluster, and return its status once all instances are ready."""
+    client.change(ChangeClusterRequest(name=name, stopped=False))
+    status = client.status(name)
+    for each in status.instances:
+        status = wait_until_ready(DataDirectory(dir), each.id, client, name)
+    return status
+
+
+def check_not_stopped(client: ControlClient, name: str) -> None:
+    if settings_of(client, name).stopped:
+        raise CommandFailed(f"{name} is stopped: start it with `sixfold clusters start {name}`")
+
+
+def delete_cluster(client: ControlClient, name: str, dir: Path, control: str | None) -> None:
+    """Delete a cluster or a snapshot. An import's replication slot at the source is dropped first."""
+    try:
+        client.change(pb.DeleteClusterRequest(name=name))
+    except ImportRuns:
+        from sixfold.importing.cluster import ImportingCluster
+        from sixfold.importing.cut_over import end_before_deletion
+
+        end_before_deletion(ImportingCluster(client, name, dir, control))
+        client.change(pb.DeleteClusterRequest(name=name))

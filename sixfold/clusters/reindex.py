@@ -1,0 +1,57 @@
+"""Rebuilds the indexes that were built with another collation version, or other case folding."""
+
+import time
+from pathlib import Path
+
+import psycopg
+from psycopg import sql
+
+from cluster.engine import EngineName, StaleIndex
+from launcher.data_directory import DataDirectory
+from runtime.addresses import host_and_port
+from sixfold.display.output import console
+from sixfold.engines import use_password
+from sixfold.errors import CommandFailed
+from sixfold.local.readiness import resume_and_wait
+from sixfold.options import connect
+
+
+def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[StaleIndex]:
+    """Rebuild the indexes, and return them. Raises CommandFailed if one of them fails."""
+    with connect(dir, control) as client:
+        found = client.status(cluster)
+        if found.paused and found.engine != EngineName.MYSQL:
+            found = resume_and_wait(client, cluster, "`sixfold reindex`")
+    if found.engine == EngineName.MYSQL:
+        raise CommandFailed("reindex applies only to PostgreSQL: MySQL's collations never change")
+    reports = [each.report for each in found.instances]
+    writer = next((each for each in reports if (each.role, each.state) == ("writer", "ok")), None)
+    if writer is None:
+        raise CommandFailed("no writer is accepting connections: see `sixfold status`")
+    if control is None:
+        use_password(DataDirectory(dir))
+    stale = [StaleIndex(each.database, each.schema, each.name) for each in writer.stale_indexes]
+    failed = sum(not _rebuild(writer.sql_address, writer.login.user, index) for index in stale)
+    if failed:
+        raise CommandFailed(
+            f"{failed} of {len(stale)} indexes could not be rebuilt: fix the cause, then try again"
+        )
+    return stale
+
+
+def _rebuild(address: str, user: str, index: StaleIndex) -> bool:
+    (host, port), started_s, name = host_and_port(address), time.monotonic(), ".".join(index)
+    options = "-c default_transaction_read_only=off -c statement_timeout=0"
+    try:
+        with (
+            console.status("rebuilding an index"),
+            psycopg.connect(
+                host=host, port=port, user=user, dbname=index.database, options=options
+            ) as session,
+        ):
+            session.execute(sql.SQL("REINDEX INDEX {}").format(sql.Identifier(index.schema, index.name)))
+    except psycopg.Error as error:
+        console.out(f"{name}: {' '.join(str(error).split())}")
+        return False
+    console.out(f"Rebuilt {name} in {time.monotonic() - started_s:.1f} s.")
+    return True

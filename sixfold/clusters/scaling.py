@@ -1,0 +1,87 @@
+"""The options of `clusters set` that scale the number of readers with their load."""
+
+import re
+from dataclasses import replace
+from functools import partial
+from typing import Annotated, Any, Final
+
+import typer
+
+from clients.capacity import scaling_from
+from cluster.capacity import COOLDOWN_S_MAX, READERS_MAX, Load, Scaling
+from proto import clusters_pb2
+from sixfold.errors import CommandFailed
+from sixfold.parsing.times import parse_duration
+
+_NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
+_LOADS: Final = {
+    **dict.fromkeys(("cpu", "cpu%", "%cpu", "%"), Load.CPU),
+    **dict.fromkeys(("connections", "connection"), Load.CONNECTIONS),
+}
+
+
+def parse_target(text: str) -> tuple[Load, float]:
+    """Parse a target such as "cpu 60%", "60% CPU", "connections=100" or "100 connections"."""
+    numbers, words = _NUMBER.findall(text), re.sub(r"[\s=:]", "", _NUMBER.sub("", text.lower()))
+    if len(numbers) != 1 or words not in _LOADS:
+        raise CommandFailed(f"invalid target {text!r}: use a form such as 'cpu 60%' or 'connections 100'")
+    return _LOADS[words], float(numbers[0])
+
+
+def _seconds(text: str) -> int:
+    seconds = int(text) if text.strip().isdecimal() else int(parse_duration(text).total_seconds())
+    return min(seconds, COOLDOWN_S_MAX + 1)  # the control plane rejects values above the maximum
+
+
+_option: Final = partial(typer.Option, rich_help_panel="Auto scaling of readers")
+MinReaders = Annotated[
+    int | None,
+    _option(min=0, max=READERS_MAX, metavar="N", help="Minimum number of readers. Default: 0."),
+]
+MaxReaders = Annotated[
+    int | None,
+    _option(
+        min=1,
+        max=READERS_MAX,
+        metavar="N",
+        help="Maximum number of readers, including those added manually. It enables auto scaling.",
+    ),
+]
+Target = Annotated[
+    str | None,
+    _option(
+        metavar="LOAD",
+        help="Target for the readers' average load: 'cpu 70%' (the default) or 'connections 100'.",
+    ),
+]
+OutCooldown = Annotated[
+    str | None, _option(metavar="TIME", help="Cooldown before a reader is added. Default: 1 minute.")
+]
+InCooldown = Annotated[
+    str | None,
+    _option(metavar="TIME", help="Cooldown before a reader is removed. Default: 5 minutes."),
+]
+NoAutoscaling = Annotated[
+    bool, _option("--no-autoscaling", help="Disable auto scaling, and keep the current readers.")
+]
+
+
+def scaling_changes(
+    min_readers: int | None,
+    max_readers: int | None,
+    target: str | None,
+    out_cooldown: str | None,
+    in_cooldown: str | None,
+) -> dict[str, Any]:
+    """Return the fields of the policy that these options change."""
+    given: dict[str, Any] = {"min_readers": min_readers, "max_readers": max_readers}
+    given |= zip(("load", "target"), parse_target(target), strict=True) if target is not None else {}
+    for name, text in (("out_cooldown_s", out_cooldown), ("in_cooldown_s", in_cooldown)):
+        given[name] = None if text is None else _seconds(text)
+    return {name: value for name, value in given.items() if value is not None}
+
+
+def changed_policy(cluster: clusters_pb2.Cluster, changes: dict[str, Any]) -> Scaling:
+    if not cluster.HasField("scaling") and "max_readers" not in changes:
+        raise CommandFailed("auto scaling needs a maximum number of readers, such as --max-readers 4")
+    return replace(scaling_from(cluster.scaling) if cluster.HasField("scaling") else Scaling(), **changes)

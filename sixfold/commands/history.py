@@ -1,0 +1,180 @@
+"""`sixfold when`, `diff`, `undo` and `restore-table`: find a mistake, and take back only that."""
+
+import sys
+from typing import Annotated, Any, Final
+
+import typer
+
+from sixfold.display.command_hints import command
+from sixfold.display.output import console, json_result
+from sixfold.history.diff import print_diff
+from sixfold.history.engine import Answer
+from sixfold.history.past import Database, State, open_past
+from sixfold.history.search import answer_text, commit_time, find_change
+from sixfold.history.selection import Tables
+from sixfold.history.table_restore import restore_table_from
+from sixfold.history.undo import undo_span
+from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_source, resolve_cluster_name
+from sixfold.parsing.times import parse_time_us
+from volume.ids import MAIN_VOLUME
+
+_DIFFERENT: Final = 3
+"""The exit status with --exit-code. 1 and 2 mean errors."""
+
+
+def when(
+    query: Annotated[
+        str,
+        typer.Argument(
+            metavar="QUERY", help="A query whose answer shows the change; - reads standard input."
+        ),
+    ],
+    since: Annotated[
+        str | None,
+        typer.Option(metavar="TIME", help="A time before the change. Default: search back from --until."),
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option(metavar="TIME", help="A time after the change. Default: now.")
+    ] = None,
+    database: Database = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Find the commit from which a query has its current answer.
+
+    The command bisects the history with temporary clones. An error, such as a
+    missing table, is an answer too. If the answer changes all the time, ask a
+    yes-or-no question, such as whether a certain row exists.
+
+    Example:
+        sixfold when "SELECT count(*) FROM orders" --since '2 hours ago'
+    """
+    query = sys.stdin.read() if query == "-" else query
+    since_us, until_us = parse_time_us(since), parse_time_us(until)
+    if until_us and since_us > until_us:
+        raise typer.BadParameter("--since must be before --until")
+    with open_past(cluster, dir, control, database) as past:
+        change, clones = find_change(past, cluster, query, since_us, until_us)
+    old, new = _side(change.old_us, change.old), _side(change.new_us, change.new)
+    options = (*(("--database", database) if database else ()), "--at", old["time"], "--to", new["time"])
+    with json_result(as_json, cluster=cluster, old=old, new=new, clones=clones):
+        console.out(f"Until {old['time']}: {answer_text(change.old)}")
+        console.out(f"From  {new['time']}: {answer_text(change.new)}")
+        for purpose, name in (("see", "diff"), ("reverse", "undo")):
+            console.out(
+                f"To {purpose} the change: {command(name, *options, dir=dir, control=control, cluster=cluster)}"
+            )
+
+
+def _side(time_us: int, answer: Answer) -> dict[str, Any]:
+    return {"time": commit_time(time_us), "time_s": time_us / 1e6, **answer._asdict()}
+
+
+def diff(
+    context: typer.Context,
+    old: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="OLD", autocompletion=complete_source, help="A cluster or a snapshot. Default: --cluster."
+        ),
+    ] = None,
+    new: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="NEW", autocompletion=complete_source, help="A cluster or a snapshot. Default: --cluster."
+        ),
+    ] = None,
+    at: Annotated[str | None, typer.Option(metavar="TIME", help="The time of OLD. Default: now.")] = None,
+    to: Annotated[str | None, typer.Option(metavar="TIME", help="The time of NEW. Default: now.")] = None,
+    tables: Tables = None,
+    rows: Annotated[bool, typer.Option("--rows", help="Also print each changed row.")] = False,
+    exit_code: Annotated[
+        bool, typer.Option("--exit-code", help=f"Exit with {_DIFFERENT} if the two differ.")
+    ] = False,
+    database: Database = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Compare the schema and the rows of two points in time, clones or snapshots.
+
+    Both sides are read from temporary clones, so the clusters' own instances do
+    no work. With --table, only rows are compared.
+
+    Example:
+        sixfold diff --at '1 hour ago' --rows
+        sixfold diff main dev
+    """
+    if old is None and at is None:
+        raise typer.BadParameter("specify an earlier time with --at, or name a cluster or a snapshot")
+    states = [
+        State(resolve_cluster_name(context, name) if name else cluster, parse_time_us(time))
+        for name, time in ((old, at), (new, to))
+    ]
+    with open_past(states[0].source, dir, control, database) as past:
+        differs = print_diff(past, states, tables or [], rows=rows, as_json=as_json)
+    if exit_code and differs:
+        raise typer.Exit(_DIFFERENT)
+
+
+def undo(
+    at: Annotated[str, typer.Option(metavar="TIME", help="The last time before the mistake.")],
+    to: Annotated[str, typer.Option(metavar="TIME", help="The first time after the mistake.")],
+    tables: Tables = None,
+    apply: Annotated[
+        bool, typer.Option("--apply", help="Take a snapshot, and run the SQL in one transaction.")
+    ] = False,
+    skip_changed: Annotated[
+        bool, typer.Option("--skip-changed", help="Keep the rows that have changed since, and undo the rest.")
+    ] = False,
+    database: Database = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Print or run the SQL that reverses all commits in a span. Later commits stay.
+
+    `sixfold when` finds the span. If one of the rows has changed since, or a
+    foreign key would break, nothing is changed. Only rows are restored, not the
+    schema.
+
+    Example:
+        sixfold undo --at 10:04:59 --to 10:05:01 --apply
+    """
+    old, new = State(cluster, parse_time_us(at)), State(cluster, parse_time_us(to))
+    if old.time_us >= new.time_us:
+        raise typer.BadParameter("--at must be before --to")
+    with open_past(cluster, dir, control, database) as past:
+        undo_span(past, old, new, tables or [], apply=apply, skip_changed=skip_changed, as_json=as_json)
+
+
+def restore_table(
+    table: Annotated[str, typer.Argument(metavar="TABLE", help="The table, as NAME or SCHEMA.NAME.")],
+    at: Annotated[str, typer.Option(metavar="TIME", help="A time at which the table was intact.")],
+    new_name: Annotated[
+        str | None,
+        typer.Option(
+            "--as", metavar="NAME", help="Restore a copy with this name, without foreign keys and triggers."
+        ),
+    ] = None,
+    database: Database = None,
+    dir: Dir = DEFAULT_DIR,
+    cluster: Cluster = MAIN_VOLUME,
+    control: Control = None,
+    as_json: AsJson = False,
+) -> None:
+    """Bring one table back from a point in time, with its indexes.
+
+    The command never replaces a table. If the name is in use, choose another
+    one with --as.
+
+    Example:
+        sixfold restore-table orders --at '10 minutes ago' --as orders_before
+    """
+    state = State(cluster, parse_time_us(at))
+    with json_result(as_json, cluster=cluster) as result, open_past(cluster, dir, control, database) as past:
+        result |= restore_table_from(past, state, table, new_name)

@@ -1,0 +1,1 @@
+"""What commands do to a deployment: its machines, storage nodes, processes, logs and console."""

@@ -1,0 +1,94 @@
+"""Removes a machine from its deployment."""
+
+import time
+from typing import Final
+
+from launcher.data_directory import DataDirectory, MachineSpec, Stage
+from proto import machines_pb2 as pb
+from proto.status_pb2 import ClusterStatus
+from sixfold.control_client import SLOW_S_MAX, ControlClient
+from sixfold.display.machine_status import replacement_advice
+from sixfold.display.output import console, counted, on_interrupt, print_lines, print_progress
+from sixfold.display.region_status import is_secondary, own_cluster_option
+from sixfold.errors import CommandFailed
+from sixfold.local.stop import stop
+from volume.errors import MachineRemoved, PeerUnavailable
+
+POLL_S: Final = 0.5
+SILENCE_S_MAX: Final = 20.0
+"""How long the control plane may be unreachable. The machine that leaves may host its leader."""
+
+_NEW_SECRETS: Final = (
+    "The removed machine still has the SQL password and the API's access key. If you do not trust it,"
+    " rotate both; this needs downtime.\n"
+    "On a remaining machine, in the parent of its data directory:\n"
+    "  sixfold down --all\n"
+    "  openssl rand -hex 16 > .sixfold/password\n"
+    "  rm .sixfold/api/credentials\n"
+    "  sixfold up --detach\n"
+    "Then copy both files to every other machine, and run `sixfold up --detach` there. See"
+    " docs/operate/security.md."
+)
+
+
+def machine_named(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> str:
+    """Return the machine with this name or address, or else this one. Raises CommandFailed."""
+    if not found.machines:
+        raise CommandFailed("this deployment listens only on loopback, so it has no machine to remove")
+    if name is None and own:
+        return own.name
+    # A lost machine may have the same address as its replacement.
+    for each in sorted(found.machines, key=lambda it: it.state == "lost"):
+        if name in (each.name, each.host):
+            return each.name
+    problem = "specify the machine" if name is None else f"no machine is named {name!r}"
+    raise CommandFailed(f"{problem}; choose one of {', '.join(each.name for each in found.machines)}")
+
+
+def means_region(name: str | None, own: MachineSpec | None, found: ClusterStatus) -> bool:
+    """Return whether the old command that removed both machines and regions means a region."""
+    if name is None and found.machines and is_secondary(found) and own:
+        raise CommandFailed(
+            f"specify what to remove: this machine (`sixfold machines remove {own.name}`), or this whole"
+            f" region (`sixfold regions remove {found.regions.own}{own_cluster_option(found.regions)}`)"
+        )
+    if name is None:
+        return own is None
+    return not found.machines or any(each.name == name for each in found.regions.members)
+
+
+def remove_machine(
+    client: ControlClient, request: pb.LeaveRequest, found: ClusterStatus, own: DataDirectory | None
+) -> None:
+    """Drain and remove a machine, and say what is left to do. `own` is its data directory, if it is this one."""
+    machine = request.machine
+    hint = f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
+    with on_interrupt(hint):
+        _drain(client, request, is_own=own is not None)
+    if own:
+        stop(own, own.change(lambda spec: spec.with_machine(stage=Stage.LEFT)))
+    console.out(
+        f"Removed {machine} from the deployment. {own.path if own else 'Its data directory'} can be deleted."
+    )
+    console.out(_NEW_SECRETS)
+    if request.lost:
+        print_lines(replacement_advice(next(each for each in found.machines if each.name == machine), found))
+
+
+def _drain(client: ControlClient, request: pb.LeaveRequest, *, is_own: bool) -> None:
+    """Wait until the machine is removed, and print a line whenever the remaining work changes."""
+    with console.status(f"checking whether {request.machine} is reachable"):
+        reply, shown, responded_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), "", time.monotonic()
+    with console.status(f"removing {request.machine}"):
+        while not reply.removed:
+            left = f"{counted(reply.segments, 'segment')} and {counted(reply.instances, 'instance')}"
+            if shown != (shown := left):
+                print_progress(f"  {left} left on {request.machine}")
+            time.sleep(POLL_S)
+            try:
+                reply, responded_s = client.ask(request, pb.LeaveReply, SLOW_S_MAX), time.monotonic()
+            except PeerUnavailable as error:
+                if is_own and isinstance(error, MachineRemoved):
+                    return
+                if time.monotonic() - responded_s > SILENCE_S_MAX:
+                    raise CommandFailed(f"{error}; the removal of {request.machine} continues") from error

@@ -1,0 +1,129 @@
+"""Adds storage nodes, and watches a drain."""
+
+import time
+from pathlib import Path
+from typing import Final
+
+import typer
+from rich.status import Status
+
+from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.local_instances import check_zone, emptiest_zone
+from proto import status_pb2 as pb
+from proto.control_pb2 import AddNodeReply, AddNodeRequest, DrainReply, DrainRequest
+from sixfold.control_client import ControlClient
+from sixfold.display.output import console, counted, on_interrupt, print_progress
+from sixfold.display.status_tables import copy_progress, segment_name
+from sixfold.errors import CommandFailed
+from sixfold.local.layout import HOST, next_storage
+from sixfold.local.readiness import status_with_retry, wait_until_ready
+from sixfold.local.settings import is_taken
+from sixfold.options import connect
+
+POLL_S: Final = 0.25
+STUCK_S: Final = 3.0
+"""The command stops waiting if no segment could move for this long.
+
+The control plane plans twice a second.
+"""
+
+
+def add_node(
+    dir: Path, control: str | None, az: str | None, id: str | None, address: str | None
+) -> AddNodeReply:
+    """Start a node and wait until it responds, or register one that the user has started."""
+    data_dir = DataDirectory(dir)
+    if (id, address, control) == (None, None, None) and not data_dir.load().machine:
+        added = _start_node(data_dir, az)
+        return AddNodeReply(node=added.id, az=added.az, address=added.address)
+    with connect(dir, control) as client:
+        if (id, address) == (None, None) and client.status().machines:
+            placed = client.ask(AddNodeRequest(az=az or ""), AddNodeReply)
+            wait_until_ready(data_dir, placed.node, client)
+            return placed
+        if id and az and address and control:
+            client.ask(AddNodeRequest(node=id, az=az, address=address), AddNodeReply)
+            return AddNodeReply(node=id, az=az, address=address)
+    raise typer.BadParameter("a node on another machine requires --id, --az, --address and --control")
+
+
+def _start_node(data_dir: DataDirectory, az: str | None) -> ProcessSpec:
+    """Start another storage node in a local deployment, and return once it responds."""
+
+    def add(spec: DeploymentSpec) -> DeploymentSpec:
+        zone = az or emptiest_zone(spec, "storage")
+        return spec.with_process(next_storage(spec, zone, lambda port: not is_taken(f"{HOST}:{port}")))
+
+    spec = data_dir.load()
+    check_zone(spec, az)
+    with connect(data_dir.path) as control:
+        control.status()  # raises if no control plane would start the process
+        added = data_dir.change(add).of_role("storage")[-1]
+        control.ask(AddNodeRequest(node=added.id, az=added.az, address=added.address), AddNodeReply)
+        wait_until_ready(data_dir, added.id, control)
+    return added
+
+
+def drain_node(client: ControlClient, node: str) -> None:
+    """Start a drain, and show its progress until the node holds no segment."""
+    if left := client.ask(DrainRequest(node=node), DrainReply).segments:
+        print_progress(
+            f"Moving {counted(left, 'segment')} of {node} to other nodes. The drain continues after Ctrl-C."
+        )
+        hint = f"The drain continues. Cancel it with `sixfold drain {node} --undo`."
+        with on_interrupt(hint), console.status(f"draining {node}") as spinner:
+            _watch_drain(node, client, spinner)
+
+
+def _watch_drain(node: str, control: ControlClient, spinner: Status) -> None:
+    """Return when the node holds no segment. Raises CommandFailed if none of its segments can move."""
+    printed: dict[str, str] = {}
+    stuck_since = time.monotonic()
+    while True:
+        status = status_with_retry(control)
+        for each in status.changes:
+            if each.from_ == node and printed.get(name := segment_name(each)) != each.to:
+                printed[name] = each.to
+                print_progress(f"  {name}  {node} -> {each.to}")
+        node_status = next((each for each in status.nodes if each.id == node), None)
+        if node_status is None or not node_status.segments:
+            return
+        if not node_status.draining:
+            raise CommandFailed(
+                f"the drain of {node} was cancelled; {counted(node_status.segments, 'segment')} left there"
+            )
+        if len(node_status.stuck) < node_status.segments:
+            stuck_since = time.monotonic()
+        elif time.monotonic() - stuck_since > STUCK_S:
+            raise CommandFailed(no_room_message(node_status))
+        spinner.update(progress(node_status, status))
+        time.sleep(POLL_S)
+
+
+def progress(node_status: pb.Node, status: pb.ClusterStatus) -> str:
+    changes = [each for each in status.changes if each.from_ == node_status.id]
+    moves = ", ".join(f"{segment_name(each)} -> {each.to}: {copy_progress(each)}" for each in changes)
+    return f"{counted(node_status.segments, 'segment')} left on {node_status.id}. {moves or waiting_for(node_status.id, status)}"
+
+
+def waiting_for(node: str, status: pb.ClusterStatus) -> str:
+    """Return why no segment is moving at the moment."""
+    groups = {each.group for each in status.segments if each.node == node}
+    unhealthy = [
+        f"{segment_name(each)} on {each.node} is {each.state}"
+        for each in status.segments
+        if each.group in groups and each.state not in ("ok", "behind")
+    ]
+    return (
+        f"A segment moves only when all segments of its group are healthy: {', '.join(unhealthy[:3])}"
+        if unhealthy
+        else ""
+    )
+
+
+def no_room_message(node_status: pb.Node) -> str:
+    return (
+        f"cannot move {counted(node_status.segments, 'segment')} of {node_status.id}: no other node has room, because a"
+        f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {node_status.az}`"
+        f" to let the drain continue, or cancel it with `sixfold drain {node_status.id} --undo`"
+    )

@@ -1,0 +1,86 @@
+"""Compares two states of clusters, and prints the differences as they are found."""
+
+import json
+from collections.abc import Sequence
+from difflib import unified_diff
+
+from sixfold.comparison.compare import RowChange, TableDifference, compare, other_differences
+from sixfold.comparison.tables import Table
+from sixfold.display.differences import change_json, change_line, difference_json, printable, summary_lines
+from sixfold.display.progress import ProgressLine
+from sixfold.history.engine import HistoryEngine, Server
+from sixfold.history.past import Past, State
+from sixfold.history.selection import select_tables
+from sixfold.parsing.times import format_time_us
+
+
+def print_diff(past: Past, states: Sequence[State], tables: list[str], *, rows: bool, as_json: bool) -> bool:
+    """Compare the two states, and return whether they differ."""
+    with past.opened(*states) as sides:
+        output = (_JsonOutput if as_json else _TextOutput)(states, sides)
+        schema = [] if tables else _schema_diff(past.engine, *sides)
+        output.begin(schema)
+        differences, others = _compare_data(past.engine, sides, tables, output if rows else None)
+        differs = bool(schema or differences or others)
+        output.end(differences, others, differs=differs)
+    return differs
+
+
+def _schema_diff(engine: HistoryEngine, old: Server, new: Server) -> list[str]:
+    texts = [engine.schema_text(each).splitlines() for each in (old, new)]
+    return [] if texts[0] == texts[1] else list(unified_diff(texts[0], texts[1], "old", "new", lineterm=""))
+
+
+class _TextOutput:
+    """Prints the comparison as text, each row as soon as it is found."""
+
+    def __init__(self, states: Sequence[State], sides: Sequence[Server]) -> None:
+        self._sides = [(state.source, side.time_us) for state, side in zip(states, sides, strict=True)]
+
+    def begin(self, schema: list[str]) -> None:
+        old, new = (f"{source} as of {format_time_us(time_us)}" for source, time_us in self._sides)
+        print(
+            f"From {old} to {new}:", *(printable(each.expandtabs()) for each in schema), sep="\n", flush=True
+        )
+
+    def row(self, table: Table, change: RowChange) -> None:
+        print(change_line(table, change))
+
+    def end(self, differences: list[TableDifference], others: list[str], *, differs: bool) -> None:
+        print(*summary_lines(differences) or ["No rows differ." if differs else "No differences."], sep="\n")
+        if others:
+            print(printable(f"Other data differs: {', '.join(others)}."))
+
+
+class _JsonOutput(_TextOutput):
+    """Prints the comparison as one JSON object. It is written in parts, so that the rows need no memory."""
+
+    _separator = ""
+
+    def begin(self, schema: list[str]) -> None:
+        old, new = ({"source": source, "time_s": time_us / 1e6} for source, time_us in self._sides)
+        head = json.dumps({"old": old, "new": new, "schema": "\n".join(schema)})
+        print(f'{head.removesuffix("}")}, "rows": [', end="")
+
+    def row(self, table: Table, change: RowChange) -> None:
+        print(self._separator, json.dumps(change_json(table, change)), sep="\n", end="")
+        self._separator = ","
+
+    def end(self, differences: list[TableDifference], others: list[str], *, differs: bool) -> None:
+        tail = json.dumps(
+            {"tables": list(map(difference_json, differences)), "other": others, "differs": differs}
+        )
+        print(f"], {tail.removeprefix('{')}")
+
+
+def _compare_data(
+    engine: HistoryEngine, sides: Sequence[Server], tables: list[str], output: _TextOutput | None
+) -> tuple[list[TableDifference], list[str]]:
+    def print_row(table: Table, change: RowChange) -> None:
+        if output:
+            progress.clear()
+            output.row(table, change)
+
+    with engine.reader(sides[0]) as old, engine.reader(sides[1]) as new, ProgressLine() as progress:
+        found = compare(old, new, select_tables(engine, old, new, tables), progress.show_table, print_row)
+        return found, [] if tables else other_differences(old, new)

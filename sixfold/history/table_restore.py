@@ -1,0 +1,33 @@
+"""Brings one table back from a point in time."""
+
+from sixfold.client_programs import print_notice
+from sixfold.display.differences import printable
+from sixfold.display.output import console
+from sixfold.errors import CommandFailed
+from sixfold.history.past import Past, State
+from sixfold.history.selection import find_table
+from sixfold.parsing.times import format_time_us
+
+
+def restore_table_from(past: Past, state: State, table: str, new_name: str | None) -> dict[str, object]:
+    """Restore the table, print the result, and return it as the fields of --json."""
+    writer = past.writer_of(state.source)
+    with past.opened(state) as (clone,):
+        with past.engine.reader(clone) as then, past.engine.reader(writer) as now:
+            tables, taken = then.tables(), now.tables()
+        found = tables[find_table(table, tables, "at that time")]
+        name = found.name._replace(name=new_name or found.name.name)
+        if name in taken:
+            raise CommandFailed(
+                f"{name} exists: choose another name with --as, or reverse changes to its rows with"
+                " `sixfold undo`"
+            )
+        notices = [f"{found.name} is unlogged, so its rows have no history"] if found.unlogged else []
+        try:
+            past.engine.restore_table(clone, writer, found, name, notices.append)
+        finally:
+            for each in notices:
+                print_notice(printable(each))
+    copy = f" as {name}" if name != found.name else ""
+    console.out(f"Restored {found.name} from {format_time_us(clone.time_us)}{copy}.")
+    return {"schema": name.schema, "table": name.name, "time_s": clone.time_us / 1e6, "notices": notices}

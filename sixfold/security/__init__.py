@@ -1,0 +1,1 @@
+"""Issues certificates, and rotates the CA, the passwords and the master key."""

@@ -1,0 +1,43 @@
+"""Starts a rotation of the CA or the passwords, which the control plane performs, and watches it."""
+
+import time
+from pathlib import Path
+from typing import Final
+
+from proto.machines_pb2 import RotateReply, RotateRequest
+from proto.status_pb2 import RotationStatus
+from sixfold.control_client import ControlClient
+from sixfold.display.output import print_progress
+from sixfold.display.status_warnings import rotation_line
+from sixfold.errors import CommandFailed
+from sixfold.options import connect
+from volume.errors import VolumeError
+
+_POLL_S: Final = 1.0
+_STALLED_S: Final = 60.0
+
+
+def rotate(dir: Path, request: RotateRequest) -> bool:
+    """Start a rotation, and wait while it makes progress. Returns True if it has stopped after `--prepare`."""
+    with connect(dir) as client:
+        client.ask(request, RotateReply)
+        shown, deadline_s = "", time.monotonic() + _STALLED_S
+        while time.monotonic() < deadline_s:
+            time.sleep(_POLL_S)
+            if (found := _rotation_status(client)) is None:
+                continue
+            if not found.step or found.prepared:
+                return found.prepared
+            if shown != (shown := rotation_line(found)):
+                print_progress(shown)
+                deadline_s = time.monotonic() + _STALLED_S
+    raise CommandFailed(
+        f"the rotation is not complete, but continues by itself; `sixfold status` shows it. {shown}"
+    )
+
+
+def _rotation_status(client: ControlClient) -> RotationStatus | None:
+    try:
+        return client.status().rotation
+    except VolumeError:
+        return None  # the control planes restart during a rotation
