@@ -1,7 +1,7 @@
 """Application Auto Scaling for the readers of clusters. Other namespaces belong to the fallback.
 
 A scalable target is one API record of its cluster, with its tags and its policy. Together they set the cluster's
-autoscaling, as `sixfold autoscale` does.
+autoscaling, as `sixfold clusters set` does.
 """
 
 import asyncio

@@ -12,7 +12,7 @@ _RESUME_S_MAX: Final = 30.0
 
 
 async def resume(control: ControlClient, cluster: str, what: str) -> None:
-    """Resume the cluster. Any database client can do that, so the caller does not need the role `operate`."""
+    """Resume the cluster. Any database client can do that, so the caller does not need the role `operator`."""
     who = f"{what} (from {control.caller.address})" if control.caller else what
     request = capacity_pb2.WakeRequest(cluster=cluster, who=who)
     await replace(control, caller=None).change(request)

@@ -45,7 +45,7 @@ def fill(cluster: ThreeMachines, size: int) -> None:
 
 
 def join_s(cluster: ThreeMachines, host: Host) -> float:
-    """Measure the time from before `sixfold invite` until the machine has both of its zone's copies of every group."""
+    """Measure the time from before `sixfold machines invite` until the machine has both of its zone's copies of every group."""
 
     def is_full() -> bool:
         status = cluster.status()

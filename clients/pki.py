@@ -59,7 +59,7 @@ async def keep_renewed(transport: Transport, tls: Tls, control: str) -> None:
 def with_tls_renewal(
     main: Callable[[asyncio.Event], Awaitable[int]], tls: Tls | None
 ) -> Callable[[asyncio.Event], Awaitable[int]]:
-    """Wrap a service so that it also renews a TLS directory that `sixfold certificate` has created."""
+    """Wrap a service so that it also renews a TLS directory that `sixfold security certificate` has created."""
     if tls is None or not (tls.folder / CONTROL_FILE).exists():
         return main
     control = (tls.folder / CONTROL_FILE).read_text().strip()

@@ -17,7 +17,7 @@ BASE_PORTS: Final = {EngineName.POSTGRES: BASE_PORT, EngineName.MYSQL: 3340}
 READER_PORT: Final = 1
 """The reader endpoint."""
 CUSTOM_PORTS: Final = range(2, 10)
-"""The custom endpoints of `sixfold endpoints --add`."""
+"""The custom endpoints of `sixfold endpoints add`."""
 CONTROL_PORT: Final = 10
 """The control plane."""
 STORAGE_PORTS: Final = range(11, 17)

@@ -17,7 +17,7 @@ def receives_nothing(error: str, *, log_is_gone: bool) -> str:
     if log_is_gone:
         return (
             "receives nothing: the primary no longer has the log that it needs. Stop that region, and run"
-            " `sixfold follow` with an empty --dir and the same address"
+            " `sixfold regions follow` with an empty --dir and the same address"
         )
     return f"receives nothing: {error or 'it connects'}"
 

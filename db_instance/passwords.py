@@ -1,4 +1,4 @@
-"""Gives a running engine the passwords that `sixfold rotate-passwords` has installed on this machine."""
+"""Gives a running engine the passwords that `sixfold security rotate-passwords` has installed on this machine."""
 
 from db_instance.config import InstanceConfig
 from db_instance.engines.engine import Engine, EngineError

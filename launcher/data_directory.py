@@ -262,7 +262,7 @@ class DeploymentSpec:
             if each.id == target and each.wanted is DesiredState.STOPPED:
                 raise DataDirectoryError(
                     f"{target} belongs to {each.cluster}, which is stopped or paused; start it with"
-                    f" `sixfold start-cluster {each.cluster}`"
+                    f" `sixfold clusters start {each.cluster}`"
                 )
         return tuple(each for each in self.matching(target) if each.wanted is not DesiredState.STOPPED)
 

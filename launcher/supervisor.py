@@ -1,6 +1,6 @@
 """`python -m launcher.supervisor`: restarts the control plane of a deployment on loopback.
 
-There the control plane restarts all other processes, this one included. The supervisor respects `sixfold kill control`,
+There the control plane restarts all other processes, this one included. The supervisor respects `sixfold faults kill control`,
 and exits when no process of the deployment is left. On several machines, launcher/machine.py does this job.
 """
 

@@ -1,4 +1,4 @@
-"""The steps that `create`, `clone`, `restore`, `backtrack` and `sql --at` share."""
+"""The steps that `clusters create`, `clone`, `restore`, `backtrack` and `sql --at` share."""
 
 import time
 from collections.abc import Callable, Iterator

@@ -95,7 +95,7 @@ def _has_data(data_dir: DataDirectory) -> bool:
 def not_encrypted(data_dir: DataDirectory) -> CommandFailed:
     return CommandFailed(
         f"{data_dir.path} is not encrypted, and cannot be encrypted in place. Create an encrypted copy"
-        " with `sixfold backup URL --wait`, and then `sixfold restore --from URL --dir NEW"
+        " with `sixfold backups enable URL --wait`, and then `sixfold restore --from URL --dir NEW"
         " --master-key-file FILE main`"
     )
 

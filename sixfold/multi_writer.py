@@ -52,7 +52,7 @@ def check_writers(spec: DeploymentSpec, writers: int | None, readers: int) -> No
         )
     if instances > writers:
         raise CommandFailed(
-            f"each of the {instances} instances would become a writer: raise --writers, or `sixfold remove-reader` first"
+            f"each of the {instances} instances would become a writer: raise --writers, or `sixfold instances remove` first"
         )
 
 
@@ -83,7 +83,7 @@ def check_tables(client: ControlClient) -> None:
         if writer is None:
             raise CommandFailed(
                 "Cannot check the tables for multi-writer mode: main is stopped or paused. Run `sixfold"
-                " up`, then `sixfold start-cluster main` or `sixfold up --no-gateway`, and try again."
+                " up`, then `sixfold clusters start main` or `sixfold up --no-gateway`, and try again."
             )
         problems = client.ask(
             CheckTablesRequest(), CheckTablesReply, CHECK_TABLES_S_MAX, address=writer.address

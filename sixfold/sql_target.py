@@ -63,7 +63,7 @@ def status_and_address(
                 return status, each.report.sql_address
         if len(status.instances) > 1:
             raise CommandFailed("no reader is available now: `sixfold status` shows why")
-        raise CommandFailed("no reader is available: add one with `sixfold add-reader`")
+        raise CommandFailed("no reader is available: add one with `sixfold instances add`")
     if instance is None:
         return status, endpoint
     if instance not in addresses:

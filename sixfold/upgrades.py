@@ -23,7 +23,7 @@ _SILENCE_S_MAX: Final = 60.0
 
 COLLATION_NOTE: Final = (
     "The new version has another ICU library. After the upgrade, queries cannot use indexes on text until you run"
-    " `sixfold reindex`."
+    " `sixfold extensions reindex`."
 )
 
 

@@ -85,7 +85,7 @@ async def _start_cluster(control: ControlClient, *, cluster: str) -> None:
 
 async def _kill(control: ControlClient, *, target: str) -> Answer:
     if target in ("control", "api"):
-        raise invalid(f"The console could not start {target} again: use `sixfold kill {target}`.")
+        raise invalid(f"The console could not start {target} again: use `sixfold faults kill {target}`.")
     return await _set_desired_state(control, target, "killed")
 
 

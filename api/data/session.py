@@ -25,7 +25,7 @@ class Account:
 
 
 def without_password() -> NotAllowed:
-    return NotAllowed("an account without a password requires the role administer: use another secret")
+    return NotAllowed("an account without a password requires the role admin: use another secret")
 
 
 class DataSession(Protocol):

@@ -26,7 +26,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
 HOW_TO_ADD_REGIONS: Final = (
-    "each secondary region is a deployment of its own: start it with `sixfold follow --cluster NAME`"
+    "each secondary region is a deployment of its own: start it with `sixfold regions follow --cluster NAME`"
     " (docs/operate/regions.md)"
 )
 

@@ -69,7 +69,7 @@ async def _check_one_machine(control: ControlClient) -> None:
     if status.machines:
         raise invalid_combination(
             "a proxy needs a host of its own, which a deployment of several machines cannot give it: let the"
-            " gateway serve the cluster endpoint instead, with `sixfold capacity --gateway`"
+            " gateway serve the cluster endpoint instead, with `sixfold clusters set --gateway`"
         )
 
 

@@ -1,4 +1,4 @@
-"""Changes the roles of regions, as `sixfold switchover`, `promote` and `leave` do, but from any region."""
+"""Changes the roles of regions, as `sixfold regions switchover`, `promote` and `remove` do, but from any region."""
 
 import asyncio
 from contextlib import suppress
@@ -52,7 +52,7 @@ async def fail_over(
     """Promote the target, even if the primary is reachable."""
     there = await _control_client_of(control, regions, target)
     if there is None:
-        raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
+        raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold regions promote` there")
     await _note_if_other_region(control, there, f"Regions/Promote region={target.name}")
     region_state = await there.ask(
         pb.PromoteRequest(force=True, cluster=target.cluster), pb.Standing, _CHANGE_S_MAX

@@ -57,7 +57,7 @@ class AuditLog:
 
     def collect(self) -> Iterator[Metric]:
         metric = CounterMetricFamily(
-            "sixfold_refusals", "Denied requests; `sixfold audit` lists them", labels=["of"]
+            "sixfold_refusals", "Denied requests; `sixfold security audit` lists them", labels=["of"]
         )
         for of, count in self._refusals.items():
             metric.add_metric([of], count)

@@ -10,7 +10,7 @@ from control_plane.state.state import State
 from runtime.rpc.callers import Caller
 
 _SHOW_TOKEN: Final = (
-    "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold token make`"
+    "set SIXFOLD_TOKEN to an access token, which an administrator creates with `sixfold tokens create`"
 )
 
 
@@ -31,7 +31,7 @@ def authenticate(caller: Caller, state: State, owners: frozenset[int] | None, no
             return _own(name)
         return Principal(name, problem=f"the deployment belongs to another user: {_SHOW_TOKEN}")
     if not caller.is_encrypted and (state.trust is None or state.trust.accepts_plain):
-        return _own("anybody without TLS")  # until `sixfold secure`
+        return _own("anybody without TLS")  # until `sixfold security require-tls`
     return Principal("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")
 
 

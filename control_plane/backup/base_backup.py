@@ -168,7 +168,7 @@ class BaseCopier:
             began_s = self._clock.monotonic()
         if crc != layer.crc:
             raise CorruptPage(
-                f"cannot copy {layer.name}: the storage node's file is corrupt; repair it with `sixfold scrub`"
+                f"cannot copy {layer.name}: the storage node's file is corrupt; repair it with `sixfold nodes scrub`"
             )
         for name, part in differing.items():
             await self._archive.objects.put(name, part, replace=True)

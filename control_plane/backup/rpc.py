@@ -1,4 +1,4 @@
-"""The RPC handler of `sixfold backup`, and the status and Prometheus metrics of backups."""
+"""The RPC handler of `sixfold backups`, and the status and Prometheus metrics of backups."""
 
 from collections.abc import Callable, Iterator
 from typing import Final

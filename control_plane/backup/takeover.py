@@ -44,8 +44,8 @@ def check_takeover(state: State, cluster: str, url: str) -> None:
     for other in state.backups:
         if other.on and other.url == url and other.cluster != cluster:
             raise InvalidRequest(
-                f"cannot take over {url}: {other.cluster} is still backed up there. Run `sixfold backup"
-                f" off --cluster {other.cluster}` first"
+                f"cannot take over {url}: {other.cluster} is still backed up there. Run `sixfold backups"
+                f" disable --cluster {other.cluster}` first"
             )
 
 

@@ -92,7 +92,7 @@ def why_no_gateway(state: State, name: str) -> str:
     if state.is_multi_writer(name):
         return "it is a multi-writer cluster. `sixfold clone NEW` creates a single-writer copy"
     if (region_state := state.region_state(name)).others or region_state.follows:
-        return "it is a region of a global database. `sixfold leave` detaches it"
+        return "it is a region of a global database. `sixfold regions remove` detaches it"
     if all((each.cluster, each.name) != (name, WRITER_ENDPOINT) for each in state.endpoints):
         return (
             "its clients find the writer through DNS. These features need a deployment that `sixfold"

@@ -100,12 +100,12 @@ class ClusterController:
         if not state.instance(id).machine:
             raise InvalidRequest(
                 f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"
-                f" remove-reader {id}`"
+                f" instances remove {id}`"
             )
         if state.database(name).region_state.others and len(state.instances_of(name)) == 1:
             raise InvalidRequest(
                 f"cannot remove {id}: a region of a global database needs an instance; run `sixfold"
-                " leave` first"
+                " regions remove` first"
             )
 
     async def _try_switchover(self, state: State, name: str) -> None:

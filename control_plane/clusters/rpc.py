@@ -156,7 +156,7 @@ class ClusterHandlers:
             if request.HasField("stopped"):
                 self._check_stoppable(state, name)
                 state = cluster_specs.set_stopped(state, name, request.stopped)
-                state = capacity_rules.resume(state, name, "`sixfold start-cluster`", self._clock.now())
+                state = capacity_rules.resume(state, name, "`sixfold clusters start`", self._clock.now())
             return self._with_port(state, name, request.port) if request.HasField("port") else state
 
         await uninterrupted(self._controller.change(name, rule))

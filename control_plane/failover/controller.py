@@ -250,7 +250,7 @@ class FailoverController:
             raise InvalidRequest(f"cannot fail over to {to}: there is no instance of that name")
         if not others:
             raise VolumeBusy(
-                "cannot fail over: there is no other instance; add one with `sixfold add-reader`"
+                "cannot fail over: there is no other instance; add one with `sixfold instances add`"
             )
         if not eligible:
             why = f"{to} is not responding" if to else "no other instance is responding"

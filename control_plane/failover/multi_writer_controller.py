@@ -270,5 +270,5 @@ class MultiWriterController:
 
     def _start_hint(self, state: State, id: str) -> str:
         if not state.machines or (machine := state.instance(id).machine) in self._machines.heard():
-            return f"start {id} with `sixfold start {id}`"
-        return f"run `sixfold up` on {machine}, or move {id} with `sixfold leave {machine} --lost`"
+            return f"start {id} with `sixfold faults restart {id}`"
+        return f"run `sixfold up` on {machine}, or move {id} with `sixfold machines remove {machine} --lost`"

@@ -100,13 +100,13 @@ def join(state: State, token: JoinToken, name: str, az: str, host: str) -> State
     host = _checked_host(host)
     if token.machine and state.machine(token.machine).host != host:
         raise InvalidRequest(
-            "another machine has already used this join token; create a new one with `sixfold invite`"
+            "another machine has already used this join token; create a new one with `sixfold machines invite`"
         )
     earlier = next((each for each in state.present_machines() if each.host == host), None)
     if earlier and earlier.arrived:
         raise InvalidRequest(
             f"{host} is already the machine {earlier.name}. Start it with `sixfold up` in its data"
-            f" directory; if that directory is lost, run `sixfold leave {earlier.name} --lost` first"
+            f" directory; if that directory is lost, run `sixfold machines remove {earlier.name} --lost` first"
         )
     if earlier:
         state = _forget(state, earlier, name or earlier.name)
@@ -193,7 +193,7 @@ def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = Fals
     state = _without_tokens(change_machine(state, name, leaving=True), name)
     if lost:
         state = change_machine(state, name, removed=True, runs_control=False)
-        state = skip_volume_ids(state)  # this is also the last step of `take-over`
+        state = skip_volume_ids(state)  # this is also the last step of `machines take-over`
     if machine.is_schedulable and not any(
         each.is_schedulable and each.az == machine.az for each in state.machines
     ):
@@ -218,7 +218,7 @@ def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:
     if not stand_ins and all(each.az != machine.az for each in others):
         raise InvalidRequest(
             f"{machine.name} is the last machine of {machine.az}, which holds two of the six copies."
-            f" Join another machine to {machine.az} first, or add --stand-ins: other machines then hold"
+            f" Join another machine to {machine.az} first, or add --temporary-nodes: other machines then hold"
             " these copies on temporary storage nodes, which reduces fault tolerance"
         )
 

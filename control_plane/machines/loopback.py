@@ -1,7 +1,7 @@
 """A loopback deployment: one machine, whose agent runs in the control plane's process.
 
 The registry calls that agent's supervisor directly, so a dead writer is noticed at once. Kills and freezes are
-kept in cluster.json and not in the metadata, because `sixfold kill` also works without a control plane.
+kept in cluster.json and not in the metadata, because `sixfold faults kill` also works without a control plane.
 """
 
 import socket
@@ -85,7 +85,7 @@ class LoopbackMachine(MachineRegistry):
         return self._supervisor.may_engine_be_alive(id)
 
     def has(self, role: str, id: str) -> bool:
-        """Also True for a node that `sixfold add-node` has just listed, and after an interrupted removal."""
+        """Also True for a node that `sixfold nodes add` has just listed, and after an interrupted removal."""
         return super().has(role, id) or self._supervisor.has(role, id)
 
     async def report_machine(self, request: pb.ReportMachineRequest) -> pb.ReportMachineReply:

@@ -75,7 +75,7 @@ def targets_of(state: State, target: str) -> dict[str, str]:
                 if id == target:
                     raise InvalidRequest(
                         f"{id} is stopped: it is being moved or removed, or its cluster is stopped"
-                        f" (`sixfold start-cluster {each.cluster}`)"
+                        f" (`sixfold clusters start {each.cluster}`)"
                     )
             elif target and target in (id, each.id, each.az, machine.name) and each.role in _WITH_FAULTS:
                 found[id] = machine.name

@@ -158,7 +158,7 @@ class MachineRegistry:
     async def report_machine(
         self, request: control_pb2.ReportMachineRequest
     ) -> control_pb2.ReportMachineReply:
-        raise InvalidRequest("add machines to this deployment with `sixfold join`")
+        raise InvalidRequest("add machines to this deployment with `sixfold machines join`")
 
     # Assignments
 

@@ -75,7 +75,7 @@ def obstacles(state: State, reporting: Collection[str]) -> list[str]:
 
 
 def _unreachable(name: str) -> str:
-    return f"{name} is unreachable: start it, or remove it with `sixfold leave {name} --lost`"
+    return f"{name} is unreachable: start it, or remove it with `sixfold machines remove {name} --lost`"
 
 
 def confirm(state: State, machine: str, confirmed_id: str) -> State:

@@ -118,7 +118,7 @@ class MachineHandlers:
         if token := join_rules.token_of(state, request.secret, self._clock.now()):
             return token
         raise NotTrusted(
-            "the join token is invalid, already used, or expired; create a new one with `sixfold invite`"
+            "the join token is invalid, already used, or expired; create a new one with `sixfold machines invite`"
         )
 
     async def report(self, request: pb.ReportRequest) -> pb.ReportReply:

@@ -48,7 +48,7 @@ class PkiHandlers:
             machine = next((each for each in state.machines if each.name == name), None)
             if machine is None:
                 raise InvalidRequest(
-                    f"no machine is named {name}: a new machine gets its certificate through `sixfold join`"
+                    f"no machine is named {name}: a new machine gets its certificate through `sixfold machines join`"
                 )
             hosts.append(machine.host)
         reply = pb.CertifyReply(is_machine=bool(state.machines))
@@ -77,7 +77,7 @@ class PkiHandlers:
         name, tls = request.name, self._transport.tls
         state = await self._metadata.state()
         if name not in pki_of(state).names:
-            known = ", ".join(pki_of(state).names) or "none; `sixfold leave NAME` removes a machine"
+            known = ", ".join(pki_of(state).names) or "none; `sixfold machines remove NAME` removes a machine"
             raise InvalidRequest(f"no certificate is named {name!r}. Certificates: {known}")
         if name == caller().name or (tls is not None and name == name_of(tls)):
             raise InvalidRequest(
@@ -92,7 +92,7 @@ class PkiHandlers:
             if lacking := await self._without_certificate(state):
                 raise InvalidRequest(
                     f"nothing was changed, because these have no certificate: {'; '.join(lacking)}."
-                    " Issue one with `sixfold certificate`, then start the process with --tls"
+                    " Issue one with `sixfold security certificate`, then start the process with --tls"
                 )
             state = await self._change(lambda pki: replace(pki, accepts_plain=False))
         names = {*pki_of(state).names, *(each.name for each in state.machines)}

@@ -46,7 +46,7 @@ _UNKNOWN: Final = Progress(problem="not heard yet")
 
 def _problem_with(cluster: str, region: Region, error: VolumeError) -> str:
     if isinstance(error, NotTrusted | NotAllowed):
-        return f"{error} (`sixfold region-token {region.name}{cluster_option(cluster)}`)"
+        return f"{error} (`sixfold regions token {region.name}{cluster_option(cluster)}`)"
     return str(error) if isinstance(error, InvalidRequest) else "no answer"
 
 

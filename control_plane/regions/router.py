@@ -30,12 +30,14 @@ class RegionRouter:
         self._clock = clock
 
     async def start(self, folder: Path) -> None:
-        """Load the region states. `sixfold follow` leaves the initial one of `main` in `folder`."""
+        """Load the region states. `sixfold regions follow` leaves the initial one of `main` in `folder`."""
         file = folder / FIRST_REGION_STATE
         try:
             first = region_state_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
         except DecodeError as error:
-            raise UnknownFormat(f"{file} is corrupt: run `sixfold follow` with an empty --dir") from error
+            raise UnknownFormat(
+                f"{file} is corrupt: run `sixfold regions follow` with an empty --dir"
+            ) from error
         await self._controllers.start(first)
         file.unlink(missing_ok=True)
 

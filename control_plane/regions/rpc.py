@@ -115,7 +115,7 @@ class RegionHandlers:
         may_live = regions.region_state.follows and not request.force and primary.name not in regions.silent
         if may_live and (await regions.meet(primary)).serves:
             raise InvalidRequest(
-                f"the primary {primary.name} is reachable: use `sixfold switchover`, which loses no"
+                f"the primary {primary.name} is reachable: use `sixfold regions switchover`, which loses no"
                 " data, or add --force to promote anyway"
             )
         own = await self._until(
@@ -201,7 +201,7 @@ class RegionHandlers:
             )
         except (PeerUnavailable, DeadlineExceeded) as error:
             raise VolumeBusy(
-                f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold promote`"
+                f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold regions promote`"
             ) from error
         return await self._change(lambda now: rules.merge_topology(now, topology_from(reply.charter)))
 

@@ -11,7 +11,7 @@ from volume.errors import InvalidRequest
 TOKENS_MAX: Final = 500
 LIFETIME_S_MAX: Final = 366 * 24 * 3600
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
-_ASK: Final = "ask an administrator for a new one (`sixfold token make`)"
+_ASK: Final = "ask an administrator for a new one (`sixfold tokens create`)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ def find_tokens(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
 
 def with_revoked(tokens: AccessTokens, name_or_id: str) -> AccessTokens:
     if not (found := find_tokens(tokens, name_or_id)):
-        raise InvalidRequest("no token has that name or ID: `sixfold token list` shows them")
+        raise InvalidRequest("no token has that name or ID: `sixfold tokens list` shows them")
     return tuple(replace(each, revoked=True) if each in found else each for each in tokens)
 
 

@@ -63,7 +63,7 @@ def reset_origin(state: State, name: str, staging: str) -> str:
     if staging and not (state.spec(staging).is_staging and state.source_of(staging) == source):
         raise InvalidRequest(f"cannot reset {name}: {staging} is not a staging clone of {source}")
     if not staging and state.spec(name).prepare_script is not None:
-        raise InvalidRequest(f"cannot reset {name}: its script must run first; use `sixfold reset`")
+        raise InvalidRequest(f"cannot reset {name}: its script must run first; use `sixfold clusters reset`")
     return staging or source
 
 

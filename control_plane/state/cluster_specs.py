@@ -53,9 +53,9 @@ def idle_reason(state: State, name: str) -> str:
     if not state.is_cluster(name):
         return ""
     if state.phase(name) in STOPPED_PHASES:
-        return f"{name} is stopped; start it with `sixfold start-cluster {name}`"
+        return f"{name} is stopped; start it with `sixfold clusters start {name}`"
     if not state.instances_of(name):
-        return f"{name} has no instance; add a writer with `sixfold add-reader --cluster {name}`"
+        return f"{name} has no instance; add a writer with `sixfold instances add --cluster {name}`"
     return ""
 
 

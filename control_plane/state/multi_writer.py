@@ -22,7 +22,7 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
     """Make `main` a multi-writer cluster of these instances, or add members. Its writer keeps its volume."""
     if state.standing.others:
         raise InvalidRequest(
-            "a region of a global database cannot be multi-writer: run `sixfold up`, then `sixfold leave`"
+            "a region of a global database cannot be multi-writer: run `sixfold up`, then `sixfold regions remove`"
         )
     if state.spec(MAIN_VOLUME).capacity.has_gateway:
         raise InvalidRequest(

@@ -12,9 +12,9 @@ class Pki:
     """The CA's certificate, as PEM."""
     key: str = field(repr=False)
     accepts_plain: bool = False
-    """True until `sixfold secure`, in a deployment that started without certificates."""
+    """True until `sixfold security require-tls`, in a deployment that started without certificates."""
     names: tuple[str, ...] = ()
-    """The names of the certificates that `sixfold certificate` has issued, without those of machines."""
+    """The names of the certificates that `sixfold security certificate` has issued, without those of machines."""
     revoked: tuple[str, ...] = ()
 
 

@@ -19,7 +19,6 @@ from cluster.regions import (
     Progress,
     Region,
     RegionState,
-    cluster_option,
 )
 from control_plane.state.state import State
 from control_plane.state.upgrades import is_upgrading
@@ -65,7 +64,7 @@ def check_can_be_primary(state: State, cluster: str) -> None:
     if state.spec(cluster).capacity.has_gateway:
         raise InvalidRequest(
             "a cluster with the gateway or auto-pause cannot have secondary regions: run `sixfold"
-            f" capacity{cluster_option(cluster)} --no-gateway --min 0.5` there first"
+            f" clusters set {cluster} --no-gateway --min-acu 0.5` there first"
         )
     if not state.spec(cluster).runs or all(each.leaving for each in state.instances_of(cluster)):
         raise InvalidRequest(f"{cluster} has no running instance: start it, or add one, and try again")
@@ -84,7 +83,7 @@ def check_own_address(state: State, cluster: str, address: str) -> None:
 
 def topology_of(region_state: RegionState) -> GlobalTopology:
     if region_state.charter is None or not region_state.others:
-        raise InvalidRequest("this cluster has no other regions; create one with `sixfold follow`")
+        raise InvalidRequest("this cluster has no other regions; create one with `sixfold regions follow`")
     return region_state.charter
 
 
@@ -119,7 +118,7 @@ def joined(region_state: RegionState, new: Region, primary: Region) -> RegionSta
     if len(kept) == len(known) > SECONDARY_REGIONS_MAX:
         raise InvalidRequest(
             f"a global database can have at most {SECONDARY_REGIONS_MAX} secondary regions: remove one with"
-            " `sixfold leave REGION` first"
+            " `sixfold regions remove REGION` first"
         )
     names = {each.name for each in kept}
     if new.name in names:
@@ -184,7 +183,7 @@ def promoted(region_state: RegionState, own: Progress, id: str, now_s: float) ->
         raise InvalidRequest(f"{region_state.own} is already the primary")
     if topology.region(region_state.own) is None:
         raise InvalidRequest(
-            f"{region_state.own} was removed from the global database; run `sixfold leave` to let it accept writes"
+            f"{region_state.own} was removed from the global database; run `sixfold regions remove` to let it accept writes"
         )
     if topology.primary_term.is_undecided:  # this region has no data of that term
         before, cut_s = topology.reigns[:-1], topology.primary_term.cut_s
@@ -249,5 +248,5 @@ def check_backtrack_allowed(state: State, cluster: str) -> None:
     if state.region_state(cluster).others:
         raise InvalidRequest(
             f"cannot backtrack {cluster}: its secondary regions cannot be rewound. Get the old data with"
-            " `sixfold clone NEW --at TIME`, or run `sixfold leave` in each secondary region first"
+            " `sixfold clone NEW --at TIME`, or run `sixfold regions remove` in each secondary region first"
         )

@@ -72,7 +72,7 @@ def set_draining(state: State, node: NodeId, draining: bool) -> State:
 def remove_node(state: State, node: NodeId) -> State:
     if held := segments_by_node(state.volumes())[node]:
         raise InvalidRequest(
-            f"cannot remove {node}: it still holds segments ({held}); run `sixfold drain {node}` first"
+            f"cannot remove {node}: it still holds segments ({held}); run `sixfold nodes drain {node}` first"
         )
     left = tuple(each for each in state.nodes if each.id != node)
     if left == state.nodes:
@@ -213,7 +213,7 @@ def check_no_regions(state: State, cluster: str, action: str) -> None:
     """Raise InvalidRequest if the cluster has other regions. `action` is as in "cannot delete shop"."""
     if state.region_state(cluster).others:
         raise InvalidRequest(
-            f"{action}: it is a region of a global database; run `sixfold leave` in each secondary region first"
+            f"{action}: it is a region of a global database; run `sixfold regions remove` in each secondary region first"
         )
 
 

@@ -136,7 +136,7 @@ def _check_topology(state: State, cluster: str, *, is_major: bool) -> None:
     if is_major and ((region := state.region_state(cluster)).others or region.follows):
         raise InvalidRequest(
             "it is a region of a global database, and regions cannot replicate across major versions; detach"
-            " the secondary regions with `sixfold leave`, upgrade, and add new ones with `sixfold follow`"
+            " the secondary regions with `sixfold regions remove`, upgrade, and add new ones with `sixfold regions follow`"
         )
 
 

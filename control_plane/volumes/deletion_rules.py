@@ -67,7 +67,7 @@ def prune_records(state: State) -> State:
 
 
 def skip_volume_ids(state: State) -> State:
-    """Leave a gap in the ids. After `take-over`, the metadata may lack the newest volumes that nodes know."""
+    """Leave a gap in the ids. After `machines take-over`, the metadata may lack the newest volumes that nodes know."""
     id = VolumeId(state.highest_volume_id + _IDS_SKIPPED)
     marker = VolumeRecord(PlacedVolume(id, volume_names.deleted(id), 0, Epoch(0), "", ()), deleted=True)
     return replace(state, records={**state.records, id: marker})

@@ -86,7 +86,7 @@ def is_begun(state: State, spec: RestoreSpec) -> bool:
                 return True
             if volume.is_restoring:
                 raise InvalidRequest(
-                    f"another restore is creating {spec.name}; cancel it with `sixfold delete {spec.name}`"
+                    f"another restore is creating {spec.name}; cancel it with `sixfold clusters delete {spec.name}`"
                 )
     return False
 

@@ -30,7 +30,7 @@ def may_found(address: str, machines: Sequence[str], invited: Path, answers: Cal
 
 def invite(addresses: Sequence[str]) -> None:
     """Issue and store a join token for each address. Raises OSError, or CalledProcessError with the message of
-    `sixfold invite`."""
+    `sixfold machines invite`."""
     tokens = {
         each: subprocess.run(["sixfold", "invite"], capture_output=True, text=True, check=True).stdout
         for each in addresses

@@ -1,4 +1,4 @@
-"""The entry point of a container that is one machine of several. It executes `sixfold up` or `sixfold join`.
+"""The entry point of a container that is one machine of several. It executes `sixfold up` or `sixfold machines join`.
 
 The first of SIXFOLD_MACHINES creates the deployment and invites the others. It never creates a second one: after
 the loss of its volume, clients would find an empty database at its address.
@@ -81,7 +81,7 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
     print(
         f"This volume is empty, so {address} joins the deployment. If it was a member before, run on"
         " another machine:\n"
-        f"  sixfold leave {address} --lost && python -m container.invitations {address}",
+        f"  sixfold machines remove {address} --lost && python -m container.invitations {address}",
         flush=True,
     )
     _until(token.exists, f"a join token in {token}")
@@ -89,7 +89,7 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
     if address in machines[2:]:
         _wait_for_previous(machines[machines.index(address) - 1])
     other = next(filter(_answers, others), others[0])
-    os.execvp("sixfold", ["sixfold", "join", other, *place, "--token-file", str(token)])
+    os.execvp("sixfold", ["sixfold", "machines", "join", other, *place, "--token-file", str(token)])
 
 
 def _wait_for_previous(machine: str) -> None:

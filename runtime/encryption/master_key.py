@@ -210,7 +210,7 @@ class DataKey(Key):
     file: Path
 
     def wrapped(self) -> WrappedKey:
-        """Read the current wrapped key from the file, which `sixfold change-key` may replace at any time."""
+        """Read the current wrapped key from the file, which `sixfold security rotate-key` may replace at any time."""
         found = Encryption.load(self.file).key
         if found.key_id != self.id:
             raise InvalidRequest(

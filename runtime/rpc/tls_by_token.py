@@ -45,7 +45,7 @@ class TlsByToken(_UnverifiedTls):
             authority = await ca_at(address)
             if ca_hash(authority) != self._hash:
                 raise NotTrusted(
-                    f"{address} belongs to another deployment than the token, or the token is cut off or older than the last `sixfold rotate-ca`"
+                    f"{address} belongs to another deployment than the token, or the token is cut off or older than the last `sixfold security rotate-ca`"
                 )
             self._context = new_context(authority)
         return self._context

@@ -51,7 +51,7 @@ class Policy:
     """The deployment-wide rules for connections, as stored in policy.json."""
 
     accepts_plain: bool = False
-    """True until `sixfold secure`, in a deployment that was created without certificates."""
+    """True until `sixfold security require-tls`, in a deployment that was created without certificates."""
     removed: tuple[str, ...] = ()
     """The names of the machines whose certificates are revoked."""
     hosts: tuple[str, ...] = ()
@@ -99,7 +99,7 @@ class Tls:
             return cls(folder)
         except (OSError, ValueError) as error:
             raise InvalidRequest(
-                f"read the certificates in {folder}: {error}; `sixfold join` or `sixfold certificate` makes them"
+                f"read the certificates in {folder}: {error}; `sixfold machines join` or `sixfold security certificate` makes them"
             ) from None
 
     async def client_context(self, address: str) -> ssl.SSLContext:

@@ -33,7 +33,7 @@ _VERIFY_ERRORS: Final = {
 _HANDSHAKE_ERRORS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no certificate",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it demands a certificate; only the control plane's port takes a token",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that our certificate has expired: `sixfold certificate` makes a new one",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that our certificate has expired: `sixfold security certificate` makes a new one",
     "TLSV1_ALERT_UNKNOWN_CA": "it says that our certificate is not from its deployment",
 }
 

@@ -125,4 +125,4 @@ def _wait_until_uploaded(client: ControlClient, cluster: str, vdl: int) -> None:
             print_progress(backup_line(found).plain)
             printed_s = now_s
         time.sleep(_POLL_S)
-    raise CommandFailed(f"{cluster} has no backup configured: start one with `sixfold backup URL`")
+    raise CommandFailed(f"{cluster} has no backup configured: start one with `sixfold backups enable URL`")

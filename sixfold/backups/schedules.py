@@ -1,4 +1,4 @@
-"""The options of `sixfold backup` that schedule snapshots and verification, and the request that they make."""
+"""The options of `sixfold backups` that schedule snapshots and verification, and the request that they make."""
 
 import re
 import time

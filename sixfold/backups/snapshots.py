@@ -1,4 +1,4 @@
-"""`sixfold backup snapshots` and `backup delete-snapshot`. They use only the backup, and need no running
+"""`sixfold backups snapshots` and `backups delete-snapshot`. They use only the backup, and need no running
 cluster.
 """
 
@@ -27,7 +27,7 @@ async def list_snapshots(store: BackupStore, *, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps({"url": store.url, "snapshots": found}))
     elif not found:
-        console.out(f"{store.url} contains no snapshots. Create one with `sixfold snapshot NAME`.")
+        console.out(f"{store.url} contains no snapshots. Create one with `sixfold snapshots create NAME`.")
 
 
 async def delete_snapshot(store: BackupStore, name: str, *, as_json: bool) -> None:

@@ -1,4 +1,4 @@
-"""Takes over a backup location, for `sixfold backup --take-over` and `restore --take-over`."""
+"""Takes over a backup location, for `sixfold backups enable --take-over` and `restore --take-over`."""
 
 from typing import Annotated, Final
 

@@ -1,4 +1,4 @@
-"""`sixfold backup verify`: reads a whole backup, and test-restores its latest state into a temporary
+"""`sixfold backups verify`: reads a whole backup, and test-restores its latest state into a temporary
 directory.
 """
 

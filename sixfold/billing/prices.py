@@ -54,7 +54,9 @@ def read_prices(path: Path = OWN_PRICES) -> Prices:
         problem = f"it is not TOML: {error}"
     except (BadPrices, InvalidRequest) as error:
         problem = str(error)
-    raise BadPrices(f"prices in {path}: {problem}. `sixfold bill --show-prices` prints a file to begin with")
+    raise BadPrices(
+        f"prices in {path}: {problem}. `sixfold clusters bill --show-prices` prints a file to begin with"
+    )
 
 
 def _prices(found: dict[str, Any]) -> Prices:

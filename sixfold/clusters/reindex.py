@@ -21,7 +21,7 @@ def rebuild_stale_indexes(dir: Path, control: str | None, cluster: str) -> list[
     with connect(dir, control) as client:
         found = client.status(cluster)
         if found.paused and found.engine != EngineName.MYSQL:
-            found = resume_and_wait(client, cluster, "`sixfold reindex`")
+            found = resume_and_wait(client, cluster, "`sixfold extensions reindex`")
     if found.engine == EngineName.MYSQL:
         raise CommandFailed("reindex applies only to PostgreSQL: MySQL's collations never change")
     reports = [each.report for each in found.instances]

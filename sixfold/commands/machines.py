@@ -253,7 +253,7 @@ def service(
     the unit.
 
     The service runs as the owner of the data directory, and never creates a
-    deployment: run `sixfold up` or `sixfold join` as that user first.
+    deployment: run `sixfold up` or `sixfold machines join` as that user first.
 
     Example:
         sudo sixfold machines service install --dir /srv/sixfold

@@ -119,7 +119,7 @@ def remove(
 ) -> None:
     """Remove a storage node that holds no segments.
 
-    Run `sixfold drain` first. A lost node holds none once its segments have been
+    Run `sixfold nodes drain` first. A lost node holds none once its segments have been
     replaced. If Sixfold started the node, this stops its process and deletes its
     directory; otherwise, stop it yourself.
 

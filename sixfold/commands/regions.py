@@ -223,7 +223,7 @@ def token(
             else decode_text(chunks_of(sys.stdin.buffer), "the token")
         ).strip()
         if not secret:
-            raise CommandFailed(f"no token was given: create one with `sixfold token make` in {region}")
+            raise CommandFailed(f"no token was given: create one with `sixfold tokens create` in {region}")
     with connect(dir, control) as client:
         check_supports_regions(client, cluster)
         client.ask(

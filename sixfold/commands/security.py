@@ -166,7 +166,7 @@ def rotate_ca(
         print_json({"complete": not is_prepared, "authority_file": str(file), "ca_hash": new_hash})
     elif is_prepared:
         console.out(
-            f"Added the new CA. Give clients {file}, which has both CAs, then run `sixfold rotate-ca`."
+            f"Added the new CA. Give clients {file}, which has both CAs, then run `sixfold security rotate-ca`."
         )
     else:
         console.out(f"Replaced the CA and all certificates. Clients that verify servers need {file}.")

@@ -38,7 +38,7 @@ def console_link(dir: Path, control: str | None, api: str | None) -> tuple[str, 
     data_dir, token = DataDirectory(dir), token_in_environment() if control else ""
     if control and not token:
         raise CommandFailed(
-            "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold token`"
+            "without a data directory, the console needs an access token in SIXFOLD_TOKEN: see `sixfold tokens`"
         )
     url = url_of(parse_api(api) if api else _api_address(data_dir, control))
     try:

@@ -13,7 +13,7 @@ from sixfold.errors import CommandFailed
 from sixfold.options import token_in_environment
 
 _TOKEN_BYTES_MAX: Final = 4096
-NEEDS_JOIN_TOKEN: Final = "create one with `sixfold invite` on a machine of the deployment"
+NEEDS_JOIN_TOKEN: Final = "create one with `sixfold machines invite` on a machine of the deployment"
 
 
 def read_join_token(file: Path | None, advice: str) -> str:

@@ -70,7 +70,7 @@ def drain_node(client: ControlClient, node: str) -> None:
         print_progress(
             f"Moving {counted(left, 'segment')} of {node} to other nodes. The drain continues after Ctrl-C."
         )
-        hint = f"The drain continues. Cancel it with `sixfold drain {node} --undo`."
+        hint = f"The drain continues. Cancel it with `sixfold nodes drain {node} --undo`."
         with on_interrupt(hint), console.status(f"draining {node}") as spinner:
             _watch_drain(node, client, spinner)
 
@@ -124,6 +124,6 @@ def waiting_for(node: str, status: pb.ClusterStatus) -> str:
 def no_room_message(node_status: pb.Node) -> str:
     return (
         f"cannot move {counted(node_status.segments, 'segment')} of {node_status.id}: no other node has room, because a"
-        f" node holds at most one segment of a group, and a zone two. Run `sixfold add-node --az {node_status.az}`"
-        f" to let the drain continue, or cancel it with `sixfold drain {node_status.id} --undo`"
+        f" node holds at most one segment of a group, and a zone two. Run `sixfold nodes add --az {node_status.az}`"
+        f" to let the drain continue, or cancel it with `sixfold nodes drain {node_status.id} --undo`"
     )

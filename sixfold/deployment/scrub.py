@@ -27,7 +27,7 @@ Replies = dict[str, NodeScrub]
 def scrub_nodes(client: ControlClient, nodes: Sequence[str]) -> Replies:
     """Scrub these nodes, or all if there are none, and show the progress on a terminal."""
     bars = Progress(*_COLUMNS, console=console, transient=True, disable=not console.is_terminal)
-    with on_interrupt("The scrub continues. `sixfold scrub` shows its progress."), bars:
+    with on_interrupt("The scrub continues. `sixfold nodes scrub` shows its progress."), bars:
         if not (started := _request_scrub(client, nodes, start=True)):
             raise CommandFailed("there are no storage nodes")
         return _wait_until_done(started, client, bars)

@@ -1,4 +1,4 @@
-"""The lines of `status` and `backup` that describe a backup."""
+"""The lines of `status` and `backups` that describe a backup."""
 
 import math
 import time
@@ -19,7 +19,7 @@ def encryption_label(master_id: str) -> str:
 def backup_line(backup: BackupStatus) -> Text:
     if not backup.url:
         return Text(
-            "No backup is configured. Replication does not replace one: run `sixfold backup URL`.",
+            "No backup is configured. Replication does not replace one: run `sixfold backups enable URL`.",
             style="yellow",
         )
     parts = [f"backup {backup.url}", *([encryption_label(backup.master_key)] if backup.master_key else [])]
@@ -41,7 +41,7 @@ def backup_line(backup: BackupStatus) -> Text:
     if backup.verify_schedule.problems:
         line.append(
             f"\nThe last verification found {counted(backup.verify_schedule.problems, 'problem')}:"
-            f" {backup.verify_schedule.first_problem}. `sixfold backup verify` lists all.",
+            f" {backup.verify_schedule.first_problem}. `sixfold backups verify` lists all.",
             style="red",
         )
     return line.append(f"\nThe backup is stalled: {backup.held_by}", style="red") if backup.held_by else line

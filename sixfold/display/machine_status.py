@@ -59,7 +59,7 @@ def conflict_notes(status: pb.ClusterStatus) -> list[Text]:
     for host in status.foreign_hosts:
         name = next((it.name for it in status.machines if it.host == host and it.state != "lost"), "")
         advice = (
-            f"To replace it, run `sixfold leave {name} --lost` here, which prints the next steps."
+            f"To replace it, run `sixfold machines remove {name} --lost` here, which prints the next steps."
             if name
             else "No control plane is responding: start the other machines. If that machine had the"
             " only one, restore a backup."
@@ -79,7 +79,7 @@ def conflict_notes(status: pb.ClusterStatus) -> list[Text]:
 
 
 def replacement_advice(lost: pb.Machine, status: pb.ClusterStatus) -> list[str]:
-    """Return the steps for replacing a machine after `leave --lost`."""
+    """Return the steps for replacing a machine after `machines remove --lost`."""
     others = [each for each in status.machines if each.name != lost.name and each.state == "running"]
     host = next((each.host for each in others if each.runs_control), "ADDRESS")
     control = next((each.address for each in status.processes if each.role == "control"), "")
@@ -87,8 +87,8 @@ def replacement_advice(lost: pb.Machine, status: pb.ClusterStatus) -> list[str]:
     address = host if base_port in BASE_PORTS.values() else address_at(host, base_port)
     lines = [
         "To replace it, at the same address or another one:",
-        "  sixfold invite    # here: prints a token",
-        f"  sixfold join {address} --az {lost.az} --detach    # on the new machine, in an empty data directory",
+        "  sixfold machines invite    # here: prints a token",
+        f"  sixfold machines join {address} --az {lost.az} --detach    # on the new machine, in an empty data directory",
     ]
     if all(each.az != lost.az for each in others):
         lines.append(f"Until then, other machines hold the copies of {lost.az}.")
@@ -101,7 +101,7 @@ def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
         if each.state == "silent":
             line = (
                 f"{each.name} is unreachable. Start it with `sixfold up` on that machine. If it is"
-                f" permanently lost, run `sixfold leave {each.name} --lost`."
+                f" permanently lost, run `sixfold machines remove {each.name} --lost`."
             )
             notes.append(Text(line, style="red"))
             continue
@@ -116,7 +116,7 @@ def machine_notes(machines: Sequence[pb.Machine]) -> list[Text]:
         if each.master_key and len({other.master_key for other in machines} - {""}) > 1:
             line = (
                 f"{each.name} has the master key {each.master_key}, but other machines do not: run"
-                " `sixfold change-key` on those that have the old key."
+                " `sixfold security rotate-key` on those that have the old key."
             )
             notes.append(Text(line, style="yellow"))
         if cost := _COSTS.get(each.loss_costs):

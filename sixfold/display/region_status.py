@@ -52,7 +52,7 @@ def backup_warning(regions: GlobalStatus) -> str:
         return ""
     return (
         f"The primary region {regions.primary} has no backup. Each region has its own:"
-        f" run `sixfold backup URL{_cluster_option_in(regions, regions.primary)}` in {regions.primary}, with an empty location."
+        f" run `sixfold backups enable URL{_cluster_option_in(regions, regions.primary)}` in {regions.primary}, with an empty location."
     )
 
 
@@ -61,16 +61,14 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
     if warning := backup_warning(regions):
         notes.append(Text(warning, style="yellow"))
     if regions.trouble:
-        way_out = (
-            f"Run `sixfold follow` with an empty --dir, or detach this region with `sixfold leave{option}`."
-        )
+        way_out = f"Run `sixfold regions follow` with an empty --dir, or detach this region with `sixfold regions remove{option}`."
         notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"
         line = f"Commits are blocked: {why}. Unblock them with `sixfold regions{option} --max-lag off`."
         notes.append(Text(line, style="red"))
     for name in regions.lost:
-        how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold delete {name}`"
+        how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold snapshots delete {name}`"
         line = f"The snapshot {name} has this region's commits that were not replicated before a promotion: {how}."
         notes.append(Text(line, style="yellow"))
     return notes

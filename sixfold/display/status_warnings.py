@@ -26,7 +26,7 @@ _AVAILABLE: Final = (SegmentState.OK, SegmentState.BEHIND)
 
 _ACCEPTS_PLAIN: Final = (
     "This deployment accepts connections without TLS, so anyone who can reach its ports can read and"
-    " change all data. Give each process a certificate (`sixfold certificate`), then run `sixfold secure`."
+    " change all data. Give each process a certificate (`sixfold security certificate`), then run `sixfold security require-tls`."
 )
 
 
@@ -55,7 +55,7 @@ def warnings(status: pb.ClusterStatus) -> list[Text]:
 
 def rotation_line(rotation: pb.RotationStatus) -> str:
     if rotation.prepared:
-        return "A new CA is prepared. Give clients tls/authority.crt, then run `sixfold rotate-ca`."
+        return "A new CA is prepared. Give clients tls/authority.crt, then run `sixfold security rotate-ca`."
     doing = {
         "trust": "Rotating the CA, step 1 of 3: adding the new CA",
         "issue": "Rotating the CA, step 2 of 3: replacing the certificates",
@@ -128,7 +128,7 @@ def _instance_notes(instance: pb.Instance) -> Iterator[Text]:
             f"{index.database}.{index.schema}.{index.name}" for index in stale[:INDEXES_SHOWN_MAX]
         )
         more = f" and {len(stale) - INDEXES_SHOWN_MAX} more" if len(stale) > INDEXES_SHOWN_MAX else ""
-        line = f"The collation has changed. Queries cannot use {names}{more} until you run `sixfold reindex`."
+        line = f"The collation has changed. Queries cannot use {names}{more} until you run `sixfold extensions reindex`."
         yield Text(line, style="yellow")
 
 
@@ -182,4 +182,4 @@ def without_read_quorum(group: pb.LostGroup) -> str:
     line = f"{name} has no read quorum: {copies}, {group.needed} are needed."
     if group.loss_accepted:
         return f"{line} The loss was accepted, and the group is being rebuilt from the remaining copies."
-    return f"{line} If the others are permanently lost, run `sixfold accept-loss {name}`."
+    return f"{line} If the others are permanently lost, run `sixfold nodes accept-loss {name}`."

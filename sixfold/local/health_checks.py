@@ -93,7 +93,7 @@ def _disk_space(disk: Path) -> _Results:
     if free >= _FREE_BYTES_LOW:
         yield "ok", found
     else:
-        fix = "Enlarge the disk, delete clones and snapshots, or shorten the history with `sixfold window`."
+        fix = "Enlarge the disk, delete clones and snapshots, or shorten the history with `sixfold clusters set --retention`."
         level: Level = "error" if free < RESERVE_BYTES else "warning"
         yield level, f"{found} Tables cannot grow below {size_text(RESERVE_BYTES)}. {fix}"
 

@@ -130,7 +130,7 @@ def _summary(found: pb.ClusterStatus | None) -> str:
     if found is None:
         return (
             "the control plane is not responding; it restarts automatically, except after `sixfold"
-            " kill control`"
+            " faults kill control`"
         )
     count = sum(each.state == "running" for each in found.processes)
     return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the deployment'}"

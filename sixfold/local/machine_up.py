@@ -49,7 +49,7 @@ def check_machine(spec: DeploymentSpec, settings: Settings) -> None:
     except CommandFailed:
         raise CommandFailed(
             f"this machine no longer has the address {machine.host}: restore the address, or join with a"
-            f" new data directory and run `sixfold leave {machine.name} --lost`"
+            f" new data directory and run `sixfold machines remove {machine.name} --lost`"
         ) from None
 
 
@@ -113,7 +113,7 @@ def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDire
     address = host if spec.base_port in BASE_PORTS.values() else address_at(host, spec.base_port)
     lines = [
         "To add machines, run on each one:",
-        *(f"  sixfold join {address} --az {zone}" for zone in empty),
+        *(f"  sixfold machines join {address} --az {zone}" for zone in empty),
     ]
     lines.append(
         f"Each needs a single-use join token, valid for an hour. Create one with `{command('invite', dir=folder.path)}`."

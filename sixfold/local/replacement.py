@@ -1,4 +1,4 @@
-"""`sixfold join --replace`: removes a lost machine, and obtains the join token for its replacement."""
+"""`sixfold machines join --replace`: removes a lost machine, and obtains the join token for its replacement."""
 
 from typing import Final
 
@@ -9,8 +9,8 @@ from sixfold.errors import CommandFailed
 from volume.errors import NotAllowed
 
 NEEDS_ACCESS_TOKEN: Final = (
-    "--replace needs an administrator's access token instead of a join token: create one with `sixfold token make"
-    " NAME --right administer`"
+    "--replace needs an administrator's access token instead of a join token: create one with `sixfold tokens create"
+    " NAME --role admin`"
 )
 
 
@@ -39,6 +39,6 @@ def remove_lost_machine(
             client.ask(LeaveRequest(machine=name, stand_ins=True, lost=True), LeaveReply, SLOW_S_MAX)
     console.out(
         f"Removed {name} from the deployment. Its disk still has the SQL password and the API's access key: if you"
-        " do not trust it, run `sixfold rotate-ca` and `sixfold rotate-passwords` when its replacement runs."
+        " do not trust it, run `sixfold security rotate-ca` and `sixfold security rotate-passwords` when its replacement runs."
     )
     return az or zones[name], token

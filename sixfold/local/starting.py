@@ -210,5 +210,5 @@ def _is_running(folder: DataDirectory) -> bool:
     kill_moved(folder, folder.load())
     alive = pids.search(folder, folder.load().ids[0])
     if alive is not None and alive.paused and not folder.load().machine:
-        raise CommandFailed("the control plane is frozen: resume it with `sixfold resume control`")
+        raise CommandFailed("the control plane is frozen: resume it with `sixfold faults thaw control`")
     return alive is not None

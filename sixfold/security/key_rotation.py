@@ -69,7 +69,7 @@ def report_backup_keys(dir: Path, master_id: str) -> None:
         console.out("The deployment is not responding. Its backups need the old key until it runs again.")
         return
     for url, id in backups.items():
-        old_key = "the OLD key for now; `sixfold backup` shows when that has changed"
+        old_key = "the OLD key for now; `sixfold backups` shows when that has changed"
         console.out(f"The backup at {url} needs {'the new key' if id == master_id else old_key}.")
     console.out(
         "Keep the old key for other machines, stopped backups and copies of the data directory that"

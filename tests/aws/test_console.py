@@ -88,7 +88,7 @@ def test_bad_requests_say_what_is_wrong(do):
     assert "within the retention window" in do("backtrack", cluster="main", time_s=math.inf)["error"]
     assert "in the future" in do("backtrack", cluster="main", time_s=time.time() + 3600)["error"]
     assert "must be text" in do("delete", cluster=["main"])["error"]
-    assert "sixfold kill control" in do("kill", target="control")["error"]
+    assert "sixfold faults kill control" in do("kill", target="control")["error"]
     assert "at most" in do("sql", cluster="main", sql="x" * 300_000)["error"]
 
 

@@ -39,17 +39,17 @@ def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monke
     client = person("lea", "look")
     assert client("rds").describe_db_clusters(DBClusterIdentifier="main")["DBClusters"]
     assert "Metrics" in client("cloudwatch").list_metrics()
-    with refused("AccessDenied", "lea has the role look"):
+    with refused("AccessDenied", "lea has the role viewer"):
         client("rds").failover_db_cluster(DBClusterIdentifier="main")
     with refused("AccessDenied"):
         client("secretsmanager").get_secret_value(SecretId="any")
     assert client("sts").get_caller_identity()["Arn"] == "arn:aws:iam::000000000000:user/lea"
-    with refused("AccessDenied", "requires the role administer"):
+    with refused("AccessDenied", "requires the role admin"):
         client("kms").list_keys()
     with refused("AccessDeniedException"):
         client("rds-data").execute_statement(resourceArn="a" * 20, secretArn="a" * 20, sql="SELECT 1")
-    assert "lea has the role look" in with_token(cluster, "snapshot", "leas").stderr
-    assert "lea has the role look" in with_token(cluster, "load").stderr
+    assert "lea has the role viewer" in with_token(cluster, "snapshot", "leas").stderr
+    assert "lea has the role viewer" in with_token(cluster, "load").stderr
     assert send(cluster, "/console/do/kill", {"target": "s1"}, sign_in(cluster, link_of(cluster)))[0] == 403
     link = link_of(cluster)
     monkeypatch.delenv("SIXFOLD_TOKEN")
@@ -58,7 +58,7 @@ def test_the_role_look_changes_nothing_and_sees_no_secret(cluster, person, monke
     browser = Browser(tmp_path)
     try:
         browser.driver.get(link)
-        browser.sees("#you", "lea (role: look)")
+        browser.sees("#you", "lea (role: viewer)")
         browser.sees("#zones", "az1")
         shown = {each.get_attribute("id") for each in browser.all("button") if each.is_displayed()}
         assert shown - {"copy-connection-string"} == {"theme", "sign-out"}

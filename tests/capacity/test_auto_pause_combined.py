@@ -84,7 +84,7 @@ def test_commands_and_the_reader_endpoint_wake_it(cluster):
         (["failover"], "a failover"),
         (["add-reader"], "a new instance"),
         (["remove-reader", "db3"], "the removal of db3"),
-        (["start-cluster", "main"], "`sixfold start-cluster`"),
+        (["start-cluster", "main"], "`sixfold clusters start`"),
     ):
         until_paused(cluster)
         cluster.run(*words)

@@ -1,4 +1,4 @@
-"""`sixfold backup` with real processes and a third-party S3 server."""
+"""`sixfold backups` with real processes and a third-party S3 server."""
 
 import asyncio
 import json

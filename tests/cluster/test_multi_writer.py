@@ -184,7 +184,7 @@ def test_the_group_waits_only_for_members_that_may_have_the_last_commit(group):
     group.until(lambda: _events(group).count("writer.excused") > excused)
     group.write("db2", "only two")
     group.kill("db2")
-    group.until(lambda: "`sixfold start db2`" in group.status()["trouble"])
+    group.until(lambda: "`sixfold faults restart db2`" in group.status()["trouble"])
     group.start("db3")  # a majority, but not the right one
     group.until(lambda: [each["state"] for each in group.status()["instances"]][::2] == [_WAITING] * 2)
     assert "may have the latest commits" in group.status()["trouble"]

@@ -76,7 +76,7 @@ def test_a_node_is_drained_and_removed(cluster: Cluster, ledger: Ledger) -> None
         assert "Drained s4" in drained.stdout
         assert _holders(cluster) == holders - {"s4"} | {spare}
         refused = cluster.run("remove-node", "s5")
-        assert (refused.returncode, "run `sixfold drain" in refused.stderr) == (1, True), refused.stdout
+        assert (refused.returncode, "run `sixfold nodes drain" in refused.stderr) == (1, True), refused.stdout
         removed = cluster.run("remove-node", "s4")
         assert (removed.returncode, removed.stdout) == (0, "Removed s4.\n")
         assert "s4" not in {

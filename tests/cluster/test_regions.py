@@ -159,7 +159,7 @@ class TestAfterFailovers:
 
     def test_a_promotion_is_refused_while_the_primary_answers(self, regions) -> None:
         _, two = regions
-        assert "`sixfold switchover`, which loses no data" in two.run("promote").stderr
+        assert "`sixfold regions switchover`, which loses no data" in two.run("promote").stderr
 
     def test_the_lag_is_a_metric(self, regions) -> None:
         _, two = regions
@@ -268,7 +268,7 @@ def test_a_secondary_that_needs_deleted_log_says_how_to_replace_it(tmp_path: Pat
                     session.execute(statement)
         two.up()
         for each in (two, one):
-            each.until(lambda it=each: "`sixfold follow`" in it.regions()["members"][1]["state"])
+            each.until(lambda it=each: "`sixfold regions follow`" in it.regions()["members"][1]["state"])
         two.down()
         shutil.rmtree(two.folder.path)
         own = ("--own-url", two.url, "--base-port", str(two.port))

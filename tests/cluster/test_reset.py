@@ -1,4 +1,4 @@
-"""`sixfold reset` and `clone --prepare`."""
+"""`sixfold clusters reset` and `clone --prepare`."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""`sixfold service` under a real systemd, which boots in a container with its own network and a throwaway root."""
+"""`sixfold machines service` under a real systemd, which boots in a container with its own network and a throwaway root."""
 
 import os
 import shutil

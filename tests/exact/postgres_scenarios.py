@@ -91,7 +91,7 @@ def upgrade(folder: Path, seeds: range) -> None:
         _run(cluster, "upgrade", new, "--dry-run")  # downloads the `pg_dump` that reads both versions
         before = [_observe(cluster, each, new) for each in workloads]
         output = _run(cluster, "upgrade", new)
-        if "sixfold reindex" in output:
+        if "sixfold extensions reindex" in output:
             _run(cluster, "reindex")
         for workload, state in zip(workloads, before, strict=True):
             wrong = differences(state, _observe(cluster, workload, new))

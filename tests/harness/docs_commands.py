@@ -2,57 +2,51 @@
 
 import re
 from collections.abc import Iterator
-from itertools import groupby
 
-from typer.core import TyperArgument, TyperCommand, TyperOption
-from typer.main import get_command
+from typer.core import TyperArgument, TyperOption
 
-from sixfold.cli import _app
+from sixfold.cli.help import Command, spelling
+from sixfold.cli.tree import TREE
+from tests.harness.command_lines import all_commands
 
-_COMMON_OPTIONS = ("SIXFOLD_DIR", "SIXFOLD_CLUSTER", "SIXFOLD_CONTROL")
-"""The options that most commands take, by their variable. The page describes them once, at its top."""
+_COMMON_OPTIONS = ("--json", "--yes", "--dir", "--cluster", "--control")
+"""The options that many commands take. The page describes them once, at its top."""
 
 
 def command_reference() -> str:
-    commands = get_command(_app(typed="")).commands.values()
-    blocks = []
-    for heading, group in groupby(commands, lambda command: command.rich_help_panel):
-        blocks.append(f"## {heading}")
-        for command in group:
-            blocks.extend(_blocks(command))
+    commands, blocks = all_commands(), []
+    for heading, entries in TREE.items():
+        if not any(each.verbs for each in entries.values()):
+            blocks.append(f"## {heading}")
+        for name, entry in entries.items():
+            if entry.verbs:
+                blocks += [f"## {name.capitalize()}", *_paragraphs(commands[name].help)]
+            for path in [f"{name} {verb}" for verb in entry.verbs.split()] or [name]:
+                blocks.extend(_blocks(path, commands[path]))
     return "\n" + "\n\n".join(blocks) + "\n\n"
 
 
-def _blocks(command: TyperCommand) -> Iterator[str]:
-    arguments = [each for each in command.params if isinstance(each, TyperArgument)]
-    common = [each for each in command.params if each.envvar in _COMMON_OPTIONS]
-    own = [each for each in command.params if each not in arguments + common and not each.hidden]
-    usage = [
-        *map(_argument_usage, arguments),
-        *(_spelling(each) for each in own if each.required),
-        *(["[OPTIONS]"] if own else []),
-        *(f"[{_spelling(each)}]" for each in common),
-    ]
-    yield f"### sixfold {command.name}"
-    yield f"```text\n{' '.join(['sixfold', command.name, *usage])}\n```"
-    for paragraph in command.help.split("\n\n"):
-        yield re.sub(r"(?<=\.) (?=[A-Z`])", "\n", _prose(paragraph))
-    if rows := [_row(each) for each in arguments + own]:
-        yield "\n".join(["| Argument or option | Description |", "| --- | --- |", *rows])
+def _blocks(path: str, command: Command) -> Iterator[str]:
+    common = [each for each in command.visible if _is_common(each)]
+    own = sorted((it for it in command.visible if it not in common), key=lambda it: it.param_type_name)
+    usage = command.collect_usage_pieces()
+    if all(isinstance(each, TyperArgument) or each.required for each in own):
+        usage.remove("[OPTIONS]")
+    yield f"### sixfold {path}"
+    yield f"```text\n{' '.join(['sixfold', path, *usage, *(f'[{spelling(it)}]' for it in common)])}\n```"
+    yield from _paragraphs(command.help)
+    if own:
+        yield "\n".join(["| Argument or option | Description |", "| --- | --- |", *map(_row, own)])
+    yield "\n".join(["```sh", *command.examples, "```"])
 
 
-def _argument_usage(argument: TyperArgument) -> str:
-    name = _spelling(argument)
-    return name if argument.required or name.startswith("[") else f"[{name}]"
+def _is_common(parameter: TyperArgument | TyperOption) -> bool:
+    is_other_cluster = parameter.opts == ["--cluster"] and not parameter.envvar
+    return parameter.opts[0] in _COMMON_OPTIONS and not is_other_cluster
 
 
-def _spelling(parameter: TyperArgument | TyperOption) -> str:
-    if isinstance(parameter, TyperArgument):
-        return parameter.metavar or parameter.name.upper()
-    names = ", ".join([*parameter.opts, *parameter.secondary_opts])
-    if parameter.is_flag:
-        return names
-    return f"{names} {parameter.metavar or ('N' if 'int' in parameter.type.name else 'VALUE')}"
+def _paragraphs(text: str) -> list[str]:
+    return [re.sub(r"(?<=\.) (?=[A-Z`])", "\n", _prose(each)) for each in text.split("\n\n")]
 
 
 def _row(parameter: TyperArgument | TyperOption) -> str:
@@ -62,12 +56,12 @@ def _row(parameter: TyperArgument | TyperOption) -> str:
     if parameter.envvar:
         notes.append(f"Environment variable: `{parameter.envvar}`.")
     # A "|" cannot be escaped inside a code span in a way that both GitHub and MkDocs understand.
-    name = ", ".join(f"`{each}`" for each in _alternatives(_spelling(parameter)))
+    name = ", ".join(f"`{each}`" for each in _alternatives(spelling(parameter)))
     return f"| {name} | {' '.join(filter(None, notes))} |"
 
 
-def _alternatives(spelling: str) -> list[str]:
-    return spelling.strip("[]").split("|") if "|" in spelling else [spelling]
+def _alternatives(text: str) -> list[str]:
+    return text.strip("[]").split("|") if "|" in text else [text]
 
 
 def _prose(text: str) -> str:

@@ -109,11 +109,11 @@ def limit_rows() -> Rows:
         "statements that make a table larger fail",
     )
     yield "size of a protection group", _size(limits.SEGMENT_SIZE_BYTES), "the volume gets another group"
-    yield "instances of a cluster, writer included", INSTANCES_MAX, "`add-reader` fails"
+    yield "instances of a cluster, writer included", INSTANCES_MAX, "`instances add` fails"
     yield "writers of a multi-writer cluster", MEMBERS_MAX, "`up --writers` fails"
-    yield "secondary regions of a cluster", SECONDARY_REGIONS_MAX, "`follow` fails"
+    yield "secondary regions of a cluster", SECONDARY_REGIONS_MAX, "`regions follow` fails"
     yield "clones on one machine", CLONES_MAX, "`clone` and `restore` fail"
-    yield "custom endpoints", len(CUSTOM_PORTS), "`endpoints --add` fails"
+    yield "custom endpoints", len(CUSTOM_PORTS), "`endpoints add` fails"
     yield (
         "free disk space needed to keep history",
         _size(compactor._HISTORY_BYTES),
@@ -130,7 +130,7 @@ def limit_rows() -> Rows:
         "the reader restarts, and its clients must reconnect",
     )
     yield (
-        "retention window, unless `window` changes it",
+        "retention window, unless `clusters set` changes it",
         _time(WINDOW_S),
         "older states remain only in snapshots and backups",
     )

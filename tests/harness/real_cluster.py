@@ -16,7 +16,7 @@ from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_exited
 from runtime.addresses import host_and_port
 from sixfold.cluster_status import status_of
-from sixfold.commands.status import status_object
+from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
 from tests.harness.dialects import (
     DIALECTS,

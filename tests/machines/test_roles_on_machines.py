@@ -22,7 +22,7 @@ def test_tokens_and_the_audit_log_outlive_the_first_machine():
         )
 
         desk.must("snapshot", "janes", env=jane)
-        assert "jane has the role operate" in desk.run("invite", env=jane).stderr
+        assert "jane has the role operator" in desk.run("invite", env=jane).stderr
         assert "does not belong to this deployment" in desk.run("delete", "janes", env=wrong).stderr
         assert (
             "token is invalid"

@@ -298,7 +298,7 @@ def test_every_part_of_the_control_plane_has_a_place_in_the_order() -> None:
 
 
 def test_only_the_entry_point_imports_commands() -> None:
-    """Commands do not import each other, not even through another module. cli.py loads them by name."""
+    """Commands do not import each other, not even through another module. cli/tree.py loads them by name."""
     for file in _FILES:
         for line, name in _imports(file):
             assert not name.startswith("sixfold.commands"), (

@@ -4,9 +4,11 @@ import re
 from pathlib import Path
 
 import pytest
-from typer.main import get_command
 
-from sixfold.cli import _app
+from sixfold.cli.aliases import ALIASES
+from sixfold.cli.tree import ENTRIES
+from sixfold.local.systemd import HEADER
+from tests.harness.command_lines import all_commands
 from tests.harness.docs_environment import described_variables, variables_in_code
 from tests.harness.docs_links import inline_code, link_exists, relative_links, shell_script, tracked_files
 from tests.harness.docs_tables import (
@@ -46,14 +48,33 @@ def test_relative_links_and_anchors_exist(page: Path) -> None:
 
 def test_commands_in_the_manual_exist_and_have_their_options() -> None:
     """tests/cluster/test_tutorial.py runs the first pages. The other examples need buckets or machines."""
-    commands = get_command(_app(typed="")).commands
+    commands = all_commands()
     for page in (ROOT / "README.md", *pages()):
         for text in [*shell_script(page).splitlines(), *inline_code(page)]:
             for name, arguments in re.findall(r"(?:^|until |bin/)sixfold ([a-z][\w-]*)([^;|&#]*)", text):
+                if verbs := name in ENTRIES and ENTRIES[name].verbs.split():
+                    verb = re.match(r" ([a-z][\w-]*)", arguments)
+                    name = f"{name} {verb[1] if verb else verbs[0]}"
                 assert name in commands, f"{_name(page)}: {text}"
-                known = {flag for it in commands[name].params for flag in (*it.opts, *it.secondary_opts)}
+                known = {flag for it in commands[name].visible for flag in (*it.opts, *it.secondary_opts)}
                 used = re.findall(r" (--[\w-]+)", re.sub(r"'[^']*'|\"[^\"]*\"", "", arguments))
                 assert set(used) <= {*known, "--help"}, f"{_name(page)}: {text}"
+
+
+def test_docs_and_messages_use_no_old_spelling() -> None:
+    words = {each.old.split()[0] for each in ALIASES} - set(ENTRIES)
+    old = re.compile(
+        rf"sixfold(?: |\"\s+f?\" )(?:{'|'.join(words)})(?![\w-])"
+        rf"|`(?:{'|'.join(each for each in words if '-' in each)})[` ]"
+        r"|endpoints --(?:add|remove|allow)|regions --max-lag|--stand-ins|--right\b"
+    )
+    found = [
+        f"{_name(file)}: {spelling}"
+        for file in tracked_files(":!tests", ":!CHANGELOG.md", ":!sixfold/cli/aliases.py")
+        # The first line of a systemd unit identifies the units of earlier releases.
+        for spelling in old.findall(file.read_text(errors="replace").replace(HEADER.strip(), ""))
+    ]
+    assert found == []
 
 
 def test_pages_that_source_files_name_exist() -> None:

@@ -66,7 +66,7 @@ function drawPage(state) {
 /** base.css hides each element whose `data-needs` names a right that is not in `data-may`. */
 function drawYou({ name, may }) {
   document.body.dataset.may = may.join(" ");
-  byId("you").textContent = name && `${name} (role: ${may.at(-1) ?? "look"})`;
+  byId("you").textContent = name && `${name} (role: ${{ operate: "operator", administer: "admin" }[may.at(-1)] ?? "viewer"})`;
 }
 
 function drawAway(error) {

@@ -51,7 +51,7 @@ _IN_TABLESPACES: Final = Check(
 _INVALID_INDEXES: Final = Check(
     """SELECT current_database() || '.' || indexrelid::regclass FROM pg_index JOIN pg_class ON oid = indexrelid
         WHERE NOT indisvalid AND relkind = 'i' AND relpersistence <> 't'""",
-    "pg_upgrade would drop the invalid indexes {}: rebuild them with `sixfold reindex` or REINDEX, or drop them",
+    "pg_upgrade would drop the invalid indexes {}: rebuild them with `sixfold extensions reindex` or REINDEX, or drop them",
 )
 
 

@@ -51,7 +51,7 @@ _CHANGES: Final = (
         Check(
             f"SELECT current_database() || '.' || indexrelid::regclass FROM ({CASE_FOLDING_INDEXES}) it",
             "Version 18 folds the case of some letters differently. After the upgrade, queries cannot use the indexes"
-            " {} until you run `sixfold reindex`.",
+            " {} until you run `sixfold extensions reindex`.",
         ),
     ),
     _Change(

@@ -112,7 +112,7 @@ class Deployment:
         self._operator = world.network.host(f"operator{number}", Process("operator"))
 
     async def bootstrap(self, zones: Sequence[str], second_zone: str) -> None:
-        """Store what `sixfold up --listen` and `sixfold join` would. See `World.deploy`."""
+        """Store what `sixfold up --listen` and `sixfold machines join` would. See `World.deploy`."""
         nodes = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", "") for i in range(6)]
         instances = [Instance(f"db{i + 1}", az, "") for i, az in enumerate(zones)]
         first = Machine("m1", "az1", f"10.{self._number}.0.1", _BASE_PORT, runs_control=True)

@@ -198,7 +198,7 @@ async def test_a_process_is_found_where_its_pid_file_cannot_be_written(world: Wo
 
 
 async def test_a_running_process_of_the_same_name_is_adopted(world: World) -> None:
-    """`sixfold start` and the control plane have both started it, and one of the two found its ports taken."""
+    """`sixfold faults restart` and the control plane have both started it, and one of the two found its ports taken."""
     command = world._command(world.folder, SPEC, SPEC.process("s1"))
     other = pids.start(world.folder, "s1", command)
     await world.until(lambda: pids.find(world.folder, "s1") is not None)

@@ -1,7 +1,10 @@
 """The command line's arguments, output and exit status, with no deployment running."""
 
 import json
+import re
+import shlex
 import socket
+import subprocess
 import sys
 from pathlib import Path
 
@@ -10,6 +13,9 @@ import pytest
 from cluster.processes import DesiredState
 from launcher.data_directory import DataDirectory
 from sixfold.cli import main
+from sixfold.cli.help import Command
+from sixfold.cli.tree import ENTRIES
+from tests.harness.command_lines import all_commands, parsed
 from sixfold.local.layout import cluster_spec
 from tests.harness.ports import free_ports
 
@@ -74,6 +80,22 @@ class Run:
         ["add-node", "--id", "s9", "--control", "h:1"],
         ["drain"],
         ["accept-loss"],
+        ["faults"],
+        ["clusters", "set"],
+        ["clusters", "set", "--set", "work_mem"],
+        ["backups", "set"],
+        ["up", "--json"],
+        ["sql", "--json"],
+        ["autoscale", "of"],
+        ["autoscale", "off", "--max-readers", "2"],
+        ["window", "1 day", "dev"],
+        ["events", "--cluster"],
+        ["backup", "--keep", "1 day"],
+        ["backup", "off", "--keep-daily", "1"],
+        ["backup", "./here", "./there"],
+        ["token", "jane"],
+        ["token", "revoke", ""],
+        ["extensions", "postgis"],
     ],
     ids=" ".join,
 )
@@ -109,16 +131,61 @@ def test_a_command_that_fails_says_so_in_one_line(sixfold: Run, words: list[str]
     assert line in ran.err
 
 
-def test_help_names_the_commands(sixfold: Run) -> None:
+def test_the_top_help_fits_on_one_screen(sixfold: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
     ran = sixfold("--help")
+    assert (ran.status, len(ran.out.splitlines()) <= 50) == (0, True)
+    assert re.findall(r"^  ([a-z-]+)  ", ran.out, re.MULTILINE) == list(ENTRIES)
+
+
+@pytest.mark.parametrize("path", ["", *all_commands()])
+def test_each_help_ends_with_an_example_that_parses(sixfold: Run, path: str) -> None:
+    ran = sixfold(*path.split(), "-h")
     assert ran.status == 0
-    assert all(
-        f" {name} " in ran.out
-        for name in (
-            *("up", "down", "status", "sql", "kill", "pause", "resume", "start"),
-            *("add-node", "drain", "scrub", "accept-loss"),
-        )
+    examples = re.split(r"^Examples?:
+", ran.out, flags=re.MULTILINE)[1]
+    assert f"sixfold {path}" in examples
+    for example in examples.splitlines():
+        parsed(shlex.split(re.search(r"sixfold ([^<|)]*)", example)[1]))
+
+
+def test_every_command_has_json() -> None:
+    verbs = {path: command for path, command in all_commands().items() if isinstance(command, Command)}
+    lacking = [path for path, it in verbs.items() if not any("--json" in each.opts for each in it.params)]
+    assert lacking == ["completion"]
+
+
+def test_a_command_imports_only_its_own_module(tmp_path: Path) -> None:
+    code = (
+        "import atexit, sys; from sixfold.cli import main;"
+        " atexit.register(lambda: print([it for it in sys.modules if it.startswith('sixfold.commands.')])); main()"
     )
+    for word, modules in (("--version", []), ("--help", []), ("status", ["sixfold.commands.status"])):
+        done = subprocess.run([sys.executable, "-c", code, word], cwd=tmp_path, capture_output=True, text=True)
+        assert done.stdout.splitlines()[-1] == str(modules)
+
+
+def test_a_mistyped_verb_gets_a_suggestion(sixfold: Run) -> None:
+    assert "Did you mean 'status'" in sixfold("statsu").err
+    assert "Did you mean 'snapshots'" in sixfold("backups", "snapshot").err
+
+
+@pytest.mark.parametrize("words", [["backup"], ["backups", "enable"]], ids=" ".join)
+@pytest.mark.parametrize("word", ["list-snapshots", "OFF", "s3:bucket", "verify2", ""])
+def test_a_word_is_not_taken_for_a_path(sixfold: Run, words: list[str], word: str) -> None:
+    ran = sixfold(*words, word)
+    assert (ran.status, "neither a URL nor an existing directory" in ran.err) == (1, True)
+
+
+def test_an_unknown_cluster_fails_without_a_control_plane(sixfold: Run, folder: DataDirectory) -> None:
+    ran = sixfold("status", "--json", "--cluster", "mian", "--dir", str(folder.path))
+    assert (ran.status, ran.out, "Did you mean 'main'?" in ran.err) == (1, "", True)
+
+
+def test_json_leaves_only_the_result_on_standard_output(sixfold: Run, folder: DataDirectory) -> None:
+    ran = sixfold("faults", "kill", "az2", "--json", "--dir", str(folder.path))
+    assert json.loads(ran.out) == {"processes": ["s3", "s4"], "state": "killed"}
+    assert json.loads(sixfold("down", "--json").out) == {"stopped": []}
 
 
 def test_the_help_of_accept_loss_says_what_is_lost(sixfold: Run) -> None:

@@ -1,4 +1,4 @@
-"""`sixfold doctor` on a machine without a deployment, and the unit of `sixfold service`."""
+"""`sixfold doctor` on a machine without a deployment, and the unit of `sixfold machines service`."""
 
 import json
 import socket

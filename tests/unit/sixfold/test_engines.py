@@ -9,8 +9,8 @@ from cluster.engine import EngineName, Login
 from deploy.container.settings import engine_of
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
-from sixfold.commands.status import print_status
 from sixfold.display.output import console
+from sixfold.display.status import print_status
 from sixfold.engines import parse_engine
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import next_steps
@@ -46,7 +46,9 @@ def test_a_directory_remembers_its_engine_and_refuses_another(tmp_path: Path) ->
     made = prepare(folder, _MYSQL)
     assert (made.engine, made.instances[0].engine, made.endpoint) == ("mysql", "mysql", "127.0.0.1:3340")
     assert prepare(folder, Settings()) == made
-    with pytest.raises(CommandFailed, match=r"contains a MySQL cluster.*sixfold create .*--engine postgres"):
+    with pytest.raises(
+        CommandFailed, match=r"contains a MySQL cluster.*sixfold clusters create .*--engine postgres"
+    ):
         start(folder, Settings(engine=EngineName.POSTGRES))
     assert folder.load() == made
 

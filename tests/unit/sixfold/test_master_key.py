@@ -15,10 +15,11 @@ from launcher.data_directory import DataDirectory
 from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import KeySource, WrappedKey, load_data_key
 from runtime.objects.opening import DirectoryObjectStore
-from sixfold.commands.change_key import _rotate_deployment_key, change_key
+from sixfold.commands.security import rotate_key
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import cluster_spec
 from sixfold.master_key import backup_access, use_master_key
+from sixfold.security.key_rotation import rotate_deployment_key
 from volume.errors import InvalidRequest
 
 
@@ -75,8 +76,8 @@ def test_a_plain_cluster_and_a_key_beside_the_data_are_refused(folder, old) -> N
 def test_a_change_keeps_the_clusters_key_and_can_be_repeated(tmp_path, folder, old) -> None:
     key, new = load_data_key(folder.encryption_file), KeySource(str(tmp_path / "new.key"))
     assert (
-        _rotate_deployment_key(folder, None, new)
-        == _rotate_deployment_key(folder, old, new)
+        rotate_deployment_key(folder, None, new)
+        == rotate_deployment_key(folder, old, new)
         == key.wrapped().master_id
     )
     (tmp_path / "old.key").unlink()
@@ -88,7 +89,7 @@ def test_a_backup_keeps_the_newest_master_key(tmp_path, folder, old) -> None:
     encryption = BackupEncryption(load_data_key(folder.encryption_file))
     asyncio.run(encryption.claim(objects, "identity", "main"))
     access = backup_access(objects.url, old)
-    change_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
+    rotate_key(tmp_path / "new.key", old_key_file=tmp_path / "old.key", backup=objects.url)
     asyncio.run(encryption.claim(objects, "identity", "main"))  # as a machine with the old key does
     assert backup_access(objects.url, new) == access
     with pytest.raises(InvalidRequest, match="wrong master key"):

@@ -96,7 +96,7 @@ async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
             ("wrong", _STATUS, "does not belong to this deployment"),
             (old, _STATUS, "of old has expired"),
             (gone, _STATUS, "of gone was revoked"),
-            (looker, _FAILOVER, "requires the role operate, but lea has the role look"),
+            (looker, _FAILOVER, "requires the role operator, but lea has the role viewer"),
             (looker, clusters_pb2.GetRecordsRequest(), "administer"),
             (looker, clusters_pb2.GetRecordsRequest(prefix="arn:aws:secretsmanager:x"), "operate"),
             (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "administer"),
@@ -132,7 +132,7 @@ async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
         await port.ask(pb.ActForRequest(behalf=behalf, method=method, request=_FAILOVER.SerializeToString()))
         await port.ask(_STATUS, made.token)
         await port.ask(control_pb2.GetVolumeRequest())
-        with pytest.raises(NotAllowed, match="jane has the role operate"):
+        with pytest.raises(NotAllowed, match="jane has the role operator"):
             await port.ask(pb.ActForRequest(behalf=behalf, method=RIGHTS.method(pb.MakeTokenRequest)))
         with pytest.raises(InvalidRequest):
             await port.ask(pb.RevokeTokenRequest(name=made.token))

@@ -21,7 +21,7 @@ from control_plane.state.event_log import with_events
 from control_plane.state.model import Instance, WriterTerm
 from control_plane.state.state import State
 from endpoints.balancing import rank_targets, readers_or_writer
-from sixfold.commands.autoscale import parse_target
+from sixfold.clusters.scaling import parse_target
 from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 

@@ -1,4 +1,4 @@
-"""`sixfold leave` waits until it is certain whether a machine is reachable, even right after the control
+"""`sixfold machines remove` waits until it is certain whether a machine is reachable, even right after the control
 plane's start.
 """
 

@@ -71,7 +71,7 @@ def test_removing_a_lost_machine_completes_the_step():
     [
         (_STATE, _ALL[:2], "m3 is unreachable"),
         (_OLDER, _ALL, "m1 runs an older release"),
-        (replace(_STATE, rotation=_PASSWORDS), _ALL, "sixfold rotate-passwords"),
+        (replace(_STATE, rotation=_PASSWORDS), _ALL, "sixfold security rotate-passwords"),
     ],
 )
 def test_a_rotation_is_refused(state, reporting, reason):

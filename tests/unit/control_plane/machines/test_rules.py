@@ -186,7 +186,7 @@ def test_a_lost_machine_is_removed_at_once_and_shown_until_its_copies_are_replac
 
 def test_the_last_machine_of_a_zone_is_replaced_at_its_address_as_the_error_advises():
     state = join_rules.add_token(settled(joined(first(), "az2", "az3")), "secret", 0)
-    with pytest.raises(InvalidRequest, match="`sixfold leave m3 --lost` first"):
+    with pytest.raises(InvalidRequest, match="`sixfold machines remove m3 --lost` first"):
         ask(state, "az3", "10.0.0.3")
     state = settled(join_rules.arrive(ask(join_rules.leave(state, "m3", lost=True), "az3", "10.0.0.3"), "m4"))
     assert [each.machine for each in state.nodes if each.az == "az3"] == ["m4", "m4"]

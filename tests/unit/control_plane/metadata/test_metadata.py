@@ -289,7 +289,7 @@ async def test_a_node_is_drained_and_takes_segments_again(placed: Metadata) -> N
 
 async def test_a_node_is_removed_once_it_holds_nothing(placed: Metadata) -> None:
     with pytest.raises(
-        InvalidRequest, match=r"remove s6: it still holds segments \(1\); run `sixfold drain s6` first"
+        InvalidRequest, match=r"remove s6: it still holds segments \(1\); run `sixfold nodes drain s6` first"
     ):
         await placed.change(rules.remove_node, S6)
     await placed.change(rules.put_nodes, [node for node in SPARE if node.id == S8], [])

@@ -10,9 +10,9 @@ from cluster.regions import Progress, Region, RegionState
 from control_plane.metadata.encoding import decode, encode_changes
 from control_plane.state import regions as rules
 from control_plane.state.state import State
-from sixfold.commands.regions import parse_limit
 from sixfold.errors import CommandFailed
 from sixfold.parsing.region_urls import parse_region
+from sixfold.parsing.times import parse_lag_limit
 from volume.errors import InvalidRequest
 
 
@@ -114,9 +114,9 @@ def test_wrong_urls_are_refused_without_their_password(url: str) -> None:
 
 
 def test_limits_as_users_write_them() -> None:
-    assert [parse_limit(each) for each in ("20", "20s", "2 minutes", "OFF")] == [20, 20, 120, 0]
+    assert [parse_lag_limit(each) for each in ("20", "20s", "2 minutes", "OFF")] == [20, 20, 120, 0]
     with pytest.raises(CommandFailed):
-        parse_limit("0")
+        parse_lag_limit("0")
 
 
 def test_a_sixth_secondary_is_refused_but_may_replace_one_at_its_address() -> None:

@@ -166,7 +166,7 @@ async def test_a_retry_completes_an_interrupted_removal(store: Metadata) -> None
     local = LeftoverProcesses()
     edge = server(store, None, local)
     await store.change(rules.put_nodes, [Node(NodeId("s7"), "az1", "h:7")], [])
-    with pytest.raises(InvalidRequest, match="run `sixfold drain"):
+    with pytest.raises(InvalidRequest, match="run `sixfold nodes drain"):
         await edge.remove_node(pb.RemoveNodeRequest(node="s6"))
     assert local.removed == []
     for _ in range(2):

@@ -14,9 +14,10 @@ from launcher.data_directory import DataDirectory
 from launcher.local_instances import emptiest_zone
 from proto import control_pb2
 from proto.status_pb2 import ClusterStatus
-from sixfold.commands import accept_loss, nodes
-from sixfold.commands.accept_loss import parse_group
-from sixfold.commands.nodes import progress, waiting_for
+from sixfold.commands import nodes
+from sixfold.deployment import nodes as drain
+from sixfold.deployment.accept_loss import parse_group
+from sixfold.deployment.nodes import progress, waiting_for
 from sixfold.errors import CommandFailed
 from sixfold.local import readiness
 from sixfold.local.layout import cluster_spec
@@ -26,9 +27,9 @@ from volume.errors import InvalidRequest, PeerUnavailable, VolumeBusy
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nodes, "POLL_S", 0.001)
+    monkeypatch.setattr(drain, "POLL_S", 0.001)
     monkeypatch.setattr(readiness, "POLL_S", 0.001)
-    monkeypatch.setattr(nodes, "STUCK_S", 0.01)
+    monkeypatch.setattr(drain, "STUCK_S", 0.01)
 
 
 @pytest.fixture
@@ -67,7 +68,7 @@ def test_a_node_is_stored_registered_and_waited_for(
     folder.save(cluster_spec(60_000))
     starting = {"processes": [process("s7", "starting")]}
     control.statuses = [{}, {"processes": []}, starting, {"processes": [process("s7", "running")]}]
-    nodes.add_node(folder.path, "az2")
+    nodes.add(folder.path, "az2")
     added = folder.load().process("s7")
     assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az2", address=added.address)]
     assert capsys.readouterr().out == f"Added storage node s7 in az2 at {added.address}.\n"
@@ -85,7 +86,7 @@ def test_a_node_that_does_not_start_fails_the_command(
     folder.stderr_file("s7").write_text("no such disk\n")
     control.statuses = [{"processes": [process("s7", "crashed", crashes=3)]}]
     with pytest.raises(CommandFailed, match="s7 did not start: exited with status 1"):
-        nodes.add_node(folder.path)
+        nodes.add(folder.path)
     assert "no such disk" in capsys.readouterr().out
 
 
@@ -99,7 +100,7 @@ def test_the_zone_with_fewest_nodes_gets_the_next() -> None:
 def test_an_external_node_is_only_registered(
     control: FakeControl, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    nodes.add_node(az="az1", id="s7", address="host:1", control="control:1")
+    nodes.add(az="az1", id="s7", address="host:1", control="control:1")
     assert control.told == [control_pb2.AddNodeRequest(node="s7", az="az1", address="host:1")]
     assert "Added storage node s7" in capsys.readouterr().out
 
@@ -126,22 +127,23 @@ def test_a_drain_completes_when_no_segment_is_left(
     control.statuses = [found(1), found(1, to="s7"), found(1, to="s7"), found(0)]
     nodes.drain("s3", control="h:1")
     assert control.told == [control_pb2.DrainRequest(node="s3", undo=False)]
-    assert capsys.readouterr().out.splitlines() == [
+    out, err = capsys.readouterr()
+    assert err.splitlines() == [
         "Moving 1 segment of s3 to other nodes. The drain continues after Ctrl-C.",
         "  pg0/c  s3 -> s7",
-        "Drained s3: it holds no segments.",
     ]
+    assert out == "Drained s3: it holds no segments.\n"
 
 
 def test_a_node_is_removed(control: FakeControl, capsys: pytest.CaptureFixture[str]) -> None:
-    nodes.remove_node("s7", control="h:1")
+    nodes.remove("s7", control="h:1")
     assert control.told == [control_pb2.RemoveNodeRequest(node="s7")]
     assert capsys.readouterr().out == "Removed s7.\n"
 
 
 def test_a_drain_that_can_move_nothing_says_so(control: FakeControl) -> None:
     control.statuses = [found(1, stuck=1)]
-    with pytest.raises(CommandFailed, match=r"cannot move 1 segment of s3: .*add-node --az az2"):
+    with pytest.raises(CommandFailed, match=r"cannot move 1 segment of s3: .*nodes add --az az2"):
         nodes.drain("s3", control="h:1")
 
 
@@ -215,10 +217,10 @@ def test_the_groups_name_has_to_be_typed(
     control.statuses = [{"without_read_quorum": [LOST]}]
     monkeypatch.setattr("sys.stdin", io.StringIO("yes\npg3\n"))
     with pytest.raises(CommandFailed, match="nothing was changed"):
-        accept_loss.accept_loss("pg3", control="h:1")
+        nodes.accept_loss("pg3", control="h:1")
     assert control.told == []
     capsys.readouterr()
-    accept_loss.accept_loss("pg3", control="h:1")
+    nodes.accept_loss("pg3", control="h:1")
     assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]
     told = capsys.readouterr().out.splitlines()
     assert "pg3 has no read quorum: 2 of its 6 copies are available, 3 are needed." in told[0]
@@ -228,7 +230,7 @@ def test_the_groups_name_has_to_be_typed(
 
 def test_yes_skips_the_confirmation(control: FakeControl) -> None:
     control.statuses = [{"without_read_quorum": [LOST]}]
-    accept_loss.accept_loss("pg3", yes=True, control="h:1")
+    nodes.accept_loss("pg3", yes=True, control="h:1")
     assert control.told == [control_pb2.AcceptLossRequest(volume="main", group=3)]
 
 
@@ -240,5 +242,5 @@ def test_yes_skips_the_confirmation(control: FakeControl) -> None:
 def test_a_loss_is_accepted_only_where_there_is_one(control: FakeControl, lost: list[Any], why: str) -> None:
     control.statuses = [{"without_read_quorum": lost}]
     with pytest.raises(CommandFailed, match=why):
-        accept_loss.accept_loss("pg3", yes=True, control="h:1")
+        nodes.accept_loss("pg3", yes=True, control="h:1")
     assert control.told == []

@@ -10,7 +10,7 @@ from runtime.encryption.ciphers import Key
 from runtime.encryption.master_key import WrappedKey
 from runtime.objects.access import access_from_environment
 from runtime.objects.opening import open_objects
-from sixfold.commands.backup import check_encrypted
+from sixfold.backups.opening import check_encrypted
 from sixfold.errors import CommandFailed
 
 

@@ -5,8 +5,9 @@ import typer
 from rich.console import Console
 
 from proto.control_pb2 import NodeScrub, ScrubRequest
-from sixfold.commands import scrub as module
-from sixfold.commands.scrub import is_intact, lines, scrub, summary
+from sixfold.commands.nodes import scrub
+from sixfold.deployment import scrub as module
+from sixfold.deployment.scrub import finding_lines, is_intact, summary_line
 from sixfold.errors import CommandFailed
 from tests.unit.sixfold.fake_control import FakeControl
 from volume.errors import InvalidRequest, PeerUnavailable
@@ -110,6 +111,6 @@ def test_a_refusal_of_the_control_plane_fails_the_command(run: Any) -> None:
 
 def test_the_summary_counts() -> None:
     replies = {"s1": reply(found=["x"], mended=["x"], bytes_total=3 << 30, layers=1, frames=1)}
-    assert summary(replies) == "scrubbed 1 layer, 1 frame, 3.0 GiB on 1 node: 1 corrupt, 1 repaired"
+    assert summary_line(replies) == "scrubbed 1 layer, 1 frame, 3.0 GiB on 1 node: 1 corrupt, 1 repaired"
     assert is_intact(replies)
-    assert lines(replies) == ["s1  corrupt   x", "s1  repaired  x"]
+    assert finding_lines(replies) == ["s1  corrupt   x", "s1  repaired  x"]

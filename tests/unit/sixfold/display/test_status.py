@@ -12,8 +12,8 @@ from runtime.rpc.socket_transport import SocketTransport
 from runtime.rpc.transport import Handlers
 from sixfold import control_client
 from sixfold.commands import status
-from sixfold.commands.status import print_status
 from sixfold.display.output import console, size_text
+from sixfold.display.status import print_status
 from sixfold.display.status_warnings import without_read_quorum
 from sixfold.errors import OlderCluster
 from tests.unit.sixfold.fake_control import FakeControl
