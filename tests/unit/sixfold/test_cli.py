@@ -15,8 +15,8 @@ from launcher.data_directory import DataDirectory
 from sixfold.cli import main
 from sixfold.cli.help import Command
 from sixfold.cli.tree import ENTRIES
-from tests.harness.command_lines import all_commands, parsed
 from sixfold.local.layout import cluster_spec
+from tests.harness.command_lines import all_commands, parsed
 from tests.harness.ports import free_ports
 
 
@@ -142,8 +142,7 @@ def test_the_top_help_fits_on_one_screen(sixfold: Run, monkeypatch: pytest.Monke
 def test_each_help_ends_with_an_example_that_parses(sixfold: Run, path: str) -> None:
     ran = sixfold(*path.split(), "-h")
     assert ran.status == 0
-    examples = re.split(r"^Examples?:
-", ran.out, flags=re.MULTILINE)[1]
+    examples = re.split(r"^Examples?:\n", ran.out, flags=re.MULTILINE)[1]
     assert f"sixfold {path}" in examples
     for example in examples.splitlines():
         parsed(shlex.split(re.search(r"sixfold ([^<|)]*)", example)[1]))
@@ -161,7 +160,9 @@ def test_a_command_imports_only_its_own_module(tmp_path: Path) -> None:
         " atexit.register(lambda: print([it for it in sys.modules if it.startswith('sixfold.commands.')])); main()"
     )
     for word, modules in (("--version", []), ("--help", []), ("status", ["sixfold.commands.status"])):
-        done = subprocess.run([sys.executable, "-c", code, word], cwd=tmp_path, capture_output=True, text=True)
+        done = subprocess.run(
+            [sys.executable, "-c", code, word], cwd=tmp_path, capture_output=True, text=True
+        )
         assert done.stdout.splitlines()[-1] == str(modules)
 
 
