@@ -3,6 +3,10 @@
 import psycopg
 import pytest
 
+from proto.clusters_pb2 import ChangeClusterRequest
+from sixfold.cluster_settings import change_settings, parameters_of, restart_cluster, settings_of
+from sixfold.errors import CommandFailed
+from sixfold.options import connect
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster
 
 
@@ -123,6 +127,40 @@ def test_settings_apply_at_once_or_after_a_reboot(own):
     assert _everywhere(own, "SHOW max_connections") == {"600"}
     assert [each["needs_restart"] for each in own.reports()] == [[], []]
     assert own.writer() == writer
+
+
+def test_the_command_line_changes_the_same_settings_as_the_api(own):
+    def change(**fields):
+        return change_settings(client, ChangeClusterRequest(name=own.name, **fields), is_here=True)
+
+    def listed():
+        return {
+            it.name: (it.value, it.source, sorted(it.pending_restart))
+            for it in parameters_of(client, own.name)
+        }
+
+    own.choose()
+    with connect(own.cluster.folder.path) as client:
+        change(
+            parameters={"set": {"work_mem": "11MB", "max_locks_per_transaction": "70"}},
+            deletion_protection=True,
+        )
+        assert _everywhere(own, "SHOW work_mem") == {"11MB"} and own.described()["DeletionProtection"]
+        own.modify(DeletionProtection=False)
+        assert not settings_of(client, own.name).deletion_protection
+        with pytest.raises(CommandFailed, match=r"were not changed: work_mem: invalid value"):
+            change(parameters={"set": {"work_mem": "plenty", "jit": "off"}})
+        own.choose(lock_timeout="90s")
+        assert {name: it for name, it in listed().items() if it[1] == "cluster"} == {
+            "lock_timeout": ("90s", "cluster", []),
+            "max_locks_per_transaction": ("70", "cluster", own.instances),
+            "work_mem": ("11MB", "cluster", []),
+        }
+        assert restart_cluster(client, own.name)[-1] == own.writer()
+        assert _everywhere(own, "SHOW max_locks_per_transaction") == {"70"}
+        change(parameters={"reset": ["work_mem", "max_locks_per_transaction"]})
+        assert listed()["max_locks_per_transaction"] == ("", "default", own.instances)
+    own.reboot()
 
 
 def test_a_setting_that_stops_the_start_is_left_out(own):

@@ -8,7 +8,7 @@ from tests.aws.console_http import link_of, send, sign_in
 from tests.aws.control_port import ControlPort
 
 NAME = "main.guarded"
-HOW = f"--db-cluster-identifier {NAME} --no-deletion-protection"
+HOW = f"sixfold clusters set {NAME} --no-deletion-protection"
 
 
 def test_nothing_deletes_a_protected_cluster(cluster, rds):

@@ -31,7 +31,8 @@ from tests.machines.three_machines import ThreeMachines
 from tests.machines.upgrade import final_findings, report, unpack
 from tests.machines.write_probe import WriteProbe
 
-RELEASE: Final = "03c5d28"
+RELEASES: Final = {"03c5d28": OLDER, "e43732c": "0.2.0.dev0"}
+"""By commit: the version that it reports."""
 _LOGS: Final = ROOT / "build" / "upgrade-machines-logs"
 _NEW_FEATURES: Final = (
     ("endpoints", "--allow", "0.0.0.0/0"),
@@ -44,12 +45,13 @@ _BULK_ROWS: Final = 200_000
 class MachineUpgrade:
     """A deployment of the old release, and the steps of its upgrade."""
 
-    def __init__(self, undoing: ExitStack, engine: EngineName) -> None:
+    def __init__(self, undoing: ExitStack, engine: EngineName, release: str) -> None:
+        self._old_version = RELEASES[release]
         self.cluster = ThreeMachines(undoing, engine, ("--segment-size", "32MiB"), encrypted=True)
         self.keep_logs = self.cluster.keep_logs
         self._hosts, folder = self.cluster.hosts, self.cluster.hosts[0].home.parent
         self._backup = str(folder / "backup")
-        old = unpack(RELEASE, folder)
+        old = unpack(release, folder)
         command("env", "-C", str(old), sys.executable, "setup.py", "build_ext", "--inplace")
         for host in self._hosts:
             host.code = old
@@ -59,11 +61,13 @@ class MachineUpgrade:
         load, probe = Load(cluster, history, Gate(), ledger, random.Random()), WriteProbe(cluster.connect)
         self._hosts[0].must("backup", self._backup, "--wait")
         early = self._copy(self._hosts[0], ledger, "clone", "early")
+        self._use_records(self._hosts[0], 1, "clone", "masked")
         leader = cluster.leader()
         for host in sorted(self._hosts, key=lambda it: (it is leader) != leader_first):
             self._step(probe, f"upgrade {host.name}", partial(self._upgrade, host))
             if sum(each.code == ROOT for each in self._hosts) == (1 if leader_first else 2):
                 self._use_mixed_versions(host, probe, ledger)
+        self._assert_keeps_records(host, 3)
         for words in _NEW_FEATURES[:2]:
             host.must(*words)
         assert "All machines run" in host.run("doctor").stdout
@@ -96,7 +100,7 @@ class MachineUpgrade:
 
     def _until_safe(self, host: Host) -> None:
         """Wait until `status` on an upgraded machine shows the right versions, and allows the next step."""
-        wanted = {it.address: (VERSION if it.code == ROOT else OLDER, True) for it in self._hosts}
+        wanted = {it.address: (VERSION if it.code == ROOT else self._old_version, True) for it in self._hosts}
 
         def is_safe() -> bool:
             machines = host.status().get("machines", ())
@@ -107,17 +111,37 @@ class MachineUpgrade:
     def _use_mixed_versions(self, new: Host, probe: WriteProbe, ledger: Ledger) -> None:
         """Each release leads and writes once, after the other one, and serves the other's commands."""
         old = next(each for each in self._hosts if each.code != ROOT)
-        assert f": {OLDER}" in new.run("doctor").stdout
-        for leader, other in ((new, old), (old, new)):
+        assert f": {self._old_version}" in new.run("doctor").stdout
+        for number, (leader, other) in enumerate(((new, old), (old, new)), 2):
             self._step(probe, f"elect {leader.name}", partial(self._elect, leader.code))
             self._step(probe, f"write on {leader.name}", partial(self._write_on, leader))
             for words in _NEW_FEATURES:
                 refusal = new.run(*words).stderr
                 assert "needs this release of Sixfold" in refusal, f"{words}: {refusal}"
+            self._assert_keeps_records(old, number - 1)
+            self._use_records(old, number, "reset", "masked")
             self._assert_has(other, "mixed", self._copy(other, ledger, "clone", "mixed"))
             other.must("delete", "mixed")
             other.must("backup", "--wait")
             self._until_safe(new)
+
+    def _use_records(self, old: Host, number: int, *prepare: str) -> None:
+        """Store the number with those commands of the old release that write API records, if it has them."""
+        if self._old_version != OLDER:
+            (script := old.home / "prepare.sql").write_text(
+                f"CREATE TABLE prepared AS SELECT {number}00 AS n;"
+            )
+            old.must(*prepare, "--prepare", str(script))
+            old.must("endpoints", "--allow", f"0.0.0.0/0,192.0.2.{number}")
+            old.must("backup", "--keep-daily", str(number))
+
+    def _assert_keeps_records(self, host: Host, number: int) -> None:
+        if self._old_version != OLDER:
+            status = host.status()
+            assert f"192.0.2.{number}/32" in status["allowed_networks"]
+            assert status["backup"]["snapshot_schedule"]["daily"] == number
+            host.must("reset", "masked")
+            assert f"{number}00" in host.must("sql", "--cluster", "masked", "SELECT n FROM prepared")
 
     def _elect(self, code: Path) -> None:
         """Restart the leading control plane until one with this code leads."""
@@ -156,9 +180,11 @@ class MachineUpgrade:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.machines.upgrade_machines", description=__doc__)
     parser.add_argument("--leader", choices=("first", "last"), default="first", help="its machine's turn")
-    leader_first, engine = parser.parse_args().leader == "first", EngineName.POSTGRES
+    parser.add_argument("--from", dest="release", choices=list(RELEASES), default="e43732c")
+    given = parser.parse_args()
+    leader_first, engine = given.leader == "first", EngineName.POSTGRES
     return run_with_cluster(
-        lambda _, undoing: MachineUpgrade(undoing, engine),
+        lambda _, undoing: MachineUpgrade(undoing, engine, given.release),
         lambda it: report(it.perform(leader_first)),
         _LOGS,
         engine,

@@ -56,6 +56,7 @@ PROTO_EDGES: Final = {
     "control_plane/capacity/rpc.py",
     "control_plane/clusters/rpc.py",
     "control_plane/clusters/report.py",
+    "control_plane/clusters/settings.py",
     "control_plane/probes/rpc_clients.py",
     "control_plane/auth/interceptor.py",
     "control_plane/auth/actions.py",

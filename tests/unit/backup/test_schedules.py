@@ -8,15 +8,15 @@ from backup.contents import BackupIndex, BaseBackupEntry, ClusterProperties, Log
 from backup.restore_plan import plan_snapshot_restore
 from backup.snapshots import with_scheduled_snapshot, without_expired_snapshots, without_snapshot
 from cluster.roles import Action
-from cluster.schedules import Job, Schedule, SnapshotRetention, backup_schedule_key, schedule_key
+from cluster.schedules import Job, Schedule, SnapshotRetention, schedule_key
 from control_plane.auth.actions import action_of
 from control_plane.schedules.jobs import backup_jobs
 from control_plane.schedules.rules import schedules_in
 from control_plane.schedules.scheduler import Scheduler
-from control_plane.state.api_records import check_client_may_write, put_api_records
+from control_plane.state.backups import backup_schedule, set_backup_schedule
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State
-from proto.clusters_pb2 import PutRecordsRequest, Record
+from proto.clusters_pb2 import ChangeClusterRequest
 from runtime.loops import cancel_and_wait
 from tests.harness.waiting import wait_until_async
 from tests.simulation.sim_clock import SimClock
@@ -59,24 +59,19 @@ def test_snapshots_that_share_a_base_backup_are_deleted_separately_and_manual_on
 
 
 def test_only_an_administrator_can_schedule_the_jobs_of_a_backup():
-    def action(key):
-        request = PutRecordsRequest(record=[Record(key="other"), Record(key=key)])
-        return action_of("/sixfold.clusters.Clusters/PutRecords", request.SerializeToString())
-
-    own, foreign = backup_schedule_key("main", Job.BACKUP_SNAPSHOT), schedule_key("main", "mine")
-    check_client_may_write(own)
-    assert (action(own), action(foreign)) == (Action.ADMINISTER, Action.OPERATE)
-    text = Schedule("mine", Job.BACKUP_SNAPSHOT, "rate(1 day)", 0, daily=1).to_json()
-    state = State(memos={key: ApiRecord(key, text, 1, "main") for key in (own, foreign)})
-    assert [each.record.key for each in schedules_in(state)] == [own]
+    request = ChangeClusterRequest(backup_schedule=[{"job": Job.BACKUP_SNAPSHOT}]).SerializeToString()
+    assert action_of("/sixfold.clusters.Clusters/ChangeCluster", request) is Action.ADMINISTER
+    key, text = (
+        schedule_key("main", "mine"),
+        Schedule("mine", Job.BACKUP_SNAPSHOT, "rate(1 day)", 0).to_json(),
+    )
+    assert not list(schedules_in(State(memos={key: ApiRecord(key, text, 1, "main")})))
 
 
 async def _run_now(it, job, **fields):
-    key, metadata = backup_schedule_key("main", job), it.world.metadata
-    version = metadata.known.memos[key].version if key in metadata.known.memos else 0
-    record = ApiRecord(key, Schedule(job, job, "rate(1 day)", 0, **fields).to_json(), version, "main")
-    await metadata.change(put_api_records, [record])
-    await wait_until_async(lambda: metadata.known.memos[key].version == version + 2, interval_s=0.5)
+    metadata = it.world.metadata
+    await metadata.change(set_backup_schedule, "main", job, Schedule(job, job, "rate(1 day)", 0, **fields))
+    await wait_until_async(lambda: backup_schedule(metadata.known, "main", job).next_s, interval_s=0.5)
     return await it.status()
 
 

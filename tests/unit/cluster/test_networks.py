@@ -2,10 +2,9 @@
 
 import pytest
 
-from cluster.networks import NETWORKS_PREFIX, contains, networks_in_record, parse_networks, record_text
+from cluster.networks import contains, parse_networks
 from cluster.roles import Action
 from control_plane.auth.actions import action_of
-from control_plane.state.api_records import check_client_may_write
 from proto import clusters_pb2 as pb
 from volume.errors import InvalidRequest
 
@@ -22,8 +21,7 @@ from volume.errors import InvalidRequest
     ],
 )
 def test_a_client_is_matched_by_its_address(host, is_inside):
-    record = record_text(parse_networks([" 10.1.0.0/16", "FD00::5"]))
-    assert contains(networks_in_record(record), host) is is_inside
+    assert contains(parse_networks([" 10.1.0.0/16", "FD00::5"]), host) is is_inside
 
 
 @pytest.mark.parametrize(
@@ -34,13 +32,6 @@ def test_an_unclear_list_is_refused(texts):
         parse_networks(texts)
 
 
-@pytest.mark.parametrize("text", ["{", "[]", "{}", '{"networks": []}', '{"networks": [0]}'])
-def test_a_corrupt_record_admits_no_remote_client(text):
-    assert networks_in_record(text) == ("127.0.0.0/8",)
-
-
-@pytest.mark.parametrize("method", ["PutRecords", "ChangeCluster", "MakeCluster"])
-def test_only_an_administrator_changes_the_list(method):
-    check_client_may_write(key := f"{NETWORKS_PREFIX}main")
-    request = getattr(pb, f"{method}Request")(record=[pb.Record(key=key)]).SerializeToString()
-    assert action_of(f"/sixfold.clusters.Clusters/{method}", request) is Action.ADMINISTER
+def test_only_an_administrator_changes_or_clears_the_list():
+    request = pb.ChangeClusterRequest(allowed_networks={}).SerializeToString()
+    assert action_of("/sixfold.clusters.Clusters/ChangeCluster", request) is Action.ADMINISTER

@@ -136,6 +136,19 @@ class Deployment:
             )
         self.agents[name].start()
 
+    async def report_version(self, machine: str, version: str) -> None:
+        """Let the machine report this version of Sixfold, and wait until the control plane has stored it."""
+        self.agents[machine].release = version
+
+        async def is_stored() -> bool:
+            return any((it.name, it.version) == (machine, version) for it in (await self.status()).machines)
+
+        await eventually(is_stored)
+
+    async def stored_values(self) -> dict[str, bytes]:
+        """Return the keys and values of the metadata's store."""
+        return (await self._process.store.read())[0]
+
     # The control plane
 
     async def start_control_plane(self) -> None:

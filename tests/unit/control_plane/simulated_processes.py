@@ -18,6 +18,7 @@ from clients.instance import INSTANCE
 from clients.regions import region_state_from
 from clients.services import MACHINES
 from cluster.regions import GlobalTopology, Progress
+from cluster.versions import VERSION
 from db_instance.roles.region import RegionReplication
 from proto import capacity_pb2, control_pb2, instance_pb2, machines_pb2, regions_pb2
 from runtime.rpc.transport import Handlers
@@ -261,6 +262,8 @@ class SimAgent:
 
         `primary_rows` returns what a secondary region can read from the primary of this topology.
         """
+        self.release = VERSION
+        """The version of Sixfold that it reports."""
         self.name, self.network, self.control = name, network, control
         self.on_change, self.primary_rows = on_change, primary_rows
         self.rng = random.Random(name)
@@ -288,7 +291,9 @@ class SimAgent:
         version = 0
         while True:
             running = [machines_pb2.Running(id=id, pid=pid) for id, (_, _, pid) in self._running.items()]
-            report = machines_pb2.ReportRequest(machine=self.name, known_version=version, process=running)
+            report = machines_pb2.ReportRequest(
+                machine=self.name, known_version=version, process=running, version=self.release
+            )
             try:
                 reply = await MACHINES.ask(self._host, self.control, report, machines_pb2.ReportReply, 1.5)
             except VolumeError:

@@ -14,6 +14,7 @@ from control_plane.metadata.metadata import Metadata
 from control_plane.metadata.sqlite_store import SqliteStore
 from control_plane.state import api_records, cluster_specs, rules
 from control_plane.state.api_records import put_api_records
+from control_plane.state.legacy_records import put_client_records
 from control_plane.state.model import ApiRecord, Node
 from control_plane.state.pki_model import Pki
 from control_plane.state.state import State
@@ -41,7 +42,7 @@ PROTECTED = ApiRecord(ARN, '{"DeletionProtection": true}', cluster="dev")
     ],
 )
 def test_a_cluster_that_may_be_protected_is_not_deleted(records):
-    state = put_api_records(DEV, records)
+    state = put_client_records(DEV, records)
     with pytest.raises(Protected):
         begin_deletion(state, "dev")
     assert is_due(DEV, "dev", 10) and not is_due(state, "dev", 10)
@@ -49,7 +50,7 @@ def test_a_cluster_that_may_be_protected_is_not_deleted(records):
 
 def test_only_the_clusters_own_record_protects_it():
     others = [replace(PROTECTED, key=key) for key in ("a note:cluster:dev", ARN + "2")]
-    assert begin_deletion(put_api_records(DEV, others), "dev").spec("dev").deleting
+    assert begin_deletion(put_client_records(DEV, others), "dev").spec("dev").deleting
 
 
 def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):

@@ -9,10 +9,9 @@ from backup.restore_plan import plan_restore
 from control_plane.probes.deployment_clock import DeploymentClock
 from control_plane.rpc import clock_status
 from control_plane.state import rules
-from control_plane.state.clock_history import PROBATION_S, ClockHistory, stored_history, with_history
+from control_plane.state.clock_history import PROBATION_S, ClockHistory
 from control_plane.state.fork_points import ANY_LSN, Bound
 from control_plane.state.model import ClusterSpec
-from control_plane.state.state import State
 from sixfold.display.clock_status import clock_warnings
 from tests.simulation.sim_clock import SimClock
 from tests.unit.backup.backed_up_deployment import PLACE, BackedUpDeployment, backed_up
@@ -155,7 +154,6 @@ def test_a_step_back_takes_a_forward_jump_back_and_both_are_reported_for_a_day()
     assert history.skipped_s(DAY) == 100
     assert history.recent_jump() == history.back
     assert history.advanced(1100 + DAY, DAY).recent_jump() is None
-    assert stored_history(with_history(State(), history)) == history
     assert ClockHistory(1000).advanced(5000, 0, while_stopped=True).recent_jump() is None
 
 

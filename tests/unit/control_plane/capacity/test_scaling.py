@@ -14,8 +14,8 @@ from control_plane.capacity.scaling_rules import (
     ScalingPolicy,
     Undrain,
     after,
-    set_scaling,
 )
+from control_plane.clusters.capacity_rules import set_scaling
 from control_plane.state import cluster_specs, rules
 from control_plane.state.event_log import with_events
 from control_plane.state.model import Instance, WriterTerm

@@ -140,9 +140,7 @@ async def test_a_new_control_plane_completes_an_interrupted_deletion(world):
 @simulated
 async def test_a_cluster_is_deleted_when_its_ttl_expires_unless_it_is_protected(world):
     deployment = await world.deploy()
-    key = "arn:aws:rds:local:0:cluster:protected"
-    record = Record(key=key, json='{"DeletionProtection": true}', cluster="protected")
-    await deployment.clone("protected", ttl_s=2, record=[record])
+    await deployment.clone("protected", ttl_s=2, deletion_protection=True)
     await deployment.clone("plain", ttl_s=2)
     await deployment.restart_control_plane()
     await until_deleted(deployment, "plain")
@@ -150,7 +148,7 @@ async def test_a_cluster_is_deleted_when_its_ttl_expires_unless_it_is_protected(
         await deployment.ask(DeleteClusterRequest(name="protected"))
     assert deployment.writer("protected")
 
-    await deployment.ask(PutRecordsRequest(record=[Record(key=key, json="{}", version=1)]))
+    await deployment.ask(ChangeClusterRequest(name="protected", deletion_protection=False))
     await until_deleted(deployment, "protected")
 
 

@@ -3,7 +3,6 @@
 from itertools import count
 
 import pytest
-from cluster.clone_records import SCRIPT_PREFIX
 
 from proto import clusters_pb2 as pb
 from proto.control_pb2 import BacktrackRequest, DeleteClusterRequest, GetClustersRequest
@@ -48,7 +47,7 @@ async def test_a_renamed_cluster_keeps_its_rows_address_records_and_earlier_volu
 @simulated
 async def test_a_renamed_clone_still_needs_its_script_for_a_reset(world):
     deployment = await world.deploy()
-    await deployment.clone("old", record=[pb.Record(key=f"{SCRIPT_PREFIX}old", json='""', cluster="old")])
+    await deployment.clone("old", prepare_script="")
     await deployment.ask(pb.ChangeClusterRequest(name="old", new_name="new"))
     await deployment.until_serving("new")
     with pytest.raises(InvalidRequest, match="its script must run first"):

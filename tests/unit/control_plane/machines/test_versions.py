@@ -1,8 +1,10 @@
 """New features are refused while a machine runs an older release, and `status` guides the rolling upgrade."""
 
+from contextlib import nullcontext
+
 import pytest
 
-from clients.versions import new_feature_in
+from clients.versions import check_supported, new_feature_in
 from cluster.versions import OLDER, VERSION
 from control_plane.machines.registry import MachineRegistry
 from control_plane.machines.rpc import MachineHandlers
@@ -14,10 +16,10 @@ from proto.machines_pb2 import JoinRequest
 from proto.upgrades_pb2 import StartUpgradeRequest
 from runtime.clock import RealClock
 from sixfold.rolling_upgrade import complete_machines, version_warning
+from tests.simulation.process import Process
 from tests.unit.control_plane.machines.machine_states import first, joined
+from tests.unit.control_plane.simulated_deployment import simulated
 from volume.errors import InvalidRequest
-
-NETWORKS = "sixfold:allowed-networks/main"
 
 
 @pytest.mark.parametrize(
@@ -28,8 +30,9 @@ NETWORKS = "sixfold:allowed-networks/main"
         (regions_pb2.PromoteRequest(cluster="main"), False),
         (clusters_pb2.MakeClusterRequest(aurora_defaults=True), True),
         (clusters_pb2.MakeClusterRequest(aurora_defaults=True, source="main"), False),
-        (clusters_pb2.PutRecordsRequest(record=[{"key": NETWORKS, "json": "[]"}]), True),
-        (clusters_pb2.PutRecordsRequest(record=[{"key": NETWORKS}]), False),
+        (clusters_pb2.ChangeClusterRequest(allowed_networks={}), True),
+        (clusters_pb2.ChangeClusterRequest(deletion_protection=False), True),
+        (clusters_pb2.MakeClusterRequest(deletion_protection=False), False),
     ],
 )
 def test_only_requests_that_an_older_release_would_misread_are_new(message, is_new):
@@ -40,6 +43,22 @@ def test_a_machine_counts_as_older_until_it_reports_a_version():
     state = record_version(record_version(joined(first(), "az2", "az3"), "m1", VERSION), "m2", OLDER)
     assert older_machines(state) == ["m2", "m3"]
     assert older_machines(record_version(record_version(state, "m2", VERSION), "m3", VERSION)) == []
+
+
+@simulated
+async def test_a_request_is_refused_only_while_a_machine_would_misread_it(world):
+    deployment = await world.deploy()
+    of_previous, newest = StartUpgradeRequest(), clusters_pb2.ChangeClusterRequest(deletion_protection=True)
+    host = world.network.host("client", Process("client"))
+    for version, refused in ((OLDER, (of_previous, newest)), ("0.2.0.dev0", (newest,)), (VERSION, ())):
+        await deployment.report_version("m1", version)
+        for request in (of_previous, newest):
+            with (
+                pytest.raises(InvalidRequest, match="upgrade m1 first")
+                if request in refused
+                else nullcontext()
+            ):
+                await check_supported(host, deployment.control, request, 5)
 
 
 async def test_an_older_machine_cannot_join(tmp_path):

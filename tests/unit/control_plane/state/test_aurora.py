@@ -32,13 +32,17 @@ def test_the_settings_of_an_instance_override_those_of_its_cluster_and_go_with_i
         {"x": "1", "y": "2"},
     ]
     assert state.spec("main").options.version > before.spec("main").options.version
-    assert not rules.remove_instance(state, "b").memos
+    assert rules.put_nodes(state, (), MAIN.instances) == state, "registering it again keeps them"
     assert dict(_assignment(rename_instance(state, "b", "c"), "c").parameters.settings)["y"] == "2"
 
 
 def test_a_native_verifier_needs_the_defaults_and_belongs_to_one_password():
-    assert not aurora.note_password(_with_password(MAIN, "first"), "main", "password").memos
-    state = _with_password(aurora.request_aurora_defaults(MAIN, "main"), "first")
+    assert (
+        not aurora.note_password(_with_password(MAIN, "first"), "main", "password")
+        .spec("main")
+        .native_verifier
+    )
+    state = _with_password(rules.change_spec(MAIN, "main", aurora_defaults=True), "first")
     state = aurora.note_password(state, "main", "password")
     assert _assignment(state, "a").native_verifier == "*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19"
     assert _assignment(_with_password(state, "set by an older release"), "a").native_verifier == ""

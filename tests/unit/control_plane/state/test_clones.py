@@ -1,24 +1,23 @@
 """The rules for prepared clones, resets and importing clusters."""
 
 import pytest
-from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
 
 from clients.instance import assignment_from, assignment_message
-from cluster.imports import RECORD_PREFIX, Import, ImportSource
+from clients.service import service_of
+from cluster.imports import Import, ImportSource
 from cluster.roles import Action
 from control_plane.auth.actions import action_of
 from control_plane.clusters.deletion_rules import begin_deletion
 from control_plane.clusters.rename_rules import rename_cluster
 from control_plane.state import clones, rules
-from control_plane.state.api_records import put_api_records
 from control_plane.state.cluster_specs import assignment_of
 from control_plane.state.history_starts import check_readable, inherit_history_start
-from control_plane.state.model import ApiRecord, Instance, Origin, WriterTerm
+from control_plane.state.imports import set_import
+from control_plane.state.model import Instance, Origin, WriterTerm
 from control_plane.state.state import State
-from proto.clusters_pb2 import GetRecordsRequest, PutRecordsRequest, Record
-from volume.errors import ImportRuns, InvalidRequest, LsnCollected
+from proto import clusters_pb2 as pb
+from volume.errors import ImportRuns, InvalidRequest, LsnCollected, RecordChanged
 from volume.timeline import EMPTY_TIMELINE
-from volume.typed_json import as_json
 
 IMPORT = Import("sixfold_import_1", ImportSource("old", 5432, "me", "shop", "secret"))
 WRITER = Instance("db1", "az1", "127.0.0.1:1", "127.0.0.1:2")
@@ -30,15 +29,15 @@ def forked(state, source, name, lsn):
     return inherit_history_start(state, name)
 
 
-def cloned(state, source, name, lsn, prefix="", json="true"):
+def cloned(state, source, name, lsn, **fields):
     state = rules.begin_cluster(forked(state, source, name + "+", lsn), name + "+", name, None, [])
     state = rules.add_writer_term(clones.finish_clone(state, name, source), name, WriterTerm(1, "db1", "", 0))
-    return put_api_records(state, [ApiRecord(prefix + name, json, 0, name)] if prefix else [])
+    return rules.change_spec(state, name, **fields)
 
 
 MAIN = rules.create_volume(State(), "main", 1)
-STAGED = cloned(MAIN, "main", "staging", 10, STAGING_PREFIX)
-MASKED = rules.delete_volume(cloned(STAGED, "staging", "masked", 20, SCRIPT_PREFIX), "staging")
+STAGED = cloned(MAIN, "main", "staging", 10, is_staging=True)
+MASKED = rules.delete_volume(cloned(STAGED, "staging", "masked", 20, prepare_script=""), "staging")
 
 
 def test_a_prepared_clone_and_its_copies_have_no_history_before_the_script():
@@ -52,7 +51,7 @@ def test_a_prepared_clone_and_its_copies_have_no_history_before_the_script():
 
 
 def test_a_reset_cannot_skip_the_script_even_after_a_rename():
-    state = cloned(rename_cluster(MASKED, "masked", "dev"), "main", "again", 40, STAGING_PREFIX)
+    state = cloned(rename_cluster(MASKED, "masked", "dev"), "main", "again", 40, is_staging=True)
     assert clones.reset_origin(state, "dev", "again") == "again"
     for staging, reason in (("", "script must run"), ("main", "not a staging clone")):
         with pytest.raises(InvalidRequest, match=reason):
@@ -68,9 +67,7 @@ def test_the_first_prepared_reset_hides_the_earlier_data_and_makes_a_new_owner()
 
 
 def test_an_import_reaches_only_its_own_cluster_and_prevents_its_deletion():
-    state = cloned(
-        cloned(MAIN, "main", "shop", 1, RECORD_PREFIX, as_json(IMPORT).decode()), "shop", "copy", 2
-    )
+    state = cloned(cloned(MAIN, "main", "shop", 1, importing=IMPORT), "shop", "copy", 2)
     assignment = assignment_of(state, "shop", WRITER, 1)
     assert assignment_from(assignment_message("db1", assignment)).importing == IMPORT
     assert "secret" not in repr(assignment)
@@ -79,20 +76,30 @@ def test_an_import_reaches_only_its_own_cluster_and_prevents_its_deletion():
         begin_deletion(state, "shop")
 
 
+def test_an_import_changes_only_from_the_version_that_was_read():
+    state = set_import(MAIN, "main", IMPORT, 0)
+    with pytest.raises(RecordChanged):
+        set_import(state, "main", None, 0)
+    assert set_import(set_import(state, "main", IMPORT, 1), "main", None, 2) == MAIN
+
+
+def test_scripts_have_a_size_limit():
+    with pytest.raises(InvalidRequest, match="at most 256 KiB"):
+        clones.set_script(MASKED, "masked", "\n" * 200_000)
+    state = MAIN
+    with pytest.raises(InvalidRequest, match="too large together"):
+        for name in map(str, range(50)):
+            state = clones.set_script(cloned(state, "main", name, 1), name, "x" * 200_000)
+
+
 @pytest.mark.parametrize(
-    ("prefix", "action"),
+    ("message", "action"),
     [
-        ("", Action.ADMINISTER),
-        ("sixfold:", Action.ADMINISTER),
-        (RECORD_PREFIX + "shop", Action.ADMINISTER),
-        (SCRIPT_PREFIX, Action.USE),
+        (pb.GetImportRequest(), Action.ADMINISTER),
+        (pb.ChangeClusterRequest(importing={}), Action.ADMINISTER),
+        (pb.MakeClusterRequest(importing={}), Action.ADMINISTER),
+        (pb.GetPrepareScriptRequest(), Action.USE),
     ],
 )
-def test_only_administrators_read_an_import_and_only_operators_a_script(prefix, action):
-    request = GetRecordsRequest(prefix=prefix).SerializeToString()
-    assert action_of("/sixfold.clusters.Clusters/GetRecords", request) is action
-
-
-def test_only_administrators_change_an_import():
-    request = PutRecordsRequest(record=[Record(key=RECORD_PREFIX + "shop")]).SerializeToString()
-    assert action_of("/sixfold.clusters.Clusters/PutRecords", request) is Action.ADMINISTER
+def test_only_administrators_read_or_change_an_import_and_only_operators_read_a_script(message, action):
+    assert action_of(service_of(message).method(type(message)), message.SerializeToString()) is action

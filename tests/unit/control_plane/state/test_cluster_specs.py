@@ -1,6 +1,7 @@
 """The rules for cluster specs: TTLs, stops, ports, names, API records and events."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -64,14 +65,14 @@ def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
 
 
 def test_a_protected_cluster_outlives_its_ttl_and_copies_inherit_neither():
-    record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
-    state = backtracked(put_api_records(cluster_specs.set_ttl(DEV, "dev", 10, 1000), [record]), "dev")
+    protect = partial(rules.change_spec, name="dev", deletion_protection=True)
+    state = backtracked(protect(cluster_specs.set_ttl(DEV, "dev", 10, 1000)), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
         begin_deletion(state, "dev")
     state = cluster_specs.set_ttl(cloned(state, "dev", "copy"), "copy", 10, 2000)
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
-    assert is_due(put_api_records(state, [replace(record, json="{}", version=1)]), "dev", 2000)
-    assert is_due(put_api_records(begin_deletion(DEV, "dev"), [record]), "dev", 0)
+    assert is_due(protect(state, deletion_protection=False), "dev", 2000)
+    assert is_due(protect(begin_deletion(DEV, "dev")), "dev", 0)
 
 
 def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():

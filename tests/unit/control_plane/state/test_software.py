@@ -19,12 +19,6 @@ def test_the_release_that_ran_replaces_the_request() -> None:
     assert known_version(state, "main") == "16"
     state = record_release(record_release(state, VolumeId(99), "15.1"), state.volume("main").id, "18.6")
     assert known_version(state, "main") == "18.6"
-    assert not any("15.1" in each.json for each in state.memos.values())
-
-
-def test_a_request_that_bypasses_the_rule_is_ignored() -> None:
-    record = ApiRecord("sixfold:software/main", '{"version": "../../tmp"}', 1)
-    assert known_version(replace(_main(), memos={record.key: record}), "main") == ""
 
 
 def test_only_a_label_of_another_series_is_misleading() -> None:

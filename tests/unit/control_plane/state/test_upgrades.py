@@ -12,7 +12,6 @@ from control_plane.state import cluster_specs, rules, upgrades
 from control_plane.state.event_log import with_events
 from control_plane.state.fork_points import volume_at
 from control_plane.state.model import Instance, Origin, WriterGroup, WriterTerm
-from control_plane.state.software import requested_software
 from control_plane.state.state import State
 from control_plane.state.upgrade_model import Step
 from volume.errors import InvalidRequest, StaleEpoch, VolumeBusy
@@ -175,8 +174,8 @@ def test_the_attempts_are_limited():
 def test_a_failed_minor_upgrade_withdraws_its_request():
     state = begun(serving(), "18.4", "18.6")
     state = upgrades.request_release(state, of_main(state))
-    assert requested_software(state, "main").version == "18.6"
-    assert requested_software(upgrades.fail(state, of_main(state), "no"), "main").version == ""
+    assert state.spec("main").software.version == "18.6"
+    assert upgrades.fail(state, of_main(state), "no").spec("main").software.version == ""
 
 
 def test_the_metadata_has_a_key_for_upgrades_only_after_the_first_one():

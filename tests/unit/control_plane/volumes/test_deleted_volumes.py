@@ -28,7 +28,7 @@ from control_plane.state.model import (
     SegmentReport,
     SlotHolder,
 )
-from control_plane.state.software import record_release
+from control_plane.state.software import known_version, record_release
 from control_plane.state.state import State
 from control_plane.volumes import restore_rules
 from control_plane.volumes.deletion_rules import (
@@ -199,8 +199,7 @@ def test_ids_that_a_take_over_may_have_lost_are_not_used_again():
     assert rules.create_volume(state, "new", 1).volume("new").id > 100_000
 
 
-def test_the_release_of_a_deleted_volume_is_removed_with_its_record():
-    state = forked(forked(MAIN, "main", "gone"), "main", "kept")
-    for name in ("gone", "kept"):
-        state = record_release(state, state.volume(name).id, "17.10")
-    assert list(prune_records(rules.delete_volume(state, "gone")).memos) == ["sixfold:release/3"]
+def test_a_copy_knows_its_release_after_its_source_is_deleted():
+    state = forked(forked(MAIN, "main", "gone"), "gone", "kept")
+    state = record_release(state, state.volume("gone").id, "17.10")
+    assert known_version(prune_records(rules.delete_volume(state, "gone")), "kept") == "17.10"

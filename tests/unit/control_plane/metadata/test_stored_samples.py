@@ -1,0 +1,76 @@
+"""The metadata and the backups that earlier releases have stored decode without loss."""
+
+import json
+import re
+import tarfile
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from backup.contents import BackupIndex
+from backup.envelope import INDEX_FORMAT, unwrap, wrap
+from control_plane.metadata.encoding import decode, encode_changes
+from control_plane.metadata.metadata import Metadata
+from control_plane.metadata.sqlite_store import SqliteStore
+from control_plane.state.history_starts import history_start
+from control_plane.state.legacy_records import to_format_8
+from control_plane.state.software import known_version
+from control_plane.state.state import State
+
+pytestmark = pytest.mark.long
+
+_TESTS: Final = Path(__file__).parents[3]
+_SHARED: Final = _TESTS.parents[1] / "shared" / "stored"
+
+
+def _extracted(archive: Path, pattern: str) -> bytes:
+    if not archive.exists():
+        pytest.skip(f"{archive} is missing")
+    with tarfile.open(archive) as packed:
+        return packed.extractfile(next(it for it in packed if it.size and re.search(pattern, it.name))).read()
+
+
+async def _migrated(archive: Path, folder: Path) -> tuple[dict[str, bytes], State]:
+    """Return the stored values, and the state after the migration has been stored."""
+    (path := folder / "metadata.db").write_bytes(_extracted(archive, "control/metadata.db$"))
+    before, _ = await (store := SqliteStore(path)).read()
+    state = await Metadata(store).state()
+    after, _ = await store.read()
+    await store.close()
+    assert decode(after) == state
+    assert not any(b"DeletionProtection" in value or "sixfold:" in key for key, value in after.items())
+    return before, state
+
+
+async def test_format_1_has_its_clusters(tmp_path):
+    _, state = await _migrated(_TESTS / "stored" / "018d316.tar.xz", tmp_path)
+    assert (state.source_of("dev"), state.source_of("monday")) == ("main", "main")
+
+
+async def test_format_2_keeps_its_deletion_protection_and_its_tag(tmp_path):
+    _, state = await _migrated(_SHARED / "03c5d28.tar.xz", tmp_path)
+    assert [name for name in state.named() if state.spec(name).deletion_protection] == ["dev"]
+    assert any("billing" in each.json for each in state.memos.values())
+
+
+async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
+    def parsed(values):
+        """Without the versions of records, which only their writers compare."""
+        found = {key: json.loads(value) for key, value in values.items()}
+        return {
+            key: it | {"json": json.loads(it["json"]), "version": 0} if key.startswith("memo/") else it
+            for key, it in found.items()
+        }
+
+    before, state = await _migrated(_SHARED / "e43732c.tar.xz", tmp_path)
+    assert "masked" in state.spec("masked").prepare_script and state.source_of("masked") == "main"
+    assert history_start(state, state.volume("masked").id) and state.clock.now_s
+    assert [known_version(state, name)[:2] for name in ("old", "before-upgrade")] == ["17", "16"]
+    assert parsed(encode_changes(State(), to_format_8(state))) == parsed(before)
+
+
+@pytest.mark.parametrize("commit", ["03c5d28", "e43732c"])
+def test_a_backups_index_is_written_again_as_it_was(commit):
+    stored = _extracted(_SHARED / f"{commit}.tar.xz", r"(^|/)backup/.*index/\d+")
+    assert wrap(unwrap(BackupIndex, stored, "the index"), INDEX_FORMAT) == stored
