@@ -520,7 +520,7 @@ class MakeClusterRequest(_message.Message):
 
     @_builtins.property
     def importing(self) -> _instance_pb2.Import:
-        """needs the role `administer`"""
+        """needs the role `admin`"""
 
     def __init__(
         self,
@@ -785,7 +785,7 @@ class ChangeClusterRequest(_message.Message):
     def scaling(self) -> Global___ChangeClusterRequest.AutoScaling: ...
     @_builtins.property
     def allowed_networks(self) -> Global___ChangeClusterRequest.Networks:
-        """this and the next two need the role `administer`"""
+        """this and the next two need the role `admin`"""
 
     @_builtins.property
     def importing(self) -> Global___ImportVersion: ...

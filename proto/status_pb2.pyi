@@ -1041,7 +1041,7 @@ class RotationStatus(_message.Message):
     step: _builtins.str
     """trust, issue, drop; passwords"""
     prepared: _builtins.bool
-    """every machine trusts the new CA, and the rotation waits for `sixfold rotate-ca`"""
+    """every machine trusts the new CA, and the rotation waits for `sixfold security rotate-ca`"""
     @_builtins.property
     def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the machines that have not completed the step"""

@@ -49,7 +49,7 @@ def _description(parameter: Parameter) -> str:
         has_default and f"Default: {parameter.default}.",
         parameter.envvar and f"Variable: {parameter.envvar}.",
     )
-    return " ".join(each for each in notes if each)
+    return " ".join(str(each) for each in notes if each)
 
 
 class Command(TyperCommand):

@@ -30,8 +30,7 @@ from sixfold.backups.snapshots import delete_snapshot, list_snapshots
 from sixfold.backups.takeover import TakeOver
 from sixfold.backups.verify import RestoreTest, verify
 from sixfold.display.backup_status import backup_line
-from sixfold.display.disabled import print_json
-from sixfold.display.output import confirm, console
+from sixfold.display.output import confirm, console, print_json
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.times import format_duration
@@ -106,7 +105,11 @@ def enable(
     """
     schedules = ScheduleOptions(keep_daily, keep_weekly, keep_monthly, snapshot_at, verify_every)
     request = pb.SetBackupRequest(
-        cluster=cluster, access=backup_location(url, dir), bytes_per_s=rate, keep_s=keep, take_over=take_over
+        cluster=cluster,
+        access=backup_location(url, dir),
+        bytes_per_s=rate or 0,
+        keep_s=keep or 0,
+        take_over=take_over,
     )
     with connect(dir, control) as client:
         if keep and not yes and keep < client.status(cluster).backup.keep_s:

@@ -52,8 +52,8 @@ from sixfold.display.cluster_settings import (
     settings_object,
 )
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import print_copy_json, print_json
-from sixfold.display.output import confirm, console, json_result, print_lines, text_output
+from sixfold.display.disabled import print_copy_json
+from sixfold.display.output import confirm, console, json_result, print_json, print_lines, text_output
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.names import snapshot_names
@@ -152,7 +152,9 @@ def create(
     """
     started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    request = MakeClusterRequest(name=new, engine=engine, aurora_defaults=aurora_defaults, capacity=spec)
+    request = MakeClusterRequest(
+        name=new, engine=engine or "", aurora_defaults=aurora_defaults, capacity=spec
+    )
     with json_result(as_json, cluster=new) as result, connect(dir, control) as client:
         status = create_cluster(client, request, engine_version, dir, control)
         result.update(engine=status.engine, endpoint=status.endpoint)

@@ -6,7 +6,7 @@ import typer
 
 from launcher.data_directory import DataDirectory
 from sixfold.deployment.console_link import console_link, open_browser
-from sixfold.display.disabled import print_json
+from sixfold.display.output import print_json
 from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir
 
 

@@ -6,8 +6,7 @@ import typer
 from rich.text import Text
 
 from launcher.data_directory import DataDirectory
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console
+from sixfold.display.output import console, print_json
 from sixfold.engines import EngineOption
 from sixfold.local.health_checks import findings
 from sixfold.local.options import BasePort

@@ -17,8 +17,7 @@ import typer
 from cluster.endpoint import READER_ENDPOINT, Endpoint
 from proto.clusters_pb2 import DropEndpointRequest
 from sixfold.clusters.endpoints import allow_networks, put_endpoint, routes_of
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, json_result, text_table
+from sixfold.display.output import console, json_result, print_json, text_table
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance, connect
 from volume.ids import MAIN_VOLUME

@@ -13,8 +13,7 @@ from rich.text import Text
 from sixfold.clusters.extensions import add_extensions, open_writer
 from sixfold.clusters.reindex import rebuild_stale_indexes
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, json_result, new_table
+from sixfold.display.output import console, json_result, new_table, print_json
 from sixfold.local.readiness import status_with_retry
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from sixfold.postgres.extensions import list_all

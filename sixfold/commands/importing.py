@@ -8,8 +8,7 @@ from typing import Annotated
 import typer
 
 from launcher.data_directory import DataDirectory
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, on_interrupt, print_lines, text_output
+from sixfold.display.output import console, on_interrupt, print_json, print_lines, text_output
 from sixfold.engines import writer_connection_lines
 from sixfold.importing.cluster import ImportingCluster
 from sixfold.importing.findings import named_lines

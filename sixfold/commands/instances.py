@@ -16,8 +16,7 @@ from proto.clusters_pb2 import ChangeInstanceRequest
 from proto.control_pb2 import AddInstanceReply, AddInstanceRequest, RemoveInstanceRequest
 from sixfold.clusters.lifecycle import check_not_stopped
 from sixfold.control_client import SLOW_S_MAX
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, json_result
+from sixfold.display.output import console, json_result, print_json
 from sixfold.display.status import print_instances
 from sixfold.local.readiness import wait_for_writer, wait_until_ready
 from sixfold.names import cluster_of_instance

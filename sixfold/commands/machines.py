@@ -22,9 +22,8 @@ from sixfold.deployment.leave import machine_named, means_region, remove_machine
 from sixfold.deployment.service import check_can_change, install_unit, parse_unit_name, remove_unit, unit_of
 from sixfold.deployment.take_over import take_over_control
 from sixfold.deployment.up_options import check_json_detaches
-from sixfold.display.disabled import print_json
 from sixfold.display.machine_status import machines_table, metadata_line
-from sixfold.display.output import confirm, console, json_result, text_output
+from sixfold.display.output import confirm, console, json_result, print_json, text_output
 from sixfold.display.status import status_object
 from sixfold.errors import CommandFailed
 from sixfold.local.launch import run

@@ -14,10 +14,10 @@ import typer
 
 from clients.as_json import json_object
 from proto import regions_pb2 as pb
+from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest
 from runtime.user_files import chunks_of, decode_text
 from sixfold.clusters.primary_change import promote_region, switch_over
-from sixfold.display.disabled import print_json
-from sixfold.display.output import confirm, console, json_result
+from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
 from sixfold.errors import CommandFailed
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
@@ -226,9 +226,7 @@ def token(
             raise CommandFailed(f"no token was given: create one with `sixfold tokens create` in {region}")
     with connect(dir, control) as client:
         check_supports_regions(client, cluster)
-        client.ask(
-            pb.SetRegionTokenRequest(region=region, token=secret, cluster=cluster), pb.SetRegionTokenReply
-        )
+        client.ask(SetRegionTokenRequest(region=region, token=secret, cluster=cluster), SetRegionTokenReply)
     with json_result(as_json, region=region, has_token=bool(secret)):
         console.out(
             f"Now connecting to {region} {'with this token' if secret else 'without TLS'}. `sixfold regions`"

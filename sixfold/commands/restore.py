@@ -22,8 +22,8 @@ from sixfold.capacity import (
 from sixfold.clones import ClusterMaker, clone_and_report, make_cluster
 from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import print_copy_json, print_disabled, print_json
-from sixfold.display.output import console, text_output
+from sixfold.display.disabled import print_copy_json, print_disabled
+from sixfold.display.output import console, print_json, text_output
 from sixfold.errors import CommandFailed
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.local.readiness import status_with_retry

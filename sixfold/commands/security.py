@@ -21,8 +21,7 @@ from runtime.aws_signature import KEY_FILE
 from runtime.tls.directory import AUTHORITY_FILE, ca_hash, cas_in, write_atomically
 from sixfold.control_client import ControlClient
 from sixfold.display.backup_status import encryption_label
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, json_result, print_fields
+from sixfold.display.output import console, json_result, print_fields, print_json
 from sixfold.display.status_warnings import rotation_line
 from sixfold.errors import CommandFailed
 from sixfold.master_key import key_source

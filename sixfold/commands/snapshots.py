@@ -15,8 +15,7 @@ from proto import control_pb2 as pb
 from sixfold.catch_up import catch_up
 from sixfold.clones import explaining_early_times
 from sixfold.control_client import SLOW_S_MAX
-from sixfold.display.disabled import print_json
-from sixfold.display.output import confirm, console, json_result, text_table
+from sixfold.display.output import confirm, console, json_result, print_json, text_table
 from sixfold.errors import CommandFailed
 from sixfold.names import snapshot_names, suggestion
 from sixfold.options import DEFAULT_DIR, AsJson, At, Cluster, Control, Dir, Yes, complete_snapshot, connect

@@ -6,7 +6,7 @@ import typer
 
 from cluster.engine import EngineName, Login, parse_engine_name
 from launcher.data_directory import DataDirectory
-from sixfold.display.disabled import print_json
+from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS, client_bindir, login_of, use_password
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance

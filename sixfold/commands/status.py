@@ -9,8 +9,7 @@ from typing import Final
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from sixfold.cluster_status import status_of
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console
+from sixfold.display.output import console, print_json
 from sixfold.display.status import live_view, print_status, status_object
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir
 from volume.ids import MAIN_VOLUME

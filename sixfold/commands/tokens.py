@@ -12,8 +12,7 @@ import typer
 from clients.as_json import json_object
 from cluster.roles import TOKEN, aws_secret_of, key_id_of, parse_role, role_label
 from proto import rights_pb2 as pb
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, counted, text_table
+from sixfold.display.output import console, counted, print_json, text_table
 from sixfold.options import DEFAULT_DIR, AsJson, Control, Dir, connect
 from sixfold.parsing.times import format_time, parse_duration
 

@@ -28,8 +28,7 @@ from sixfold.deployment.up_options import (
     check_json_detaches,
     with_listen_address,
 )
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, json_result, text_output
+from sixfold.display.output import console, json_result, print_json, text_output
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run

@@ -3,8 +3,7 @@
 import time
 
 from launcher.data_directory import DataDirectory
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, counted, print_lines, text_output
+from sixfold.display.output import console, counted, print_json, print_lines, text_output
 from sixfold.engines import writer_connection_lines
 from sixfold.importing.cluster import ImportingCluster
 from sixfold.importing.cut_over import CutOver, SidesDiffer, abandon_import, cut_over_import

@@ -75,7 +75,7 @@ def engine_for(folder: DataDirectory, settings: Settings) -> EngineName:
     if settings.engine not in (None, engine):
         raise CommandFailed(
             f"{folder.path} contains a {engine.label} cluster, whose engine cannot be changed. Choose"
-            f" another directory with --dir, or add a second cluster: `{command('create', 'NAME', '--engine', str(settings.engine), dir=folder.path)}`"
+            f" another directory with --dir, or add a second cluster: `{command('clusters create', 'NAME', '--engine', str(settings.engine), dir=folder.path)}`"
         )
     return engine
 
@@ -99,7 +99,7 @@ def software_of_main(folder: DataDirectory, settings: Settings) -> Software:
     if version not in ("", spec.first_version) and series_of(engine, version) != series:
         raise CommandFailed(
             f"{folder.path} contains a cluster of {engine.label} {series}, and --engine-version applies only to a"
-            f" new one: `{command('create', 'NAME', '--engine-version', version, dir=folder.path)}`"
+            f" new one: `{command('clusters create', 'NAME', '--engine-version', version, dir=folder.path)}`"
         )
     return found
 
@@ -110,7 +110,7 @@ def check_aurora_defaults(folder: DataDirectory, settings: Settings) -> None:
     if settings.aurora_defaults and not any(AURORA_DEFAULTS in each for each in options):
         raise CommandFailed(
             f"--aurora-defaults applies only to a new cluster, and {folder.path} already contains one. Choose another"
-            f" directory with --dir, or add a cluster: `{command('create', 'NAME', '--aurora-defaults', dir=folder.path)}`"
+            f" directory with --dir, or add a cluster: `{command('clusters create', 'NAME', '--aurora-defaults', dir=folder.path)}`"
         )
 
 

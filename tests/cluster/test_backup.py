@@ -77,7 +77,7 @@ def test_each_cluster_needs_its_own_backup_location(cluster: Cluster, tmp_path: 
         ("./first", "another cluster"),
         ("first/dev", "inside the backup"),
         (".sixfold/x", "outside"),
-        ("status", "expected a URL"),
+        ("status", "neither a URL"),
     ):
         assert words in cluster.run("backup", "--cluster", "dev", place).stderr
     found = json.loads(

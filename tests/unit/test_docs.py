@@ -66,11 +66,12 @@ def test_docs_and_messages_use_no_old_spelling() -> None:
     old = re.compile(
         rf"sixfold(?: |\"\s+f?\" )(?:{'|'.join(words)})(?![\w-])"
         rf"|`(?:{'|'.join(each for each in words if '-' in each)})[` ]"
+        rf"|command\(['\"](?:{'|'.join(words)})['\"]"
         r"|endpoints --(?:add|remove|allow)|regions --max-lag|--stand-ins|--right\b"
     )
     found = [
         f"{_name(file)}: {spelling}"
-        for file in tracked_files(":!tests", ":!CHANGELOG.md", ":!sixfold/cli/aliases.py")
+        for file in tracked_files(":!tests", ":!bench", ":!CHANGELOG.md", ":!sixfold/cli/aliases.py")
         # The first line of a systemd unit identifies the units of earlier releases.
         for spelling in old.findall(file.read_text(errors="replace").replace(HEADER.strip(), ""))
     ]

@@ -31,27 +31,32 @@ _NEW_PARAMETERS = {
 """Where the value of an old parameter is now, if its command no longer has a parameter of that name."""
 
 
-@pytest.mark.parametrize("old", _LINES, ids=lambda it: it["line"])
-def test_an_old_command_line_reaches_its_command_with_all_its_values(old: dict) -> None:
-    command, values = parsed(respelled(shlex.split(old["line"])))
-    assert command == old["now"]
-    for name, value in old["values"].items():
-        found = values.pop(name if name in values else _NEW_PARAMETERS[name])
-        assert value in (found, [found]) or tuple(value) == found
-    assert set(values) <= {"yes", "or_snapshot", "or_region", "no_autoscaling"}
+def _lines_of(word: str) -> list[dict]:
+    return [each for each in _LINES if each["line"].split()[0] == word]
+
+
+@pytest.mark.parametrize("word", sorted({each["line"].split()[0] for each in _LINES}))
+def test_an_old_command_line_reaches_its_command_with_all_its_values(word: str) -> None:
+    for old in _lines_of(word):
+        command, values = parsed(respelled(shlex.split(old["line"])))
+        assert command == old["now"], old
+        for name, value in old["values"].items():
+            found = values.pop(name if name in values else _NEW_PARAMETERS[name])
+            assert value in (found, [found]) or tuple(value) == found, old
+        assert set(values) <= {"yes", "or_snapshot", "or_region", "no_autoscaling"}, old
 
 
 def test_every_old_command_is_replayed() -> None:
-    assert {each.old.split()[0] for each in ALIASES} <= {each["line"].split()[0] for each in _LINES}
+    assert all(_lines_of(each.old.split()[0]) for each in ALIASES)
 
 
-@pytest.mark.parametrize("old", _LINES, ids=lambda it: it["line"])
-def test_an_old_spelling_is_never_asked(old: dict) -> None:
-    command, values = parsed(words := respelled(shlex.split(old["line"])))
-    asks = any(each.name == "yes" for each in all_commands()[command].params)
-    has_always_asked = command in ("nodes accept-loss", "machines take-over")
-    keeps_history = command == "clusters set" and "retention" not in values
-    assert "--yes" in words or not asks or has_always_asked or keeps_history
+def test_an_old_spelling_is_never_asked() -> None:
+    for old in _LINES:
+        command, values = parsed(respelled(shlex.split(old["line"])))
+        asks = any(each.name == "yes" for each in all_commands()[command].params)
+        has_always_asked = command in ("nodes accept-loss", "machines take-over")
+        keeps_history = command == "clusters set" and "retention" not in values
+        assert "yes" in values or not asks or has_always_asked or keeps_history, old
 
 
 @pytest.mark.parametrize(

@@ -145,7 +145,7 @@ def test_each_help_ends_with_an_example_that_parses(sixfold: Run, path: str) -> 
     examples = re.split(r"^Examples?:\n", ran.out, flags=re.MULTILINE)[1]
     assert f"sixfold {path}" in examples
     for example in examples.splitlines():
-        parsed(shlex.split(re.search(r"sixfold ([^<|)]*)", example)[1]))
+        parsed(shlex.split(re.search(r"sixfold (.*?)(\)$| [<|]|$)", example)[1]))
 
 
 def test_every_command_has_json() -> None:

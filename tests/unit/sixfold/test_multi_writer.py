@@ -19,7 +19,7 @@ _THREE = replace(with_readers(_ONE, 2), is_group=True)
     [
         (cluster_spec(), 3, 0, "--engine mysql"),
         (_ONE, 2, 0, "from 3 to 9"),
-        (with_readers(_ONE, 3), 3, 0, "remove-reader"),
+        (with_readers(_ONE, 3), 3, 0, "instances remove"),
         (_THREE, 1, 0, "sixfold clone"),
         (_THREE, None, 3, "omit --readers"),
     ],

@@ -50,7 +50,7 @@ def test_a_cluster_without_instances_stays_a_cluster_even_if_an_older_release_cr
     old = rules.change_spec(DEV, "dev", is_cluster=False)
     state = forked(rules.remove_instance(old, "dev-db1"), "dev", "kept")
     assert state.is_cluster("dev") and not state.is_cluster("kept")
-    assert "add-reader --cluster dev" in cluster_specs.idle_reason(state, "dev")
+    assert "instances add --cluster dev" in cluster_specs.idle_reason(state, "dev")
 
 
 def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
@@ -110,7 +110,7 @@ def test_options_get_a_version_only_when_they_change():
 
 def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
     stopped = cluster_specs.set_stopped(DEV, "dev", True)
-    with pytest.raises(InvalidRequest, match="start-cluster dev"):
+    with pytest.raises(InvalidRequest, match="clusters start dev"):
         cluster_specs.restart_instance(stopped, "dev-db1")
     assert not cluster_specs.set_stopped(stopped, "dev", False).spec("dev").runs
 

@@ -96,7 +96,7 @@ def test_a_cluster_that_cannot_be_upgraded_is_refused_with_the_way_out():
     for state, way_out in (
         (replace(serving(), writer_group=WriterGroup((), 0, 1)), "clone NEW --upgrade"),
         (replace(serving(), standing=secondary), "sixfold regions remove"),
-        (cluster_specs.set_stopped(serving(), "main", True), "start-cluster"),
+        (cluster_specs.set_stopped(serving(), "main", True), "clusters start"),
         (begun(serving()), "still running"),
     ):
         with pytest.raises(InvalidRequest, match=way_out):
