@@ -67,7 +67,7 @@ def password_notice(folder: DataDirectory, secret: Path) -> str:
         return f"sixfold: {error}"
     return (
         f"sixfold: the password in {secret} is not in effect. To set it, run in one container:"
-        f" sixfold rotate-passwords --password-file {secret}"
+        f" sixfold security rotate-passwords --password-file {secret}"
     )
 
 

@@ -116,14 +116,17 @@ def _check_sql(cluster, password_file):
     key_file, chosen = cluster.folder.data_dir("api") / KEY_FILE, "it's a pass\\word"
     key = key_file.read_text()
     password_file.write_text("\n")
-    assert "one line" in cluster.run("rotate-passwords", "--password-file", str(password_file)).stderr
+    assert (
+        "one line"
+        in cluster.run("security", "rotate-passwords", "--password-file", str(password_file)).stderr
+    )
     password_file.write_text(f"{chosen}\n")
-    cluster.must("rotate-passwords", "--password-file", str(password_file))
+    cluster.must("security", "rotate-passwords", "--password-file", str(password_file))
     assert cluster.unequal_readers() == [] and key_file.read_text() == key
     assert _logins(cluster, _OTHER, chosen) == _logins(cluster, _OWNER) == {"ok"}
     assert _logins(cluster, _OTHER) == {"refused"}
 
-    cluster.must("rotate-passwords")
+    cluster.must("security", "rotate-passwords")
     cluster.must("failover")
     cluster.must("sql", "INSERT INTO t VALUES (1)")
     assert cluster.unequal_readers() == [] and key_file.read_text() != key

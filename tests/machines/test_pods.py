@@ -34,7 +34,7 @@ def test_readiness_sizing_names_and_a_chosen_password(tmp_path):
 
         key = (b.folder / "api/credentials").read_text()
         (tmp_path / "secret").write_text("chosen")
-        b.must("rotate-passwords", "--password-file", str(tmp_path / "secret"))
+        b.must("security", "rotate-passwords", "--password-file", str(tmp_path / "secret"))
         assert (b.folder / "api/credentials").read_text() == key
         login = {"port": SQL_PORT, "user": "sixfold", "password": "chosen", "dbname": "main"}
         verified = {"sslmode": "verify-full", "sslrootcert": str(a.folder / "tls/authority.crt")}

@@ -112,7 +112,7 @@ class Deployment:
         self._operator = world.network.host(f"operator{number}", Process("operator"))
 
     async def bootstrap(self, zones: Sequence[str], second_zone: str) -> None:
-        """Store what `sixfold up --listen` and `sixfold join` would. See `World.deploy`."""
+        """Store what `sixfold up --listen` and `sixfold machines join` would. See `World.deploy`."""
         nodes = [Node(NodeId(f"s{i + 1}"), f"az{i // 2 + 1}", "") for i in range(6)]
         instances = [Instance(f"db{i + 1}", az, "") for i, az in enumerate(zones)]
         first = Machine("m1", "az1", f"10.{self._number}.0.1", _BASE_PORT, runs_control=True)
@@ -135,6 +135,19 @@ class Deployment:
                 name, world.network, self.control, world.check, lambda primary: world.rows_of(primary, self)
             )
         self.agents[name].start()
+
+    async def report_version(self, machine: str, version: str) -> None:
+        """Let the machine report this version of Sixfold, and wait until the control plane has stored it."""
+        self.agents[machine].release = version
+
+        async def is_stored() -> bool:
+            return any((it.name, it.version) == (machine, version) for it in (await self.status()).machines)
+
+        await eventually(is_stored)
+
+    async def stored_values(self) -> dict[str, bytes]:
+        """Return the keys and values of the metadata's store."""
+        return (await self._process.store.read())[0]
 
     # The control plane
 
