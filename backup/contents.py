@@ -133,7 +133,7 @@ class Span:
     """Times after this one belong to the span, until the next span starts."""
     start: LogPosition
     """Where its log started. Pruning may have deleted the log below its first base backup."""
-    facts: ClusterProperties
+    properties: ClusterProperties
     bases: tuple[BaseBackupEntry, ...] = ()
     """The base backups, in ascending order. The span can be restored from the first one on."""
     whole: bool = False
@@ -157,7 +157,7 @@ class BackupSnapshot:
 
     name: str
     base: BaseBackupEntry
-    facts: ClusterProperties
+    properties: ClusterProperties
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +178,7 @@ class BackupIndex:
 
     A base backup enters the index only in the generation in which its upload started.
     """
-    holds: tuple[tuple[str, int], ...] = ()
+    locks: tuple[tuple[str, int], ...] = ()
     """The retention locks, each with its holder and Unix expiry time. Nothing is deleted while one exists."""
 
     def span(self, number: int) -> Span | None:

@@ -26,7 +26,7 @@ async def acquire(archive: BackupStore, holder: str, now_s: float) -> BackupInde
     """
 
     def held(index: BackupIndex) -> BackupIndex:
-        return replace(index, holds=(*_without(index, holder).holds, (holder, int(now_s + LOCK_S))))
+        return replace(index, locks=(*_without(index, holder).locks, (holder, int(now_s + LOCK_S))))
 
     index = await archive.index()
     for _ in range(_TRIES):
@@ -45,4 +45,4 @@ async def release(archive: BackupStore, holder: str) -> None:
 
 
 def _without(index: BackupIndex, holder: str) -> BackupIndex:
-    return replace(index, holds=tuple(each for each in index.holds if each[0] != holder))
+    return replace(index, locks=tuple(each for each in index.locks if each[0] != holder))

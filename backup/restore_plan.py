@@ -81,7 +81,7 @@ async def plan_snapshot_restore(archive: BackupStore, index: BackupIndex, name: 
     """Plan the restore of a snapshot. Raises NotRestorable."""
     snapshot = find_snapshot(archive, index, name)
     base = await archive.base(snapshot.base)
-    return RestorePlan(base.mark, snapshot.facts, base)
+    return RestorePlan(base.mark, snapshot.properties, base)
 
 
 def find_snapshot(archive: BackupStore, index: BackupIndex, name: str) -> BackupSnapshot:
@@ -119,7 +119,7 @@ async def plan_restore(
         raise NotRestorable(f"the backup at {archive.url} has a gap after '{last}'; that time is restorable")
     needed = tuple(each for each in chunks if each.head.after < mark.lsn)
     is_end = is_last and (time_us is None or span == index.spans[-1])
-    return RestorePlan(mark, span.facts, base, needed, is_end)
+    return RestorePlan(mark, span.properties, base, needed, is_end)
 
 
 def earliest_us(span: Span) -> int:

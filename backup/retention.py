@@ -43,7 +43,7 @@ def trimmed(
 
 def without_expired_locks(index: BackupIndex, now_s: float) -> BackupIndex:
     return replace(
-        index, holds=tuple((holder, until_s) for holder, until_s in index.holds if until_s > now_s)
+        index, locks=tuple((holder, until_s) for holder, until_s in index.locks if until_s > now_s)
     )
 
 
@@ -80,7 +80,7 @@ def unused(index: BackupIndex, parts: Set[str], listed: Iterable[str]) -> list[s
 
     `parts` are the layer parts of all indexed base backups.
     """
-    if index.holds:
+    if index.locks:
         return []
     named = parts | {base.name for base in index.bases}
     return sorted(name for name in listed if name not in named and _is_obsolete(index, name))

@@ -50,7 +50,7 @@ def with_scheduled_snapshot(index: BackupIndex, now_s: float) -> BackupIndex:
     if name in scheduled_snapshots(index):
         return index
     span = [each for each in index.spans if each.bases][-1]
-    return replace(index, snapshots=(*index.snapshots, BackupSnapshot(name, span.bases[-1], span.facts)))
+    return replace(index, snapshots=(*index.snapshots, BackupSnapshot(name, span.bases[-1], span.properties)))
 
 
 def scheduled_snapshots(index: BackupIndex) -> dict[str, date]:

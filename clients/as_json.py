@@ -7,6 +7,8 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from volume.stored_names import stored_name
+
 _INTERNAL: Final = {
     *("instance", "node", "version", "serves", "term", "cpus"),
     *("is_large", "timeline", "used_bytes", "used_up_to", "counts", "options_version", "restarts"),
@@ -16,7 +18,7 @@ _INTERNAL: Final = {
 
 
 def json_object(message: Message) -> dict[str, Any]:
-    """Convert every field, with None for an unset one.
+    """Convert every field, under its stored name, with None for an unset one.
 
     The fields of a `report` are merged into the result.
     """
@@ -29,6 +31,6 @@ def json_object(message: Message) -> dict[str, Any]:
             value = None
         elif field.message_type:
             value = json_object(value)
-        found[field.name.removesuffix("_")] = value
+        found[stored_name(message.DESCRIPTOR.name, field.name).removesuffix("_")] = value
     report = found.pop("report", None) or {}
     return found | {name: value for name, value in report.items() if name not in _INTERNAL}

@@ -113,7 +113,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
             owner=database.owner,
             timelines_used=database.histories_used,
             before=database.before,
-            standing=region_state_message(database.region_state),
+            main_region_state=region_state_message(database.region_state),
         ),
     )
 
@@ -164,7 +164,7 @@ def software_from(message: pb.Software) -> Software:
 
 
 def _database_from(message: pb.Database) -> Database:
-    region_state = region_state_from(message.standing)
+    region_state = region_state_from(message.main_region_state)
     volume, before = VolumeId(message.volume), tuple(message.before)
     return Database(volume, message.owner, message.timelines_used, before, region_state)
 
@@ -181,20 +181,20 @@ def options_from(message: pb.Options) -> ClusterParameters:
     return ClusterParameters(message.version, tuple(sorted(message.settings.items())), admin, message.tokens)
 
 
-def group_message(assignment: GroupAssignment) -> pb.GroupOrders:
+def group_message(assignment: GroupAssignment) -> pb.GroupAssignment:
     founding = assignment.founding or GroupBootstrap("", ())
-    return pb.GroupOrders(
+    return pb.GroupAssignment(
         identity=assignment.identity,
         generation=assignment.generation,
         volume=assignment.volume,
-        peer=[pb.GroupOrders.Peer(**asdict(each)) for each in assignment.peers],
+        peer=[pb.GroupAssignment.Peer(**asdict(each)) for each in assignment.peers],
         founds=founding.run,
         positions=dict(founding.positions),
         joins=assignment.joins,
     )
 
 
-def group_from(message: pb.GroupOrders) -> GroupAssignment:
+def group_from(message: pb.GroupAssignment) -> GroupAssignment:
     peers = tuple(Peer(each.id, each.sql, each.address) for each in message.peer)
     founding = (
         GroupBootstrap(message.founds, tuple(sorted(message.positions.items()))) if message.founds else None

@@ -11,6 +11,7 @@ from proto import regions_pb2 as pb
 from runtime.addresses import host_and_port
 from runtime.rpc.transport import Transport
 from volume.errors import InvalidRequest
+from volume.typed_json import typed
 
 REGIONS: Final = Service(pb.DESCRIPTOR)
 
@@ -27,10 +28,12 @@ async def meet(
 
     Returns its topology, its progress, and its other facts.
     """
-    request = pb.MeetRequest(charter=pb.Charter(**asdict(topology)), region=region.name, awaits=awaits)
+    request = pb.MeetRequest(
+        topology=pb.GlobalTopology(**asdict(topology)), region=region.name, awaits=awaits
+    )
     reply = await REGIONS.ask(transport, region.control, request, pb.MeetReply, timeout_s)
     facts = RegionFacts(reply.cluster, reply.lacks_backup)
-    return topology_from(reply.charter), progress_from(reply.progress), facts
+    return topology_from(reply.topology), progress_from(reply.progress), facts
 
 
 def region_from(message: pb.Region) -> Region:
@@ -46,9 +49,9 @@ def region_from(message: pb.Region) -> Region:
     return Region(message.name, message.sql, message.control)
 
 
-def topology_from(message: pb.Charter) -> GlobalTopology:
+def topology_from(message: pb.GlobalTopology) -> GlobalTopology:
     regions = tuple(map(region_from, message.regions))
-    primary_terms = tuple(PrimaryTerm(**json_object(each)) for each in message.reigns)
+    primary_terms = tuple(typed(PrimaryTerm, json_object(each)) for each in message.primary_terms)
     if not primary_terms or all(each.name != primary_terms[-1].primary for each in regions):
         raise InvalidRequest("the topology of the global database has no primary")
     return GlobalTopology(
@@ -56,13 +59,13 @@ def topology_from(message: pb.Charter) -> GlobalTopology:
     )
 
 
-def region_state_from(message: pb.Standing) -> RegionState:
-    topology = topology_from(message.charter) if message.HasField("charter") else None
+def region_state_from(message: pb.RegionState) -> RegionState:
+    topology = topology_from(message.topology) if message.HasField("topology") else None
     return RegionState(message.own, topology, message.serial, message.pause, message.back_to_s)
 
 
-def region_state_message(region_state: RegionState) -> pb.Standing | None:
-    return pb.Standing(**asdict(region_state)) if region_state.charter else None
+def region_state_message(region_state: RegionState) -> pb.RegionState | None:
+    return pb.RegionState(**asdict(region_state)) if region_state.topology else None
 
 
 def progress_from(message: pb.Progress) -> Progress:

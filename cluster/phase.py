@@ -51,7 +51,7 @@ class Flags(NamedTuple):
     """The stored form of a phase, as in `ClusterSpec`."""
 
     stopped: bool = False
-    halting: bool = False
+    stopping: bool = False
     paused: bool = False
     deleting: bool = False
 
@@ -92,10 +92,10 @@ def phase_of(flags: Flags, volume: str = "") -> Phase:
     if volume_names.is_retired(volume):
         return Phase.RETIRED
     if flags.stopped:
-        return Phase.STOPPING if flags.halting else Phase.STOPPED
+        return Phase.STOPPING if flags.stopping else Phase.STOPPED
     if flags.paused:
-        return Phase.PAUSED_RESTARTING if flags.halting else Phase.PAUSED
-    return Phase.RESTARTING if flags.halting else Phase.RUNNING
+        return Phase.PAUSED_RESTARTING if flags.stopping else Phase.PAUSED
+    return Phase.RESTARTING if flags.stopping else Phase.RUNNING
 
 
 def flags_for(phase: Phase, before: Flags) -> Flags:

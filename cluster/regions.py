@@ -50,7 +50,7 @@ class PrimaryTerm:
     were lost."""
     begun: bool = False
     """True once the primary has served clients."""
-    parting: str = ""
+    divergence: str = ""
     """The divergence point: the position from which the primary writes its own history. It is known once the term
     has begun."""
 
@@ -69,8 +69,8 @@ class GlobalTopology:
 
     id: str
     regions: tuple[Region, ...]
-    reigns: tuple[PrimaryTerm, ...]
-    """The primary terms, the oldest first."""
+    primary_terms: tuple[PrimaryTerm, ...]
+    """The oldest first."""
     user: str
     """The database role with which secondary regions log in to the primary."""
     revision: int = 0
@@ -79,7 +79,7 @@ class GlobalTopology:
 
     @property
     def primary_term(self) -> PrimaryTerm:
-        return self.reigns[-1]
+        return self.primary_terms[-1]
 
     @property
     def primary(self) -> Region:
@@ -97,9 +97,9 @@ class GlobalTopology:
         """Return the positions that the log of a volume with this mark must not exceed; None if its whole term was
         abandoned."""
         database, _, primary_term = mark.partition("/")
-        for at, each in enumerate(self.reigns):
+        for at, each in enumerate(self.primary_terms):
             if each.id == primary_term if database == self.id else each.term == 1:
-                return [later.parting for later in self.reigns[at + 1 :] if later.cut_s]
+                return [later.divergence for later in self.primary_terms[at + 1 :] if later.cut_s]
         return None
 
 
@@ -108,7 +108,7 @@ class RegionState:
     """One region's name and state in a global database, with its copy of the topology."""
 
     own: str = ""
-    charter: GlobalTopology | None = None
+    topology: GlobalTopology | None = None
     serial: int = 0
     """Increases with each change."""
     pause: int = 0
@@ -118,16 +118,16 @@ class RegionState:
 
     @property
     def follows(self) -> bool:
-        return self.charter is not None and self.charter.primary_term.primary != self.own
+        return self.topology is not None and self.topology.primary_term.primary != self.own
 
     @property
     def others(self) -> tuple[Region, ...]:
-        return tuple(each for each in self.charter.regions if each.name != self.own) if self.charter else ()
+        return tuple(each for each in self.topology.regions if each.name != self.own) if self.topology else ()
 
     @property
     def restart_key(self) -> tuple[object, ...]:
         """The parts of the state whose change requires a restart of the region's writer engine."""
-        topology = self.charter
+        topology = self.topology
         if topology and self.follows:
             return topology.mark, topology.primary.sql, topology.user, topology.primary_term.is_undecided
         return topology.mark if topology and topology.primary_term.term > 1 else "", self.pause
@@ -135,7 +135,7 @@ class RegionState:
     @property
     def last_cut(self) -> str:
         """The id of the last promotion of another region. A reader that was started before it may show lost commits."""
-        primary_terms = reversed(self.charter.reigns) if self.charter else ()
+        primary_terms = reversed(self.topology.primary_terms) if self.topology else ()
         return next((each.id for each in primary_terms if each.cut_s and each.primary != self.own), "")
 
 
@@ -163,7 +163,7 @@ class Progress(NamedTuple):
     lag_bytes: int = 0
     diverged: bool = False
     """Secondary region only: True if its volume has log that the primary lacks."""
-    parting: str = ""
+    divergence: str = ""
     """New primary only: its divergence point, as in PrimaryTerm."""
     holds_commits: bool = False
     paused: bool = False

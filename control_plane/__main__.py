@@ -3,7 +3,7 @@
 import sys
 
 from control_plane.config import parse
-from launcher.nursery import ForkServer
+from launcher.fork_server import ForkServer
 
 
 def main() -> int:

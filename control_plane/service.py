@@ -21,8 +21,8 @@ from control_plane.pki.certificate_authority import adopt_ca
 from control_plane.state.event_log import with_events
 from control_plane.wiring import Components
 from launcher.data_directory import DataDirectory, DataDirectoryError
+from launcher.fork_server import ForkServer
 from launcher.local_processes import ProcessSupervisor
-from launcher.nursery import ForkServer
 from launcher.supervisor import SupervisorProcess
 from runtime import lifecycle, logs
 from runtime.addresses import host_and_port

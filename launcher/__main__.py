@@ -13,8 +13,8 @@ from cluster.processes import DesiredState
 from launcher.agent import RETRY_S, Agent
 from launcher.assignment import process_from
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.fork_server import ForkServer
 from launcher.machine_processes import MachineProcesses
-from launcher.nursery import ForkServer
 from proto import control_pb2
 from proto import machines_pb2 as pb
 from runtime import lifecycle, logs

@@ -15,7 +15,7 @@ from clients.services import ETCD_MEMBERSHIP
 from launcher.command_lines import argument_parser
 from launcher.etcd_files import OPERATIONS_MAX, REQUEST_BYTES_MAX, EtcdFiles, LocalEtcdMember
 from launcher.etcd_program import MINORS, EtcdProgram, ask_cluster_minor, choose_program, find_etcd_programs
-from proto import council_pb2 as pb
+from proto import etcd_members_pb2 as pb
 from runtime import lifecycle, linux, logs
 from runtime.addresses import address_at, host_and_port
 from runtime.loops import ErrorLog
@@ -113,12 +113,12 @@ async def _resolve(address: str) -> str:
 
 async def _request_membership(tls: Tls, control: str, number: int | None) -> LocalEtcdMember:
     key, errors = certificates.make_key(), ErrorLog("seat.not_yet", VolumeError, level="info")
-    request = pb.TakeSeatRequest(certificate_request=certificates.make_request(key), number=number)
+    request = pb.GetMemberRequest(certificate_request=certificates.make_request(key), number=number)
     transport = SocketTransport(tls)
     try:
         while True:
             with errors:
-                it = await ETCD_MEMBERSHIP.ask(transport, control, request, pb.TakeSeatReply)
+                it = await ETCD_MEMBERSHIP.ask(transport, control, request, pb.GetMemberReply)
                 break
             await asyncio.sleep(_RETRY_S)
     finally:

@@ -33,7 +33,7 @@ The metadata migrates in one, so etcd's defaults of 128 and 1.5 MiB are too low.
 
 @dataclass(frozen=True, slots=True)
 class LocalEtcdMember:
-    """This machine's etcd membership: `TakeSeatReply` of proto/council.proto, with the certificate's key."""
+    """This machine's etcd membership: `GetMemberReply` of proto/etcd_members.proto, with the certificate's key."""
 
     number: int
     name: str

@@ -24,7 +24,7 @@ from cluster.processes import (
 from launcher import pids
 from launcher.command_lines import command_line
 from launcher.data_directory import DataDirectory, DataDirectoryError, DeploymentSpec, ProcessSpec
-from launcher.nursery import ForkServer
+from launcher.fork_server import ForkServer
 from runtime import engine_lock, linux
 from runtime.clock import LONG_IDLE_TICK_S, Clock, until_tick
 from runtime.logs import get_logger

@@ -13,8 +13,8 @@ from launcher.assignment import running_of, settings_of, with_assignment
 from launcher.command_lines import argument_parser
 from launcher.conflict_files import ConflictFiles
 from launcher.data_directory import DataDirectory, Stage
+from launcher.fork_server import ForkServer
 from launcher.machine_processes import MachineProcesses
-from launcher.nursery import ForkServer
 from launcher.rotation import RotationInstaller
 from proto import machines_pb2 as pb
 from runtime import lifecycle, logs

@@ -10,8 +10,8 @@ from typing import Final
 from cluster.processes import DesiredState, ProcessStatus, plan_processes
 from launcher.assignment import processes_to_stop
 from launcher.data_directory import DataDirectory, DeploymentSpec, ProcessSpec, Stage
+from launcher.fork_server import ForkServer
 from launcher.local_processes import POLL_S, SETTLE_S_MAX, ProcessSupervisor
-from launcher.nursery import ForkServer
 from runtime.clock import RealClock
 from runtime.loops import poll_until
 

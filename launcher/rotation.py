@@ -12,7 +12,7 @@ from clients.services import ETCD_MEMBERSHIP
 from launcher.data_directory import DataDirectory
 from launcher.etcd_files import ETCD_ID, EtcdFiles
 from launcher.machine_processes import MachineProcesses
-from proto import council_pb2, trust_pb2
+from proto import etcd_members_pb2, trust_pb2
 from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE
 from runtime.objects.opening import write_privately
@@ -102,10 +102,12 @@ class RotationInstaller:
         if (member := files.etcd_member()) is None or member.authority == authority:
             return member is not None
         key = certificates.make_key()
-        request = council_pb2.TakeSeatRequest(
+        request = etcd_members_pb2.GetMemberRequest(
             certificate_request=certificates.make_request(key), number=member.number
         )
-        reply = await ETCD_MEMBERSHIP.ask(self._transport, self._control, request, council_pb2.TakeSeatReply)
+        reply = await ETCD_MEMBERSHIP.ask(
+            self._transport, self._control, request, etcd_members_pb2.GetMemberReply
+        )
         async with self._processes.stopped("control", "etcd"):
             if files.etcd_member() == member:
                 files.save(replace(member, certificate=reply.certificate, authority=reply.authority, key=key))

@@ -15,8 +15,8 @@ from cluster.processes import Action, plan_processes
 from launcher import pids
 from launcher.command_lines import argument_parser, supervisor_command_line
 from launcher.data_directory import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.fork_server import ForkServer
 from launcher.local_processes import ProcessSupervisor
-from launcher.nursery import ForkServer
 from runtime import lifecycle, logs
 from runtime.clock import RealClock
 

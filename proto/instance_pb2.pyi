@@ -163,7 +163,7 @@ class AttendRequest(_message.Message):
     @_builtins.property
     def database(self) -> Global___Database: ...
     @_builtins.property
-    def group(self) -> Global___GroupOrders:
+    def group(self) -> Global___GroupAssignment:
         """only in a multi-writer cluster: then `writer` is the instance itself"""
 
     @_builtins.property
@@ -202,7 +202,7 @@ class AttendRequest(_message.Message):
         database: Global___Database | None = ...,
         instance: _builtins.str = ...,
         writer_serves: _builtins.bool = ...,
-        group: Global___GroupOrders | None = ...,
+        group: Global___GroupAssignment | None = ...,
         options: Global___Options | None = ...,
         restarts: _builtins.int = ...,
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
@@ -514,8 +514,8 @@ class ReadLogReply(_message.Message):
 Global___ReadLogReply: _TypeAlias = ReadLogReply  # noqa: Y015
 
 @_typing.final
-class GroupOrders(_message.Message):
-    """GroupAssignment in cluster/writer_group.py explains these fields."""
+class GroupAssignment(_message.Message):
+    """cluster/writer_group.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -577,7 +577,7 @@ class GroupOrders(_message.Message):
     """the run that may join"""
     identity: _builtins.str
     @_builtins.property
-    def peer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupOrders.Peer]: ...
+    def peer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupAssignment.Peer]: ...
     @_builtins.property
     def positions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """by member"""
@@ -587,7 +587,7 @@ class GroupOrders(_message.Message):
         *,
         generation: _builtins.int = ...,
         volume: _builtins.str = ...,
-        peer: _abc.Iterable[Global___GroupOrders.Peer] | None = ...,
+        peer: _abc.Iterable[Global___GroupAssignment.Peer] | None = ...,
         founds: _builtins.str = ...,
         positions: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         joins: _builtins.str = ...,
@@ -599,7 +599,7 @@ class GroupOrders(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___GroupOrders: _TypeAlias = GroupOrders  # noqa: Y015
+Global___GroupAssignment: _TypeAlias = GroupAssignment  # noqa: Y015
 
 @_typing.final
 class CatchUpRequest(_message.Message):
@@ -647,7 +647,7 @@ class Database(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     TIMELINES_USED_FIELD_NUMBER: _builtins.int
     BEFORE_FIELD_NUMBER: _builtins.int
-    STANDING_FIELD_NUMBER: _builtins.int
+    REGION_STATE_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     owner: _builtins.int
     """the cluster's number, if it began as a copy of another one; else 0"""
@@ -658,7 +658,7 @@ class Database(_message.Message):
         """the cluster's previous volumes: their writers may still answer clients"""
 
     @_builtins.property
-    def standing(self) -> _regions_pb2.Standing: ...
+    def region_state(self) -> _regions_pb2.RegionState: ...
     def __init__(
         self,
         *,
@@ -666,11 +666,11 @@ class Database(_message.Message):
         owner: _builtins.int = ...,
         timelines_used: _builtins.int = ...,
         before: _abc.Iterable[_builtins.str] | None = ...,
-        standing: _regions_pb2.Standing | None = ...,
+        region_state: _regions_pb2.RegionState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["standing", b"standing"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["region_state", b"region_state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "owner", b"owner", "standing", b"standing", "timelines_used", b"timelines_used", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "owner", b"owner", "region_state", b"region_state", "timelines_used", b"timelines_used", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

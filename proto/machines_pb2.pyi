@@ -628,23 +628,23 @@ class LeaveRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MACHINE_FIELD_NUMBER: _builtins.int
-    STAND_INS_FIELD_NUMBER: _builtins.int
+    TEMPORARY_NODES_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     machine: _builtins.str
-    stand_ins: _builtins.bool
+    temporary_nodes: _builtins.bool
     """if it is the last machine of its zone: other machines run temporary nodes for that zone"""
     lost: _builtins.bool
-    """it is permanently unreachable: remove it at once. It implies stand_ins"""
+    """it is permanently unreachable: remove it at once. It implies temporary_nodes"""
     def __init__(
         self,
         *,
         machine: _builtins.str = ...,
-        stand_ins: _builtins.bool = ...,
+        temporary_nodes: _builtins.bool = ...,
         lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost", "machine", b"machine", "stand_ins", b"stand_ins"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost", "machine", b"machine", "temporary_nodes", b"temporary_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

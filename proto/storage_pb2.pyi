@@ -867,11 +867,11 @@ class RestoreSegmentRequest(_message.Message):
 
     SEGMENT_FIELD_NUMBER: _builtins.int
     ACCESS_FIELD_NUMBER: _builtins.int
-    RECIPE_FIELD_NUMBER: _builtins.int
+    RESTORE_PLAN_FIELD_NUMBER: _builtins.int
     LSN_FIELD_NUMBER: _builtins.int
     TIMELINE_FIELD_NUMBER: _builtins.int
-    recipe: _builtins.bytes
-    """a GroupRecipe (backup/restore_plan.py) in an envelope"""
+    restore_plan: _builtins.bytes
+    """a GroupRestorePlan (backup/restore_plan.py) in an envelope"""
     lsn: _builtins.int
     """the last commit that is restored"""
     timeline: _builtins.bytes
@@ -885,13 +885,13 @@ class RestoreSegmentRequest(_message.Message):
         *,
         segment: Global___CreateSegmentRequest | None = ...,
         access: _archive_pb2.ObjectAccess | None = ...,
-        recipe: _builtins.bytes = ...,
+        restore_plan: _builtins.bytes = ...,
         lsn: _builtins.int = ...,
         timeline: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "segment", b"segment"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "lsn", b"lsn", "recipe", b"recipe", "segment", b"segment", "timeline", b"timeline"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "lsn", b"lsn", "restore_plan", b"restore_plan", "segment", b"segment", "timeline", b"timeline"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

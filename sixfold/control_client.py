@@ -161,7 +161,7 @@ class ControlClient:
 
     def ask_region(self, request: Message) -> RegionState:
         """Send a request of proto/regions.proto, and return the region state."""
-        return region_state_from(self.ask(request, regions_pb2.Standing, 2 * SLOW_S_MAX))
+        return region_state_from(self.ask(request, regions_pb2.RegionState, 2 * SLOW_S_MAX))
 
     def instance_status(self, address: str, timeout_s: float) -> InstanceReport | None:
         """The status of an instance; None if it does not answer."""

@@ -39,9 +39,9 @@ def leave_region(client: ControlClient, cluster: str, region: str | None) -> Non
         return
     console.out(f"Detached {last.own}. It now accepts writes.")
     print_disabled(status_with_retry(client, cluster))
-    if last.charter and last.charter.region(last.own):
+    if last.topology and last.topology.region(last.own):
         console.out(
-            f"{last.charter.primary.name} was unreachable, and still retains log for this region: run"
+            f"{last.topology.primary.name} was unreachable, and still retains log for this region: run"
             f" `sixfold leave {last.own}` there."
         )
 

@@ -39,7 +39,7 @@ class BackupOrigin:
     """The backup from which a segment is restored: its location, the group's restore plan, and the target LSN."""
 
     url: str
-    recipe: GroupRestorePlan
+    restore_plan: GroupRestorePlan
     lsn: Lsn
     timeline: Timeline
     """The timeline of the restored volume."""
@@ -92,8 +92,10 @@ class Restorer:
             task.cancel()
 
     async def _make(self, segment: SegmentStore, origin: BackupOrigin) -> VolumeError | None:
-        end = origin.recipe.end
-        base = [RemoteLayer(origin.url, layer) for layer in origin.recipe.layers if layer.lsn_from < end]
+        end = origin.restore_plan.end
+        base = [
+            RemoteLayer(origin.url, layer) for layer in origin.restore_plan.layers if layer.lsn_from < end
+        ]
         try:
             async with self._one_at_a_time:
                 log = _log_above_base(segment, origin, self._reads.archive(origin.url))
@@ -112,7 +114,7 @@ class Restorer:
 async def _log_above_base(
     segment: SegmentStore, origin: BackupOrigin, backup: BackupStore
 ) -> AsyncIterator[SortedLog]:
-    restore_plan = origin.recipe
+    restore_plan = origin.restore_plan
     last = restore_plan.complete
     async for sections in _log_in_portions(restore_plan, backup):
         by_page: dict[PageNumber, list[bytes]] = {}

@@ -1,4 +1,7 @@
-"""Serializes dataclasses as JSON, keyed by field name. A new field with a default therefore needs no migration."""
+"""Serializes dataclasses as JSON, keyed by field name or by stored_names.py.
+
+A new field with a default therefore needs no migration.
+"""
 
 import json
 from base64 import b64decode, b64encode
@@ -8,10 +11,17 @@ from functools import cache, partial
 from types import NoneType
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
+from volume.stored_names import stored_name
+
 MALFORMED: Final = (ValueError, TypeError, KeyError, AttributeError)
 """The exceptions that `typed` raises for malformed input."""
 
-_field_types: Final = cache(get_type_hints)
+
+@cache
+def stored_fields(kind: Any) -> dict[str, tuple[str, Any]]:
+    """Return the name and the type of each field of a dataclass, by its stored name."""
+    types = get_type_hints(kind)
+    return {stored_name(kind.__name__, each.name): (each.name, types[each.name]) for each in fields(kind)}
 
 
 def as_json(value: Any, optional: Mapping[type, Collection[str]] = {}) -> bytes:
@@ -26,11 +36,12 @@ def as_object(value: Any) -> dict[str, Any]:
 def _plain(optional: Mapping[type, Collection[str]], value: Any) -> Any:
     if isinstance(value, bytes):
         return b64encode(value).decode()
-    found = as_object(value)
-    for name in optional.get(type(value), ()):
-        if found[name] == value.__dataclass_fields__[name].default:
-            del found[name]
-    return found
+    kind, left_out = type(value), optional.get(type(value), ())
+    return {
+        key: getattr(value, name)
+        for key, (name, _) in stored_fields(kind).items()
+        if name not in left_out or getattr(value, name) != kind.__dataclass_fields__[name].default
+    }
 
 
 def typed(kind: Any, value: Any) -> Any:
@@ -43,4 +54,5 @@ def typed(kind: Any, value: Any) -> Any:
         return tuple(typed(*pair) for pair in zip(kinds, value, strict=True))
     if not is_dataclass(kind):
         return b64decode(value) if kind is bytes else kind(value)
-    return kind(**{name: typed(_field_types(kind)[name], each) for name, each in value.items()})  # type: ignore[operator, arg-type]
+    known = stored_fields(kind)
+    return kind(**{known[key][0]: typed(known[key][1], each) for key, each in value.items()})  # type: ignore[operator]

@@ -284,7 +284,9 @@ def _fields(found: _Global) -> Fields:
     name = MAIN_VOLUME if found.is_of_main else found.source
     source = cluster_fields(found.inventory, found.inventory.cluster(name)) if name else {}
     members = found.members
-    primary_term = found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True)
+    primary_term = (
+        found.regions.primary_terms[-1] if found.regions.primary_terms else pb.PrimaryTerm(begun=True)
+    )
     transition = "failing-over" if primary_term.cut_s else "switching-over"
     secondaries = [key for key, each in members.items() if each.role != "primary"]
     usual = {"DeletionProtection": False, "TagList": []} | pick(source, *_OF_THE_CLUSTER)

@@ -41,7 +41,7 @@ async def is_secondary(control: ControlClient, cluster: clusters_pb2.Cluster) ->
 
 async def switch_over(control: ControlClient, cluster: str, target: pb.RegionStatus) -> None:
     region_state = await control.ask(
-        pb.SwitchoverRequest(to=target.name, cluster=cluster), pb.Standing, _CHANGE_S_MAX
+        pb.SwitchoverRequest(to=target.name, cluster=cluster), pb.RegionState, _CHANGE_S_MAX
     )
     await _wait_until_begun(control, cluster, region_state)
 
@@ -55,7 +55,7 @@ async def fail_over(
         raise VolumeBusy(f"{target.name} is unreachable from here: run `sixfold promote` there")
     await _note_if_other_region(control, there, f"Regions/Promote region={target.name}")
     region_state = await there.ask(
-        pb.PromoteRequest(force=True, cluster=target.cluster), pb.Standing, _CHANGE_S_MAX
+        pb.PromoteRequest(force=True, cluster=target.cluster), pb.RegionState, _CHANGE_S_MAX
     )
     await _wait_until_begun(control, cluster, region_state)
 
@@ -95,16 +95,18 @@ async def _control_client_of(
         found = await regions_of(there, region.cluster, _REACH_S)
     except (PeerUnavailable, DeadlineExceeded, InvalidRequest):
         return None
-    shared_primary_terms = {each.id for each in found.reigns} & {each.id for each in regions.reigns}
+    shared_primary_terms = {each.id for each in found.primary_terms} & {
+        each.id for each in regions.primary_terms
+    }
     return there if found.own == region.name and shared_primary_terms else None
 
 
-async def _wait_until_begun(control: ControlClient, cluster: str, region_state: pb.Standing) -> None:
+async def _wait_until_begun(control: ControlClient, cluster: str, region_state: pb.RegionState) -> None:
     """Wait until this region learns that the new primary serves clients. Time out silently."""
-    id = region_state.charter.reigns[-1].id
+    id = region_state.topology.primary_terms[-1].id
     with suppress(TimeoutError):
         async with asyncio.timeout(_BEGUN_S_MAX):
             while not any(
-                each.id == id and each.begun for each in (await regions_of(control, cluster)).reigns
+                each.id == id and each.begun for each in (await regions_of(control, cluster)).primary_terms
             ):
                 await asyncio.sleep(_POLL_S)

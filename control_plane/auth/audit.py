@@ -73,7 +73,7 @@ class AuditLog:
         _log(ended)
 
     def refuse(self, attempt: AuditedRequest, reason: str) -> None:
-        category = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.STRANGERS
+        category = AuditCategory.REFUSALS if attempt.who.right else AuditCategory.UNAUTHENTICATED
         self._refusals["person" if attempt.who.right else "stranger"] += 1
         self._count(_entry_for(attempt, category, "refused", reason))
 
@@ -85,9 +85,15 @@ class AuditLog:
     def _count(self, kind: AuditEntry) -> int:
         if self._clock.monotonic() - self._recent_since_s > _DEDUP_WINDOW_S or not self._recent:
             self._recent, self._recent_since_s = {}, self._clock.monotonic()
-        if kind not in self._recent and sum(each.room is kind.room for each in self._recent) >= _KINDS_MAX:
+        if (
+            kind not in self._recent
+            and sum(each.category is kind.category for each in self._recent) >= _KINDS_MAX
+        ):
             kind = _entry_for(
-                AuditedRequest(Principal(""), "", "", "various"), kind.room, kind.result, "too many to list"
+                AuditedRequest(Principal(""), "", "", "various"),
+                kind.category,
+                kind.result,
+                "too many to list",
             )
         if kind in self._recent:
             number, entry = self._recent[kind]

@@ -22,7 +22,7 @@ def authenticate(caller: Caller, state: State, owners: frozenset[int] | None, no
             return Principal(
                 f"machine {caller.name}", problem=f"the machine {caller.name} was removed from the deployment"
             )
-        if state.trust is not None and caller.name in state.trust.revoked:
+        if state.pki is not None and caller.name in state.pki.revoked:
             return Principal(f"machine {caller.name}", problem=f"the certificate {caller.name} was revoked")
         return _own(f"machine {caller.name}")
     if not caller.is_encrypted and owners is not None:
@@ -30,7 +30,7 @@ def authenticate(caller: Caller, state: State, owners: frozenset[int] | None, no
         if caller.user_id in owners:
             return _own(name)
         return Principal(name, problem=f"the deployment belongs to another user: {_SHOW_TOKEN}")
-    if not caller.is_encrypted and (state.trust is None or state.trust.accepts_plain):
+    if not caller.is_encrypted and (state.pki is None or state.pki.accepts_plain):
         return _own("anybody without TLS")  # until `sixfold secure`
     return Principal("", problem=f"the request has neither a certificate nor a token: {_SHOW_TOKEN}")
 

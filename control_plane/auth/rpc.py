@@ -49,7 +49,7 @@ class AccessHandlers:
         reply = pb.GetAuditReply()
         for line in await self._audit.lines():
             if line.time_s >= request.since_s:
-                reply.line.add(**{name: value for name, value in asdict(line).items() if name != "room"})
+                reply.line.add(**{name: value for name, value in asdict(line).items() if name != "category"})
         return reply
 
     async def _change(
@@ -64,4 +64,4 @@ class AccessHandlers:
 
 def _with_ca_hash(secret: str, state: State) -> str:
     """Append the CA's hash, with which the token's holder can verify the control plane."""
-    return f"{secret}.{ca_hash(state.trust.authority)}" if state.trust else secret
+    return f"{secret}.{ca_hash(state.pki.authority)}" if state.pki else secret

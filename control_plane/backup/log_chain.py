@@ -123,8 +123,8 @@ class LogChain:
         left = state.records[span.volume].left
         if self.end is None or self.end.span != span.number:
             self.end = await self._find_end(span, checked=left is None)
-        if (properties := properties_of(state, span.volume, self._context.configured())) != span.facts:
-            await self.change_span(span.number, lambda old: replace(old, facts=properties))
+        if (properties := properties_of(state, span.volume, self._context.configured())) != span.properties:
+            await self.change_span(span.number, lambda old: replace(old, properties=properties))
         try:
             if left is None:
                 await self._write(span, self.end, *await self._target(span, self.end, exactly))

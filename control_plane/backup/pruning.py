@@ -50,7 +50,7 @@ class Pruner:
     async def _copy(self, snapshot: PlacedVolume) -> None:
         def add_to_index(index: BackupIndex, base: BaseBackupEntry) -> BackupIndex:
             return with_snapshot(
-                index, snapshot.id, BackupSnapshot(snapshot.name, base, index.spans[-1].facts)
+                index, snapshot.id, BackupSnapshot(snapshot.name, base, index.spans[-1].properties)
             )
 
         mark = await self._context.marks.origin(snapshot.id, int(1e6 * self._context.clock.now()))

@@ -135,16 +135,16 @@ class RestoreController:
         async with self._lock:
             state = await self._metadata.state()
             unfinished = restore_rules.unfinished(state)
-            self._keyring.keep_only({each.wish.url for each in unfinished.values()})
+            self._keyring.keep_only({each.request.url for each in unfinished.values()})
         reports = {node: seen.report for node, seen in self._node_poller.node_reports().items()}
         for id, restored in unfinished.items():
-            name = restored.wish.name
+            name = restored.request.name
             if state.records[id].volume.is_restoring and name not in self._preparing:
                 self._preparing[name] = asyncio.create_task(self._prepare(name))
             if restore_rules.is_complete(state, restored, reports):
                 await self._complete(id, restored)
             else:
-                access = self._keyring.access(restored.wish.url)
+                access = self._keyring.access(restored.request.url)
                 stuck = {node for node, it in reports.items() if any(s.remote_problem for s in it.segments)}
                 await gather_responses(
                     self._rpc_clients.set_keys(access, it.address) for it in state.nodes if it.id in stuck
@@ -158,8 +158,8 @@ class RestoreController:
         state = await self._metadata.change(restore_rules.update_restore, id, complete=True)
         self._restore_plans.pop(id, None)
         if not state.records[id].deleted:
-            events.info("restore.complete", cluster=restored.wish.name)
-        await self._release_if_unused(BackupStore(self._keyring.open(restored.wish.url)), restored.holder)
+            events.info("restore.complete", cluster=restored.request.name)
+        await self._release_if_unused(BackupStore(self._keyring.open(restored.request.url)), restored.holder)
 
     async def _until_nodes_answer(self) -> None:
         while self._clock.monotonic() < self._started_s + _NODES_S:
@@ -196,7 +196,7 @@ class RestoreController:
 
     async def _restart(self, volume: PlacedVolume) -> None:
         assert volume.restored is not None
-        spec, holder = volume.restored.wish, volume.restored.holder
+        spec, holder = volume.restored.request, volume.restored.holder
         restore_plan = await self._plan(BackupStore(self._keyring.open(spec.url)), spec, holder)
         async with self._lock:
             if await self._still_exists(volume):
@@ -232,7 +232,7 @@ class RestoreController:
         self, volume: PlacedVolume, restore_plan: RestorePlan, group: Group, member: SlotHolder
     ) -> bool | VolumeError:
         assert volume.restored is not None
-        access = self._keyring.access(volume.restored.wish.url)
+        access = self._keyring.access(volume.restored.request.url)
         nodes = {node.id: node for node in (await self._metadata.state()).nodes}
         try:
             return await self._rpc_clients.restore_segment(volume, group, member, nodes, access, restore_plan)

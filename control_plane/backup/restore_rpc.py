@@ -45,7 +45,7 @@ def restore_status(state: State, cluster: str, reports: Iterable[NodeReport]) ->
 
 def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
     for record in reversed(list(state.records.values())):
-        if (restored := record.volume.restored) is not None and restored.wish.name == cluster:
+        if (restored := record.volume.restored) is not None and restored.request.name == cluster:
             if restored.failed or record.volume.is_restoring:
                 return _status(restored, "failed" if restored.failed else "preparing", restored.problem)
             break
@@ -54,5 +54,5 @@ def _last_attempt(state: State, cluster: str) -> RestoreStatus | None:
 
 def _status(restored: RestoreState, state: str, problem: str = "") -> RestoreStatus:
     return RestoreStatus(
-        state=state, url=restored.wish.url, time_us=restored.time_us, lsn=restored.lsn, problem=problem
+        state=state, url=restored.request.url, time_us=restored.time_us, lsn=restored.lsn, problem=problem
     )

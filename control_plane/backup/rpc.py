@@ -51,7 +51,7 @@ class BackupHandlers:
         status = self._describe(cluster)
         status.url, status.bytes_per_s, status.keep_s = backup.url, backup.bytes_per_s, backup.keep_s
         if (uploader := self.backups.uploaders.get(cluster)) and uploader.index.spans:
-            status.lacks_options = uploader.index.spans[-1].facts.options != state.spec(cluster).options
+            status.lacks_options = uploader.index.spans[-1].properties.options != state.spec(cluster).options
         if uploader:
             status.MergeFrom(schedule_status(state, uploader))
         if self.backups.encryption:

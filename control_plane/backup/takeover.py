@@ -37,7 +37,7 @@ class _LogEnd(NamedTuple):
 def check_takeover(state: State, cluster: str, url: str) -> None:
     """Raise InvalidRequest unless the cluster may become the owner of this location."""
     restored = restore_of(state, state.volume(cluster))
-    if restored is None or restored.wish.url != url:
+    if restored is None or restored.request.url != url:
         raise InvalidRequest(
             f"cannot take over {url}: {cluster} was not restored from it. Choose an empty location"
         )

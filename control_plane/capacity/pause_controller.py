@@ -83,7 +83,7 @@ class AutoPauseController:
 
     async def _reconcile(self, tasks: asyncio.TaskGroup) -> None:
         state = await self._metadata.state()
-        awake = [name for name, it in state.named().items() if it.profile.capacity.pauses and it.profile.runs]
+        awake = [name for name, it in state.named().items() if it.spec.capacity.pauses and it.spec.runs]
         for name in self._last_active_s.keys() - awake:
             del self._last_active_s[name]
             self.awake_because.pop(name, None)

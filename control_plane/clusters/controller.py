@@ -54,7 +54,7 @@ class ClusterController:
 
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()
-        ended = (each.volume.name for each in state.records.values() if each.profile.is_over(now_s))
+        ended = (each.volume.name for each in state.records.values() if each.spec.is_over(now_s))
         over = {name for name in ended if self._is_due(state, name)}
         return [name for name in sorted(over | self._dirty) if not self._clusters.lock(name).locked()]
 

@@ -97,7 +97,7 @@ class RebalanceController:
     async def _may_stop(self, state: State, instance: Instance) -> bool:
         """May the instance stop now? A writer first switches over, if another instance serves clients."""
         cluster = instance.cluster
-        if ProcessOverride(instance.id, DesiredState.STOPPED) in state.holds:
+        if ProcessOverride(instance.id, DesiredState.STOPPED) in state.overrides:
             return True  # its move has begun, possibly under an earlier leader
         if not (state.spec(cluster).runs and state.has_volume(cluster) and state.writer_terms(cluster)):
             return True

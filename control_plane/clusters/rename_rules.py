@@ -38,7 +38,10 @@ def rename_cluster(state: State, old: str, new: str) -> State:
             if it.cluster != new
         ),
         region_states=tuple((new if name == old else name, it) for name, it in state.region_states),
-        memos={key: replace(it, cluster=new) if it.cluster == old else it for key, it in state.memos.items()},
+        api_records={
+            key: replace(it, cluster=new) if it.cluster == old else it
+            for key, it in state.api_records.items()
+        },
     )
 
 
@@ -72,7 +75,7 @@ def rename_instance(state: State, old: str, new: str) -> State:
     record = replace(
         record,
         volume=replace(record.volume, writer=renamed(record.volume.writer)),
-        appointments=tuple(replace(each, writer=renamed(each.writer)) for each in record.appointments),
+        writer_terms=tuple(replace(each, writer=renamed(each.writer)) for each in record.writer_terms),
     )
     state = replace(
         state,
@@ -82,9 +85,10 @@ def rename_instance(state: State, old: str, new: str) -> State:
             replace(each, only=tuple(map(renamed, each.only)), besides=tuple(map(renamed, each.besides)))
             for each in state.endpoints
         ),
-        holds=tuple(each for each in state.holds if each.process != old),
-        memos={
-            key: replace(it, instance=new) if it.instance == old else it for key, it in state.memos.items()
+        overrides=tuple(each for each in state.overrides if each.process != old),
+        api_records={
+            key: replace(it, instance=new) if it.instance == old else it
+            for key, it in state.api_records.items()
         },
     )
     return rules.put_nodes(state, (), [replace(instance, id=new)])

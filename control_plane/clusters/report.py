@@ -47,7 +47,7 @@ def describe_all(state: State, poller: NodePoller, targets: Iterable[Target]) ->
 
 
 def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) -> pb.Cluster:
-    volume, spec = record.volume, record.profile
+    volume, spec = record.volume, record.spec
     addresses = {each.name: each.address for each in state.endpoints if each.cluster == volume.name}
     return pb.Cluster(
         name=volume.name,
@@ -63,7 +63,7 @@ def _cluster(state: State, record: VolumeRecord, segments: list[SegmentReport]) 
         moment_s=spec.moment_s,
         expires_s=spec.expires_s,
         stopped=spec.stopped,
-        stopping=spec.halting,
+        stopping=spec.stopping,
         deleting=spec.deleting,
         paused=spec.paused,
         paused_s=spec.paused_s,
@@ -101,7 +101,7 @@ def _options(options: ClusterParameters) -> pb.Options:
 
 def _instance(state: State, instance: Instance, report: InstanceReport, *, serves: bool) -> pb.Instance:
     record = state.record(instance.cluster)
-    runs = record.profile.runs
+    runs = record.spec.runs
     return pb.Instance(
         name=instance.id,
         az=instance.az,
@@ -112,7 +112,7 @@ def _instance(state: State, instance: Instance, report: InstanceReport, *, serve
         serves=serves and runs,
         has_served=serves or not instance.is_new,
         restarting=runs and report.restarts < instance.restarts,
-        applying=runs and report.options_version < record.profile.options.version,
+        applying=runs and report.options_version < record.spec.options.version,
         needs_restart=report.needs_restart if runs else (),
         failure=report.failure or report.options_problem,
         leaving=instance.leaving,

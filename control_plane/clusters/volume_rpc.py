@@ -49,7 +49,7 @@ class VolumeHandlers:
                 volume=volume_summary(volume, volumes, reports, samples), instance=names
             )
             cluster.endpoint = await self._clusters.routing_table.writer_address(volume.name)
-            spec = state.records[volume.id].profile
+            spec = state.records[volume.id].spec
             cluster.is_cluster, cluster.stopped = state.is_cluster(volume.name), spec.stopped
             cluster.expires_s, cluster.paused = spec.expires_s, spec.paused
             cluster.member = members.get(volume.name, "")

@@ -9,7 +9,7 @@ from control_plane.election.leadership import Leadership
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import trusted_etcd_cas
 from control_plane.state.state import State
-from proto import council_pb2 as pb
+from proto import etcd_members_pb2 as pb
 from runtime.clock import Clock, until_tick
 from runtime.logs import get_logger
 from runtime.loops import ErrorLog
@@ -59,20 +59,20 @@ class EtcdMembershipController:
         errors = ErrorLog("council.waits", VolumeError, OSError, level="info")
         await self._clock.sleep(_FIRST_REPORTS_S)
         while True:
-            before = (await self._metadata.state()).council.seats
+            before = (await self._metadata.state()).etcd.members
             with errors:  # etcd rejects a membership change for five seconds after the last one
                 await self.reconcile()
             state = await self._metadata.state()
-            if state.council.seats != before:
+            if state.etcd.members != before:
                 self._on_change()
-            is_quiet = not state.council.seats or election_rules.is_complete(state, self._answering())
+            is_quiet = not state.etcd.members or election_rules.is_complete(state, self._answering())
             await self._clock.sleep(until_tick(_QUIET_S) if is_quiet else _BUSY_S)
 
     async def reconcile(self) -> None:
         state = await self._metadata.state()
         if self._leadership.etcd is not None:
             await self._reconcile_members(self._leadership.etcd.client)
-        elif state.council.seats:
+        elif state.etcd.members:
             await self._leadership.move_to_etcd(self._metadata)
         elif election_rules.is_due(state):
             from runtime.tls import certificates  # a large import that most deployments never need here
@@ -102,11 +102,11 @@ class EtcdMembershipController:
                 await etcd.remove(id)
         events.info("council.changed", step=type(step).__name__, members=len(members))
 
-    async def take_seat(self, request: pb.TakeSeatRequest) -> pb.TakeSeatReply:
+    async def take_seat(self, request: pb.GetMemberRequest) -> pb.GetMemberReply:
         state, name = await self._metadata.state(), caller().name
         if not name:
             raise NotAllowed("cannot join etcd: only a machine with its certificate may")
-        if (etcd_member := state.council.etcd_member_of(name)) is None:
+        if (etcd_member := state.etcd.etcd_member_of(name)) is None:
             raise VolumeBusy(f"cannot join etcd: {name} is not a member")
         others = []
         if (etcd := self._leadership.etcd) is not None:
@@ -127,13 +127,13 @@ class EtcdMembershipController:
         return reply
 
 
-def _certificate_reply(state: State, name: str, request: str, now_s: float) -> pb.TakeSeatReply:
+def _certificate_reply(state: State, name: str, request: str, now_s: float) -> pb.GetMemberReply:
     from runtime.tls import certificates
 
     machine, own_name = state.machine(name), f"{name}.etcd"
-    authority = certificates.CertificateAuthority(state.council.authority, state.council.authority_key)
+    authority = certificates.CertificateAuthority(state.etcd.authority, state.etcd.authority_key)
     hosts = own_name, machine.host
-    return pb.TakeSeatReply(
+    return pb.GetMemberReply(
         name=own_name,
         address=machine.at(ETCD_PORT),
         certificate=certificates.sign(authority, request, own_name, hosts, now_s, lifetime_s=_CERTIFICATE_S),

@@ -44,26 +44,26 @@ def peer_url(machine: Machine) -> str:
 
 def is_due(state: State) -> bool:
     """Is it time to bootstrap etcd?"""
-    return not state.council.seats and sum(each.is_schedulable for each in state.machines) >= ETCD_MEMBERS
+    return not state.etcd.members and sum(each.is_schedulable for each in state.machines) >= ETCD_MEMBERS
 
 
 def bootstrapped(state: State, authority: str, key: str) -> State:
     machine = next(each for each in state.machines if each.runs_control)
     etcd_member = EtcdMemberRecord(machine.name, peer_url(machine), votes=True)
     return replace(
-        state, council=replace(state.council, seats=(etcd_member,), authority=authority, authority_key=key)
+        state, etcd=replace(state.etcd, members=(etcd_member,), authority=authority, authority_key=key)
     )
 
 
 def moved(state: State) -> State:
     """Return the state to migrate to etcd. SQLite has not recorded which writer leases were extended."""
     extended = tuple(each.id for each in state.volumes())
-    return replace(state, council=replace(state.council, in_etcd=True, prolonged=extended))
+    return replace(state, etcd=replace(state.etcd, in_etcd=True, extended_leases=extended))
 
 
 def with_etcd_member(state: State, machine: Machine, number: int) -> State:
     return _with_etcd_members(
-        state, [*state.council.seats, EtcdMemberRecord(machine.name, peer_url(machine), number)]
+        state, [*state.etcd.members, EtcdMemberRecord(machine.name, peer_url(machine), number)]
     )
 
 
@@ -71,14 +71,14 @@ def as_in_etcd(state: State, members: Sequence[EtcdMember]) -> State:
     """Update the stored member list from etcd's: drop removed members, and record promotions."""
     votes = {each.url: each.votes for each in members}
     return _with_etcd_members(
-        state, [replace(it, votes=votes[it.url]) for it in state.council.seats if it.url in votes]
+        state, [replace(it, votes=votes[it.url]) for it in state.etcd.members if it.url in votes]
     )
 
 
 def _with_etcd_members(state: State, etcd_members: Sequence[EtcdMemberRecord]) -> State:
     voters = {each.machine for each in etcd_members if each.votes}
     machines = tuple(replace(it, runs_control=it.name in voters and not it.removed) for it in state.machines)
-    changed = replace(state, machines=machines, council=replace(state.council, seats=tuple(etcd_members)))
+    changed = replace(state, machines=machines, etcd=replace(state.etcd, members=tuple(etcd_members)))
     return state if changed == state else changed
 
 
@@ -87,7 +87,7 @@ def chosen(state: State, answering: Collection[str]) -> list[Machine]:
 
     An unreachable member keeps its vote until an operator removes its machine.
     """
-    votes = {each.machine: each.votes for each in state.council.seats}
+    votes = {each.machine: each.votes for each in state.etcd.members}
     eligible = [
         it for it in state.machines if it.is_schedulable and (votes.get(it.name) or it.name in answering)
     ]
@@ -106,14 +106,14 @@ def chosen(state: State, answering: Collection[str]) -> list[Machine]:
 
 def is_complete(state: State, answering: Collection[str]) -> bool:
     wanted = {(each.name, True) for each in chosen(state, answering)}
-    return state.council.in_etcd and wanted == {(each.machine, each.votes) for each in state.council.seats}
+    return state.etcd.in_etcd and wanted == {(each.machine, each.votes) for each in state.etcd.members}
 
 
 def next_step(
     state: State, members: Sequence[EtcdMember], answering: Collection[str]
 ) -> AddMember | PromoteMember | RemoveMember | None:
     """Return the next membership change, if any. `state` must be a result of `as_in_etcd`."""
-    machine_at = {each.url: state.machine(each.machine) for each in state.council.seats}
+    machine_at = {each.url: state.machine(each.machine) for each in state.etcd.members}
     wanted = chosen(state, answering)
     surplus = [each for each in members if machine_at.get(each.url) not in wanted]
     has_other_voters = sum(each.votes for each in members) > 1
@@ -145,6 +145,6 @@ def raft_leader_candidates(
 
 
 def with_extended(state: State, volumes: Collection[int]) -> State:
-    if set(volumes) == set(state.council.prolonged):
+    if set(volumes) == set(state.etcd.extended_leases):
         return state
-    return replace(state, council=replace(state.council, prolonged=tuple(sorted(volumes))))
+    return replace(state, etcd=replace(state.etcd, extended_leases=tuple(sorted(volumes))))

@@ -182,14 +182,14 @@ def arrive(state: State, name: str) -> State:
     return rebalance(state)
 
 
-def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = False) -> State:
+def leave(state: State, name: str, *, temporary_nodes: bool = False, lost: bool = False) -> State:
     """Start to drain a machine. A lost one is removed at once, and its segments are rebuilt."""
     machine = state.machine(name)
     if machine.removed:
         return state
     if machine.is_schedulable:
         # A lost machine's copies are gone, and its replacement cannot take its address until it is removed.
-        _check_dispensable(state, machine, stand_ins or lost)
+        _check_dispensable(state, machine, temporary_nodes or lost)
     state = _without_tokens(change_machine(state, name, leaving=True), name)
     if lost:
         state = change_machine(state, name, removed=True, runs_control=False)
@@ -203,7 +203,7 @@ def leave(state: State, name: str, *, stand_ins: bool = False, lost: bool = Fals
     return rebalance(state)
 
 
-def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:
+def _check_dispensable(state: State, machine: Machine, temporary_nodes: bool) -> None:
     others = [each for each in state.machines if each.is_schedulable and each != machine]
     if not others:
         raise InvalidRequest(
@@ -215,7 +215,7 @@ def _check_dispensable(state: State, machine: Machine, stand_ins: bool) -> None:
             f"cannot remove {machine.name}: it runs the only control plane. Join more machines first:"
             " with three, each runs one"
         )
-    if not stand_ins and all(each.az != machine.az for each in others):
+    if not temporary_nodes and all(each.az != machine.az for each in others):
         raise InvalidRequest(
             f"{machine.name} is the last machine of {machine.az}, which holds two of the six copies."
             f" Join another machine to {machine.az} first, or add --stand-ins: other machines then hold"

@@ -110,7 +110,7 @@ def machine_for(state: State, spec: Instance, reporting: Collection[str]) -> Mac
     """Choose the reachable machine with the fewest instances of the cluster, by zone and then by machine."""
     if not (able := [each for each in eligible_machines(state, spec.az) if each.name in reporting]):
         raise VolumeBusy(f"no machine is reachable in {spec.az or 'any zone'}; `sixfold status` lists them")
-    held = {each.process for each in state.holds}
+    held = {each.process for each in state.overrides}
     faulty = {each.machine for each in state.instances if each.id in held}
     others = [each for each in state.instances if each.id != spec.id]
     siblings = [each for each in others if each.cluster == spec.cluster]

@@ -24,7 +24,7 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
     if machine.runs_control:
         address = machine.at(CONTROL_PORT)
         found.append(ProcessSpec("control", "control", "", address, metrics_of(machine, address)))
-    if state.council.etcd_member_of(name):
+    if state.etcd.etcd_member_of(name):
         found.append(ProcessSpec("etcd", "etcd", "", machine.at(ETCD_PORT), ""))
     found += [
         ProcessSpec(each.id, "storage", each.az, each.address, metrics_of(machine, each.address))
@@ -46,7 +46,7 @@ def processes_of(state: State, name: str) -> list[ProcessSpec]:
         for each in state.instances
         if each.machine == name
     ]
-    holds = {each.process: each.wanted for each in state.holds}
+    holds = {each.process: each.wanted for each in state.overrides}
     return [
         replace(each, wanted=holds.get(full_name(each, name), each.wanted))
         if each.wanted is DesiredState.RUNNING
@@ -85,9 +85,9 @@ def targets_of(state: State, target: str) -> dict[str, str]:
 
 
 def hold(state: State, ids: Collection[str], wanted: DesiredState) -> State:
-    kept = [each for each in state.holds if each.process not in ids]
+    kept = [each for each in state.overrides if each.process not in ids]
     added = [ProcessOverride(id, wanted) for id in sorted(ids) if wanted is not DesiredState.RUNNING]
-    return replace(state, holds=(*kept, *added))
+    return replace(state, overrides=(*kept, *added))
 
 
 def release(state: State, machine: str) -> State:

@@ -58,11 +58,11 @@ def _without_stale_overrides(state: State) -> State:
     moving = {each.id for each in instances_to_move(state)}
     holds = (
         each
-        for each in state.holds
+        for each in state.overrides
         if each.process in (moving if each.wanted is DesiredState.STOPPED else known)
         or each.process.partition("@")[2] in machines
     )
-    return replace(state, holds=tuple(holds))
+    return replace(state, overrides=tuple(holds))
 
 
 def _with_advertised_host(state: State, gone: Collection[str]) -> State:
@@ -88,6 +88,6 @@ def move_instance(state: State, id: str, reporting: Collection[str]) -> State:
     instance = state.instance(id)
     machine = placement_rules.machine_for(state, instance, reporting)
     moved = placement_rules.instance_on(state, instance, machine)
-    state = replace(state, holds=tuple(each for each in state.holds if each.process != id))
+    state = replace(state, overrides=tuple(each for each in state.overrides if each.process != id))
     az = instance.az if state.is_multi_writer(instance.cluster) else machine.az
     return change_instance(state, id, az=az, address=moved.address, sql=moved.sql, machine=machine.name)

@@ -42,7 +42,7 @@ def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
             "nothing was changed, because other regions log in with these passwords: docs/operate/rotation.md"
             " describes what you can change by hand"
         )
-    if not state.council.authority:
+    if not state.etcd.authority:
         new = replace(new, etcd_authority="", etcd_key="")
     return replace(state, rotation=new, join_tokens=())
 
@@ -97,11 +97,9 @@ def confirm(state: State, machine: str, confirmed_id: str) -> State:
 
 def _signing_with_new_cas(state: State, new: Rotation) -> State:
     """Swap the new CAs with the old ones, whose keys are discarded."""
-    pki, etcd = pki_of(state), state.council
+    pki, etcd = pki_of(state), state.etcd
     old = Rotation(RotationStep.ISSUE, authority=pki.authority)
     if new.etcd_authority:
         old = replace(old, etcd_authority=etcd.authority)
         etcd = replace(etcd, authority=new.etcd_authority, authority_key=new.etcd_key)
-    return replace(
-        state, trust=replace(pki, authority=new.authority, key=new.key), council=etcd, rotation=old
-    )
+    return replace(state, pki=replace(pki, authority=new.authority, key=new.key), etcd=etcd, rotation=old)

@@ -165,7 +165,7 @@ class MachineHandlers:
             )
         async with machine_registry.placement_lock:
             state = await self._metadata.change(
-                join_rules.leave, name, stand_ins=request.stand_ins, lost=lost
+                join_rules.leave, name, temporary_nodes=request.temporary_nodes, lost=lost
             )
         machine_registry.wake()
         held = segments_by_node(state.volumes())
@@ -261,8 +261,8 @@ def _settings(state: State) -> pb.Settings:
 
 
 def _authority(state: State) -> str:
-    assert state.trust is not None  # a machine's control plane does not start without a CA
-    return state.trust.authority
+    assert state.pki is not None  # a machine's control plane does not start without a CA
+    return state.pki.authority
 
 
 def _wrapped_key(key: DataKey | None, master_id: str, *other_ids: str) -> bytes:

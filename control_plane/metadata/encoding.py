@@ -1,7 +1,7 @@
-"""Encodes the state as JSON values under keys such as `nodes`, `volume/ID`, `memo/KEY` and `event/NUMBER`.
+"""Encodes the state as JSON values under keys such as `nodes`, `volume/ID`, `audit/NUMBER` and `event/NUMBER`.
 
 A dataclass is stored by the names of its fields. So a new field with a default needs no migration; a renamed
-one does.
+one needs an entry in volume/stored_names.py.
 """
 
 import json
@@ -15,11 +15,12 @@ from control_plane.state.legacy_records import NEW_FIELDS, to_format_8
 from control_plane.state.model import ApiRecord, Event
 from control_plane.state.state import State, VolumeRecord
 from volume.errors import UnknownFormat
-from volume.typed_json import MALFORMED, as_json, as_object, typed
+from volume.stored_names import API_RECORD_PREFIX
+from volume.typed_json import MALFORMED, as_json, stored_fields, typed
 
 _ONE_KEY_EACH: Final = {
     "records": ("volume/", int, VolumeRecord),
-    "memos": ("memo/", str, ApiRecord),
+    "api_records": (API_RECORD_PREFIX, str, ApiRecord),
     "events": ("event/", int, Event),
     "audit": ("audit/", int, AuditEntry),
 }
@@ -33,13 +34,13 @@ def as_stored(state: State) -> State:
 
 def encode_changes(old: State, new: State) -> dict[str, bytes | None]:
     changed: dict[str, bytes | None] = {}
-    for part, after in as_object(new).items():
-        if (before := getattr(old, part)) is after:
+    for key, (part, _) in stored_fields(State).items():
+        if (before := getattr(old, part)) is (after := getattr(new, part)):
             continue
         if part in _ONE_KEY_EACH:
             changed |= _changes_of(_ONE_KEY_EACH[part][0], before, after)
         elif before != after:
-            changed[part] = None if after is None else as_json(after, NEW_FIELDS)
+            changed[key] = None if after is None else as_json(after, NEW_FIELDS)
     return changed
 
 
@@ -65,17 +66,17 @@ def _decode_value(key: str, found: Any) -> Any:
     for prefix, _, kind in _ONE_KEY_EACH.values():
         if key.startswith(prefix):
             return typed(kind, found)
-    return getattr(typed(State, {key: found}), key)
+    return typed(stored_fields(State)[key][1], found)
 
 
 def state_of(values: Mapping[str, Any]) -> State:
     """Assemble the state from decoded values. Raises UnknownFormat."""
-    parts = dict(values)
+    rest, parts = dict(values), {}
     with _well_formed():
         for part, (prefix, id_type, _) in _ONE_KEY_EACH.items():
             keys = {id_type(key.removeprefix(prefix)): key for key in values if key.startswith(prefix)}
-            parts[part] = {id: parts.pop(keys[id]) for id in sorted(keys)}
-        return State(**parts)
+            parts[part] = {id: rest.pop(keys[id]) for id in sorted(keys)}
+        return State(**parts, **{stored_fields(State)[key][0]: each for key, each in rest.items()})
 
 
 @contextmanager

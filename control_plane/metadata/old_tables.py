@@ -55,8 +55,8 @@ def _record(volume: _Row, rows: dict[str, list[_Row]]) -> VolumeRecord:
     return VolumeRecord(
         deleted=volume.pop("deleted", False),
         volume=model.PlacedVolume(**volume, groups=groups),
-        moments=tuple(VdlSample(**row) for row in sorted(rows["moment"], key=lambda row: row["lsn"])),
-        appointments=tuple(model.WriterTerm(*row.values()) for row in reversed(rows["appointment"])),
+        vdl_samples=tuple(VdlSample(**row) for row in sorted(rows["moment"], key=lambda row: row["lsn"])),
+        writer_terms=tuple(model.WriterTerm(*row.values()) for row in reversed(rows["appointment"])),
         left=next(((row["cluster"], row["until_s"]) for row in rows["past"]), None),
         **(rows["database"][0] if rows["database"] else {}),
     )

@@ -28,12 +28,12 @@ class ReplicatedFiles:
 
         The first state comes from the previous leader, and its files replace ours.
         """
-        if state.council.in_etcd and not self._is_current:
-            self._unpack(dict(state.council.files))
+        if state.etcd.in_etcd and not self._is_current:
+            self._unpack(dict(state.etcd.files))
         self._is_current = True
-        if not state.council.in_etcd or (files := self._read()) == state.council.files:
+        if not state.etcd.in_etcd or (files := self._read()) == state.etcd.files:
             return state
-        return replace(state, council=replace(state.council, files=files))
+        return replace(state, etcd=replace(state.etcd, files=files))
 
     def _read(self) -> tuple[tuple[str, bytes], ...]:
         files = []

@@ -95,7 +95,7 @@ class UsageMeter:
             for name, record in named.items()
             if name not in clusters and (origin := record.volume.origin)
         }
-        stopped = {name for name, record in clusters.items() if record.profile.stopped}
+        stopped = {name for name, record in clusters.items() if record.spec.stopped}
         passed_s = self._clock.now() - metering.at_s
         metering.pass_time(self._clock.now())
         metering.hold(self._storage_usage(state, list(clusters.values()), reports))
@@ -112,9 +112,9 @@ class UsageMeter:
         sample = Sample(
             self.metering.at_s,
             seconds,
-            any(each.writer == instance.id for each in record.appointments[:1]),
+            any(each.writer == instance.id for each in record.writer_terms[:1]),
             used_bytes=self.metering.stocks[instance.cluster].size_bytes,
-            max_acus=record.profile.capacity.max_acu,
+            max_acus=record.spec.capacity.max_acu,
         )
         self.history.add(SeriesName(instance.cluster, instance.id, instance.engine), sample)
 
@@ -127,7 +127,7 @@ class UsageMeter:
             volume, backup = record.volume, backup_of(state, record.volume.name)
             found[volume.name] = {
                 "keep_s": max(volume.window_s, backup.keep_s if backup and backup.on else 0),
-                "paused": record.profile.paused,
+                "paused": record.spec.paused,
             }
             if record.owner and volume.id in shares:
                 found[volume.name]["own_share"] = shares[volume.id]
@@ -197,7 +197,7 @@ def _sizes(state: State) -> dict[str, str]:
 
     The meter stores it, because the bill outlives the instance's API record.
     """
-    found = ((each.instance, _size_in(each.json)) for each in state.memos.values() if each.instance)
+    found = ((each.instance, _size_in(each.json)) for each in state.api_records.values() if each.instance)
     return {id: size for id, size in found if size}
 
 

@@ -22,7 +22,7 @@ class ClusterLoadHandlers:
 
     async def get_load(self, request: pb.GetLoadRequest) -> pb.GetLoadReply:
         state, summary = await self._metadata.state(), empty_summary(request)
-        spec = state.record(request.cluster).profile
+        spec = state.record(request.cluster).spec
         instances = [it for it in state.instances_of(request.cluster) if request.instance in ("", it.id)]
         if not instances:
             raise InvalidRequest(f"{request.cluster} has no instance {request.instance[:80]}".strip())

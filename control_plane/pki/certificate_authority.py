@@ -30,13 +30,13 @@ async def adopt_ca(metadata: Metadata, tls: Tls | None) -> None:
     """
     state = await metadata.state()
     if tls is None:
-        if state.trust is not None and not state.trust.accepts_plain:
+        if state.pki is not None and not state.pki.accepts_plain:
             raise InvalidRequest("this deployment requires TLS: start its control plane with --tls")
         return
     if (path := tls.folder / AUTHORITY_KEY_FILE).exists():
         pki = Pki(tls.authority, path.read_text(), tls.policy.accepts_plain)
-        state = await metadata.change(lambda state: replace(state, trust=state.trust or pki))
-    if state.trust is None or state.trust.authority not in tls.authority:
+        state = await metadata.change(lambda state: replace(state, pki=state.pki or pki))
+    if state.pki is None or state.pki.authority not in tls.authority:
         raise InvalidRequest(f"the certificates in {tls.folder} belong to another deployment")
     path.unlink(missing_ok=True)
     write_policy(tls.folder, policy_of(state))
@@ -53,11 +53,11 @@ def name_of(tls: Tls) -> str:
 
 
 def pki_of(state: State) -> Pki:
-    if state.trust is None:
+    if state.pki is None:
         raise InvalidRequest(
             "this deployment has no certificates: `sixfold up --listen ADDRESS` creates them"
         )
-    return state.trust
+    return state.pki
 
 
 def trusted_cas(state: State) -> str:
@@ -66,17 +66,17 @@ def trusted_cas(state: State) -> str:
 
 
 def trusted_etcd_cas(state: State) -> str:
-    return state.council.authority + (state.rotation.etcd_authority if state.rotation else "")
+    return state.etcd.authority + (state.rotation.etcd_authority if state.rotation else "")
 
 
 def policy_of(state: State) -> Policy:
-    if state.trust is None:
+    if state.pki is None:
         return Policy(accepts_plain=True)
-    removed = {*state.trust.revoked, *(each.name for each in state.machines if each.removed)}
+    removed = {*state.pki.revoked, *(each.name for each in state.machines if each.removed)}
     hosts = {each.host for each in state.machines if not each.removed} or {
         host_and_port(each.address)[0] for each in state.endpoints
     }
-    return Policy(state.trust.accepts_plain, tuple(sorted(removed)), tuple(sorted(hosts)))
+    return Policy(state.pki.accepts_plain, tuple(sorted(removed)), tuple(sorted(hosts)))
 
 
 def is_open_to_all(state: State, listen: str) -> bool:

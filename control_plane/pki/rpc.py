@@ -66,12 +66,12 @@ class PkiHandlers:
     def _with_name(self, state: State, name: str) -> State:
         from runtime.tls.certificates import make_ca  # a large import
 
-        if (pki := state.trust) is None:
+        if (pki := state.pki) is None:
             authority = make_ca("cluster", self._clock.now())
             pki = Pki(authority.certificate, authority.key, accepts_plain=True)
         if len(names := {*pki.names, name}) > _NAMES_MAX:
             raise InvalidRequest(f"the deployment has reached the limit of {_NAMES_MAX} certificate names")
-        return replace(state, trust=replace(pki, names=tuple(sorted(names))))
+        return replace(state, pki=replace(pki, names=tuple(sorted(names))))
 
     async def revoke(self, request: pb.RevokeRequest) -> None:
         name, tls = request.name, self._transport.tls
@@ -88,7 +88,7 @@ class PkiHandlers:
     async def secure(self, request: pb.SecureRequest) -> pb.SecureReply:
         self._refuse_local()
         state = await self._metadata.state()
-        if state.trust is None or state.trust.accepts_plain:
+        if state.pki is None or state.pki.accepts_plain:
             if lacking := await self._without_certificate(state):
                 raise InvalidRequest(
                     f"nothing was changed, because these have no certificate: {'; '.join(lacking)}."
@@ -126,7 +126,7 @@ class PkiHandlers:
             stream.cancel()
 
     async def _change(self, rule: Callable[[Pki], Pki]) -> State:
-        state = await self._metadata.change(lambda state: replace(state, trust=rule(pki_of(state))))
+        state = await self._metadata.change(lambda state: replace(state, pki=rule(pki_of(state))))
         if tls := self._transport.tls:
             write_policy(tls.folder, policy_of(state))
         return state

@@ -71,7 +71,7 @@ class RpcClients:
         request = pb.RestoreSegmentRequest(
             segment=_segment_request(volume, group, member, nodes),
             access=ObjectAccess(url=access.url, keys=access.keys),
-            recipe=wrap(restore_plan.of_group(group.id)),
+            restore_plan=wrap(restore_plan.of_group(group.id)),
             lsn=restore_plan.mark.lsn,
             timeline=restore_plan.timeline.encode(),
         )

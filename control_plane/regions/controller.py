@@ -90,7 +90,7 @@ class RegionController:
 
         `first` is the initial state of a new secondary.
         """
-        await self.change(lambda own: rules.resumed(first if first and not own.charter else own))
+        await self.change(lambda own: rules.resumed(first if first and not own.topology else own))
 
     async def run(self) -> None:
         """Exchange the topology and watch the writer, until cancelled."""
@@ -99,7 +99,7 @@ class RegionController:
                 others = self.region_state.others
                 exchanges = [group.create_task(run_loop(partial(self.meet, it), _POLL_S)) for it in others]
                 while not await self._wakeup.wait(
-                    await self._reconcile() if self.region_state.charter else None
+                    await self._reconcile() if self.region_state.topology else None
                 ):
                     pass
                 for each in exchanges:
@@ -114,9 +114,9 @@ class RegionController:
             lambda state: rules.with_region_state(state, self.cluster, rule(state.region_state(self.cluster)))
         )
         old, new = self.region_state, state.region_state(self.cluster)
-        if new != old and (topology := new.charter):
+        if new != old and (topology := new.topology):
             self.region_state, self._changed_s = new, self._clock.monotonic()
-            if old.charter is None or old.charter.mark != topology.mark:
+            if old.topology is None or old.topology.mark != topology.mark:
                 self._seen, self._failback_attempts, self.stuck = {}, 0, ""
                 events.info(
                     "region.primary",
@@ -130,10 +130,10 @@ class RegionController:
         return new
 
     async def meet(self, region: Region, awaits: str = "") -> Progress:
-        assert self.region_state.charter is not None
+        assert self.region_state.topology is not None
         try:
             received, progress, self.facts[region.name] = await meet(
-                self.region_transport, region, self.region_state.charter, awaits, _EXCHANGE_TIMEOUT_S
+                self.region_transport, region, self.region_state.topology, awaits, _EXCHANGE_TIMEOUT_S
             )
             await self.change(lambda own: rules.merge_topology(own, received))
         except VolumeError as error:
@@ -141,7 +141,7 @@ class RegionController:
             self.silent.add(region.name)
         else:
             self.silent.discard(region.name)
-            if received.mark != self.region_state.charter.mark:
+            if received.mark != self.region_state.topology.mark:
                 return _UNKNOWN
         return self._record_progress(region.name, progress)
 
@@ -193,13 +193,13 @@ class RegionController:
     async def _reconcile(self) -> float | None:
         """Run one round. Returns the time until the next, or None if only a change needs one."""
         own, region_state = await self.survey(), self.region_state
-        assert region_state.charter is not None
+        assert region_state.topology is not None
         with ErrorLog("region.round_failed", VolumeError, level="info"):
             if own.diverged and not self.stuck:
-                await self._fail_back(region_state.charter.primary_term.term)
+                await self._fail_back(region_state.topology.primary_term.term)
             elif own.serves and not region_state.follows:
-                mark, user = region_state.charter.mark, await self.user()
-                await self.change(lambda now: rules.served(now, mark, own.parting, user))
+                mark, user = region_state.topology.mark, await self.user()
+                await self.change(lambda now: rules.served(now, mark, own.divergence, user))
                 return until_tick(_POLL_S) if region_state.others else None
         is_settled = region_state.follows and not own.problem
         polls_fast = not is_settled and self._clock.monotonic() < self._changed_s + _FAST_POLL_PERIOD_S

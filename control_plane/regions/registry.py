@@ -61,7 +61,7 @@ class RegionControllers:
 
     def of_database(self, id: str) -> RegionController:
         """Return the controller of the global database with this id, or else that of `main`, which rejects the id."""
-        found = (it for it in self.all() if it.region_state.charter and it.region_state.charter.id == id)
+        found = (it for it in self.all() if it.region_state.topology and it.region_state.topology.id == id)
         return next(found, self._controllers[MAIN_VOLUME])
 
     def _drop_obsolete(self) -> None:

@@ -18,7 +18,7 @@ from volume.ids import MAIN_VOLUME
 
 
 def global_status(regions: RegionController, state: State, now_s: float) -> pb.GlobalStatus | None:
-    region_state, topology = regions.region_state, regions.region_state.charter
+    region_state, topology = regions.region_state, regions.region_state.topology
     if topology is None or not region_state.others:
         return None
     lost = rf"{LOST}\d+{re.escape(lost_snapshot_suffix(state, regions.cluster))}"
@@ -27,7 +27,7 @@ def global_status(regions: RegionController, state: State, now_s: float) -> pb.G
         primary=topology.primary_term.primary,
         max_lag_s=topology.max_lag_s,
         members=[_member(it, regions, now_s, follows=it != topology.primary) for it in topology.regions],
-        reigns=[pb.Reign(**asdict(each)) for each in topology.reigns],
+        primary_terms=[pb.PrimaryTerm(**asdict(each)) for each in topology.primary_terms],
         trouble=regions.stuck if topology.region(region_state.own) else "the primary has removed it",
         lost=[each.name for each in state.volumes() if re.fullmatch(lost, each.name)],
     )

@@ -33,31 +33,31 @@ class RegionRouter:
         """Load the region states. `sixfold follow` leaves the initial one of `main` in `folder`."""
         file = folder / FIRST_REGION_STATE
         try:
-            first = region_state_from(pb.Standing.FromString(file.read_bytes())) if file.exists() else None
+            first = region_state_from(pb.RegionState.FromString(file.read_bytes())) if file.exists() else None
         except DecodeError as error:
             raise UnknownFormat(f"{file} is corrupt: run `sixfold follow` with an empty --dir") from error
         await self._controllers.start(first)
         file.unlink(missing_ok=True)
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
-        return await self._handlers("", request.charter.id).meet(request)
+        return await self._handlers("", request.topology.id).meet(request)
 
-    async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
+    async def join(self, request: pb.JoinRequest) -> pb.RegionState | None:
         return await self._handlers(request.cluster).join(request)
 
-    async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
+    async def switchover(self, request: pb.SwitchoverRequest) -> pb.RegionState | None:
         return await self._handlers(request.cluster, request.database).switchover(request)
 
-    async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
+    async def promote(self, request: pb.PromoteRequest) -> pb.RegionState | None:
         return await self._handlers(request.cluster).promote(request)
 
-    async def catch_up(self, request: pb.CatchUpRequest) -> pb.Standing | None:
+    async def catch_up(self, request: pb.CatchUpRequest) -> pb.RegionState | None:
         return await self._handlers(request.cluster).catch_up(request)
 
-    async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
+    async def limit_lag(self, request: pb.LimitLagRequest) -> pb.RegionState | None:
         return await self._handlers(request.cluster, request.database).limit_lag(request)
 
-    async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
+    async def leave(self, request: pb.LeaveRequest) -> pb.RegionState | None:
         return await self._handlers(request.cluster, request.database).leave(request)
 
     async def status(self, cluster: str) -> pb.GlobalStatus | None:

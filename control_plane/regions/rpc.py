@@ -48,7 +48,7 @@ class RegionHandlers:
         self._clock = clock
 
     async def meet(self, request: pb.MeetRequest) -> pb.MeetReply:
-        regions, received = self._regions, topology_from(request.charter)
+        regions, received = self._regions, topology_from(request.topology)
         if request.region != regions.region_state.own:
             raise InvalidRequest(f"another deployment is responding at the address of {request.region}")
         await regions.change(lambda own: rules.merge_topology(own, received))
@@ -56,12 +56,12 @@ class RegionHandlers:
             await regions.survey(request.awaits) if request.awaits else regions.progress_of(request.region)
         )
         return pb.MeetReply(
-            charter=asdict(regions.region_state)["charter"],
+            topology=asdict(regions.region_state)["topology"],
             progress=pb.Progress(**progress._asdict()),
             **(await regions.note_own_facts())._asdict(),
         )
 
-    async def join(self, request: pb.JoinRequest) -> pb.Standing | None:
+    async def join(self, request: pb.JoinRequest) -> pb.RegionState | None:
         regions, new, own = self._regions, region_from(request.region), region_from(request.primary)
         state = await self._metadata.state()
         rules.check_can_be_primary(state, regions.cluster)
@@ -75,11 +75,13 @@ class RegionHandlers:
         first = rules.new_global_database(
             replace(own, name=own.name or "region1"), writer_state.login.user, *self._stamp()
         )
-        region_state = await regions.change(lambda now: rules.joined(now if now.charter else first, new, own))
+        region_state = await regions.change(
+            lambda now: rules.joined(now if now.topology else first, new, own)
+        )
         await self._until(regions.survey, lambda it: it.serves, "the primary does not retain its log yet")
-        return region_state_message(RegionState(region_state.others[-1].name, region_state.charter))
+        return region_state_message(RegionState(region_state.others[-1].name, region_state.topology))
 
-    async def switchover(self, request: pb.SwitchoverRequest) -> pb.Standing | None:
+    async def switchover(self, request: pb.SwitchoverRequest) -> pb.RegionState | None:
         region_state = self._region_state(request.database)
         if region_state.follows:
             request.to = request.to or region_state.own
@@ -109,7 +111,7 @@ class RegionHandlers:
         finally:
             await regions.change(rules.resumed)
 
-    async def promote(self, request: pb.PromoteRequest) -> pb.Standing | None:
+    async def promote(self, request: pb.PromoteRequest) -> pb.RegionState | None:
         regions, topology = self._regions, rules.topology_of(self._regions.region_state)
         primary = topology.primary
         may_live = regions.region_state.follows and not request.force and primary.name not in regions.silent
@@ -132,10 +134,10 @@ class RegionHandlers:
 
         return await self._change(rule)
 
-    async def catch_up(self, request: pb.CatchUpRequest) -> pb.Standing | None:
+    async def catch_up(self, request: pb.CatchUpRequest) -> pb.RegionState | None:
         regions, region_state = self._regions, self._regions.region_state
-        if region_state.follows and region_state.charter:
-            primary = region_state.charter.primary
+        if region_state.follows and region_state.topology:
+            primary = region_state.topology.primary
             behind = (
                 f"{region_state.own} is a secondary region, and may lack recent commits of {primary.name}"
             )
@@ -146,12 +148,12 @@ class RegionHandlers:
             await self._until(partial(regions.survey, received.position), lambda it: it.reached, behind)
         return region_state_message(regions.region_state)
 
-    async def limit_lag(self, request: pb.LimitLagRequest) -> pb.Standing | None:
+    async def limit_lag(self, request: pb.LimitLagRequest) -> pb.RegionState | None:
         if self._region_state(request.database).follows:
             return await self._forward(request)
         return await self._change(lambda now: rules.limited(now, request.max_lag_s))
 
-    async def leave(self, request: pb.LeaveRequest) -> pb.Standing | None:
+    async def leave(self, request: pb.LeaveRequest) -> pb.RegionState | None:
         """Remove a region.
 
         A secondary returns its last state: if that still lists it, the primary was not told.
@@ -192,20 +194,20 @@ class RegionHandlers:
 
     async def _forward(
         self, request: pb.SwitchoverRequest | pb.LimitLagRequest | pb.LeaveRequest, timeout_s: float = 5.0
-    ) -> pb.Standing | None:
+    ) -> pb.RegionState | None:
         topology = rules.topology_of(self._regions.region_state)
         request.database = topology.id
         try:
             reply = await REGIONS.ask(
-                self._regions.region_transport, topology.primary.control, request, pb.Standing, timeout_s
+                self._regions.region_transport, topology.primary.control, request, pb.RegionState, timeout_s
             )
         except (PeerUnavailable, DeadlineExceeded) as error:
             raise VolumeBusy(
                 f"the primary {topology.primary.name} is unreachable; if it is lost, run `sixfold promote`"
             ) from error
-        return await self._change(lambda now: rules.merge_topology(now, topology_from(reply.charter)))
+        return await self._change(lambda now: rules.merge_topology(now, topology_from(reply.topology)))
 
-    async def _change(self, rule: Callable[[RegionState], RegionState]) -> pb.Standing | None:
+    async def _change(self, rule: Callable[[RegionState], RegionState]) -> pb.RegionState | None:
         return region_state_message(await self._regions.change(rule))
 
     async def _until(

@@ -104,9 +104,9 @@ class RoutingTable:
             ClusterRoute(
                 name,
                 record.phase in PAUSED_PHASES,
-                record.profile.capacity.quiet_clients,
+                record.spec.capacity.quiet_clients,
                 *self.gateways.hold_of(name),
-                may_pause=record.profile.capacity.pauses,
+                may_pause=record.spec.capacity.pauses,
                 stopped=bool(idle_reason(state, name)),
                 volume=lineage_of(state, name),
                 allowed_networks=admitted_networks(state, name),

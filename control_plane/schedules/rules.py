@@ -33,8 +33,8 @@ class StoredSchedule(NamedTuple):
 
 def schedules_in(state: State) -> Iterator[StoredSchedule]:
     for each in state.records.values():
-        yield from (StoredSchedule(each.volume.name, it) for it in each.profile.backup_schedules)
-    for key, record in state.memos.items():
+        yield from (StoredSchedule(each.volume.name, it) for it in each.spec.backup_schedules)
+    for key, record in state.api_records.items():
         if key.startswith(SCHEDULE_PREFIX) and record.cluster:
             with suppress(InvalidRequest):  # an operator can store any record under SCHEDULE_PREFIX
                 if (schedule := parse_schedule(record.json)).job not in BACKUP_JOBS:
@@ -44,7 +44,7 @@ def schedules_in(state: State) -> Iterator[StoredSchedule]:
 def is_current(state: State, stored: StoredSchedule) -> bool:
     """Return whether the schedule is unchanged since it was read."""
     if stored.record:
-        return state.memos.get(stored.record.key) == stored.record
+        return state.api_records.get(stored.record.key) == stored.record
     return stored.schedule in state.spec(stored.cluster).backup_schedules
 
 
@@ -90,9 +90,9 @@ def with_retention(state: State) -> State:
         if each.schedule.job == Job.SNAPSHOT and not state.spec(each.cluster).expires_s
     }
     for name, record in state.named().items():
-        if record.profile.expires_s and not record.profile.deleting and not state.is_cluster(name):
+        if record.spec.expires_s and not record.spec.deleting and not state.is_cluster(name):
             keep_s = periods.get((name.partition(".")[0], state.source_of(name)))
-            if keep_s and record.profile.expires_s != record.profile.created_s + keep_s:
+            if keep_s and record.spec.expires_s != record.spec.created_s + keep_s:
                 state = with_expiry(state, name, keep_s)
     return state
 
@@ -111,7 +111,7 @@ class NewPassword(NamedTuple):
 def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -> State:
     """Change the master password and its secret together. Without that secret, the schedule is deleted."""
     assert due.record is not None
-    secret, options = state.memos.get(due.schedule.secret), state.spec(due.cluster).options
+    secret, options = state.api_records.get(due.schedule.secret), state.spec(due.cluster).options
     if secret is None or secret.cluster != due.cluster or options.admin is None:
         return put_api_records(state, [replace(due.record, json="")])
     if state.region_state(due.cluster).follows:

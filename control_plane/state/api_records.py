@@ -20,7 +20,7 @@ def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
 
     Raises RecordChanged or InvalidRequest.
     """
-    records = dict(state.memos)
+    records = dict(state.api_records)
     for spec in desired:
         found = records.pop(spec.key).version if spec.key in records else 0
         if found != spec.version:
@@ -32,12 +32,14 @@ def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
         raise InvalidRequest(
             f"the limit of {API_RECORDS_MAX} API records is reached: delete a resource first"
         )
-    if (length := _length(records.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
+    if (length := _length(records.values())) > TOTAL_LENGTH_MAX and length > _length(
+        state.api_records.values()
+    ):
         raise InvalidRequest(
             f"the limit of {TOTAL_LENGTH_MAX} characters for all API records is reached: delete a"
             " resource first"
         )
-    return replace(state, memos=records)
+    return replace(state, api_records=records)
 
 
 def _length(records: Iterable[ApiRecord]) -> int:

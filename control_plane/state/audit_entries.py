@@ -19,10 +19,14 @@ class AuditCategory(StrEnum):
 
     CHANGES = "changes"
     REFUSALS = "refusals"
-    STRANGERS = "strangers"
+    UNAUTHENTICATED = "strangers"
 
 
-ENTRIES_MAX: Final = {AuditCategory.CHANGES: 2000, AuditCategory.REFUSALS: 500, AuditCategory.STRANGERS: 500}
+ENTRIES_MAX: Final = {
+    AuditCategory.CHANGES: 2000,
+    AuditCategory.REFUSALS: 500,
+    AuditCategory.UNAUTHENTICATED: 500,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +34,7 @@ class AuditEntry:
     """One entry of the audit log."""
 
     time_s: float
-    room: AuditCategory
+    category: AuditCategory
     who: str
     token: str
     address: str
@@ -51,10 +55,10 @@ def printable(text: str) -> str:
 def with_entries(log: Mapping[int, AuditEntry], entries: Mapping[int, AuditEntry]) -> dict[int, AuditEntry]:
     """Add or replace entries by number, and evict those above the quota."""
     kept = dict(sorted({**log, **entries}.items()))
-    for category in {each.room for each in entries.values()}:
+    for category in {each.category for each in entries.values()}:
         callers: dict[str, deque[int]] = defaultdict(deque)
         for number, entry in kept.items():
-            if entry.room is category:
+            if entry.category is category:
                 callers[entry.who or entry.address].append(number)
         for _ in range(sum(map(len, callers.values())) - ENTRIES_MAX[category]):
             del kept[max(callers.values(), key=len).popleft()]

@@ -25,7 +25,7 @@ def set_script(state: State, name: str, script: str | None) -> State:
     length = len(json.dumps(script))
     if length > SCRIPT_LENGTH_MAX:
         raise InvalidRequest(f"a script has at most {SCRIPT_LENGTH_MAX // 1024} KiB")
-    others = (it.profile.prepare_script for it in state.records.values() if it.volume.name != name)
+    others = (it.spec.prepare_script for it in state.records.values() if it.volume.name != name)
     is_longer = length > len(json.dumps(state.spec(name).prepare_script))
     if is_longer and length + sum(len(json.dumps(each)) for each in others) > SCRIPTS_LENGTH_MAX:
         raise InvalidRequest(

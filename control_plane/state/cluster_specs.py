@@ -85,7 +85,7 @@ def set_ttl(state: State, name: str, ttl_s: int, now_s: float) -> State:
 def _expire_at(state: State, name: str, expiry_s: float) -> State:
     state = change_spec(state, name, expires_s=expiry_s)
     for copy, record in state.named().items():
-        if record.profile.expires_s > expiry_s and state.source_of(copy) == name:
+        if record.spec.expires_s > expiry_s and state.source_of(copy) == name:
             state = _expire_at(state, copy, expiry_s)
     return state
 

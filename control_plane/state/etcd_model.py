@@ -23,19 +23,19 @@ class EtcdMemberRecord:
 class EtcdCluster:
     """The stored state of the etcd cluster: its members, its CA, and what the next leader needs."""
 
-    seats: tuple[EtcdMemberRecord, ...] = ()
+    members: tuple[EtcdMemberRecord, ...] = ()
     authority: str = ""
     authority_key: str = field(default="", repr=False)
     """etcd has its own CA, so a machine's ordinary certificate gives no access to it."""
     in_etcd: bool = False
     """True only in the copy of the metadata that is in etcd."""
-    prolonged: tuple[int, ...] = ()
+    extended_leases: tuple[int, ...] = ()
     """The volumes whose writers may hold a lease from a control plane. A new leader waits only for these."""
     files: tuple[tuple[str, bytes], ...] = field(default=(), repr=False)
     """The names and contents of the files that the next leader needs in its directory."""
 
     def etcd_member_of(self, machine: str) -> EtcdMemberRecord | None:
-        return next((each for each in self.seats if each.machine == machine), None)
+        return next((each for each in self.members if each.machine == machine), None)
 
 
 @dataclass(frozen=True, slots=True)

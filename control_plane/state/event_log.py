@@ -35,7 +35,7 @@ def with_events(old: State, new: State, now_s: float) -> State:
 
 
 def _dated(record: VolumeRecord, now_s: float) -> VolumeRecord:
-    return replace(record, profile=replace(record.profile, created_s=now_s))
+    return replace(record, spec=replace(record.spec, created_s=now_s))
 
 
 def _events(old: State, new: State, now_s: float) -> Iterator[Event]:
@@ -113,13 +113,13 @@ def _of_creation(kind: str, source: str) -> _EventText:
 
 
 def _of_deletion(kind: str, record: VolumeRecord, now_s: float) -> _EventText:
-    why = ": its time to live was over" if 0 < record.profile.expires_s <= now_s else ""
+    why = ": its time to live was over" if 0 < record.spec.expires_s <= now_s else ""
     yield "deletion", f"The {kind} was deleted{why}"
 
 
 def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
     yield from _of_writer(old, new)
-    was, now = old.profile, new.profile
+    was, now = old.spec, new.spec
     if was.stopped != now.stopped:
         yield "availability", f"The cluster was {'stopped' if now.stopped else 'started'}"
     elif was.paused != now.paused:
@@ -145,9 +145,9 @@ def _of_cluster(old: VolumeRecord, new: VolumeRecord) -> _EventText:
 
 
 def _of_writer(old: VolumeRecord, new: VolumeRecord) -> _EventText:
-    if not (old.appointments and new.appointments) or new.appointments[0].term == 1:
+    if not (old.writer_terms and new.writer_terms) or new.writer_terms[0].term == 1:
         return
-    was, now = old.appointments[0], new.appointments[0]
+    was, now = old.writer_terms[0], new.writer_terms[0]
     if now.reason.startswith(f"{TERM_REASON} ") and was.writer == now.writer:
         return
     if now.reason.startswith("backtrack"):

@@ -32,4 +32,4 @@ def check_readable(state: State, volume: PlacedVolume, lsn: Lsn) -> None:
 
 def readable_samples(state: State, volume: VolumeId) -> list[VdlSample]:
     record = state.records[volume]
-    return [each for each in record.moments if each.lsn >= record.history_start]
+    return [each for each in record.vdl_samples if each.lsn >= record.history_start]

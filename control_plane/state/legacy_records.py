@@ -114,7 +114,7 @@ _DELETED: Final[dict[str, dict[str, Any]]] = {
 
 def from_format_8(state: State) -> State:
     """Move the content of all such records to typed fields. Nothing changes if there are none."""
-    for record in state.memos.values():
+    for record in state.api_records.values():
         state = _absorbed(state, record)
     return state
 
@@ -122,7 +122,9 @@ def from_format_8(state: State) -> State:
 def _absorbed(state: State, record: ApiRecord) -> State:
     if not record.key.startswith(_OWN):
         return _with_protection_of(state, record)
-    state = replace(state, memos={key: it for key, it in state.memos.items() if key != record.key})
+    state = replace(
+        state, api_records={key: it for key, it in state.api_records.items() if key != record.key}
+    )
     kind, _, name = record.key.removeprefix(_OWN).partition("/")
     if kind in _KINDS:
         return _with_spec_fields(state, kind, name, record) if state.has_volume(name) else state
@@ -180,10 +182,10 @@ def _with_protection_of(state: State, record: ApiRecord, *, may_disable: bool = 
         return state
     if (is_protected := bool(found.pop(PROTECTION))) or may_disable:
         state = change_spec(state, name, deletion_protection=is_protected)
-    records = {**state.memos, record.key: replace(record, json=json.dumps(found))}
+    records = {**state.api_records, record.key: replace(record, json=json.dumps(found))}
     if not record.version:  # `_cluster_record` has made it up
         del records[record.key]
-    return replace(state, memos=records)
+    return replace(state, api_records=records)
 
 
 # From fields to records
@@ -196,10 +198,10 @@ def to_format_8(state: State) -> State:
         instances=tuple(map(_without_new_fields, state.instances)),
         machines=tuple(map(_without_new_fields, state.machines)),
         records={
-            id: replace(_without_new_fields(each), profile=_without_new_fields(each.profile))
+            id: replace(_without_new_fields(each), spec=_without_new_fields(each.spec))
             for id, each in state.records.items()
         },
-        memos=records_for_clients(state),
+        api_records=records_for_clients(state),
         clock=None,
     )
 
@@ -212,12 +214,12 @@ def _without_new_fields(value: T) -> T:
 
 def records_for_clients(state: State) -> dict[str, ApiRecord]:
     """Return all API records, including those that a previous release would have."""
-    return {**state.memos, **{each.key: each for each in _legacy_records(state)}}
+    return {**state.api_records, **{each.key: each for each in _legacy_records(state)}}
 
 
 def _legacy_records(state: State) -> Iterator[ApiRecord]:
     for id, record in state.records.items():
-        name, spec = record.volume.name, record.profile
+        name, spec = record.volume.name, record.spec
         for kind, each in _KINDS.items():
             if (value := each.value(spec)) is not None:
                 version = spec.import_version if kind == "import" else 1
@@ -245,7 +247,7 @@ def _record(key: str, value: Any, *, version: int = 1, cluster: str = "", instan
 def _cluster_record(state: State, name: str) -> ApiRecord:
     """Return the API's record of a protected cluster. If the API has stored none, its version is 0."""
     key = _CLUSTER_KEY + name
-    record = state.memos.get(key) or ApiRecord(key, '{"region": ""}', 0, name)
+    record = state.api_records.get(key) or ApiRecord(key, '{"region": ""}', 0, name)
     return replace(record, json=json.dumps(cluster_record(record.json) | {PROTECTION: True}))
 
 
@@ -259,8 +261,8 @@ def put_client_records(state: State, records: Iterable[ApiRecord]) -> State:
             state = _put_own(state, record)
     others = [each for each in records if not each.key.startswith(_OWN)]
     state = put_api_records(state, others) if others else state
-    for key in (each.key for each in others if each.key in state.memos):
-        state = _with_protection_of(state, state.memos[key], may_disable=True)
+    for key in (each.key for each in others if each.key in state.api_records):
+        state = _with_protection_of(state, state.api_records[key], may_disable=True)
     return state
 
 
@@ -272,7 +274,9 @@ def _put_own(state: State, record: ApiRecord) -> State:
     name = record.key.partition("/")[2]
     if record.json and not state.has_volume(name):
         raise InvalidRequest(f"cannot store {record.key[:80]}: no cluster or snapshot has that name")
-    put_api_records(replace(state, memos=records_for_clients(state)), [record])  # checks its version and size
+    put_api_records(
+        replace(state, api_records=records_for_clients(state)), [record]
+    )  # checks its version and size
     changed = _absorbed(state, replace(record, version=record.version + 1))
     if (script := changed.spec(name).prepare_script) != state.spec(name).prepare_script:
         return set_script(state, name, script)

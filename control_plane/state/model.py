@@ -100,7 +100,7 @@ class ClusterSpec:
     """0 means the port of `main`."""
     options: ClusterParameters = NO_PARAMETERS
     stopped: bool = False
-    halting: bool = False
+    stopping: bool = False
     paused: bool = False
     deleting: bool = False
     """These four flags store the phase (cluster/phase.py). Only `rules.transition` writes them."""
@@ -136,7 +136,7 @@ class ClusterSpec:
 
     @property
     def flags(self) -> Flags:
-        return Flags(self.stopped, self.halting, self.paused, self.deleting)
+        return Flags(self.stopped, self.stopping, self.paused, self.deleting)
 
     @property
     def runs(self) -> bool:
@@ -269,7 +269,7 @@ class RestoreSpec:
 class RestoreState:
     """The restore point of a volume that comes from a backup, and the restore's progress (control_plane/volumes/restore_rules.py)."""
 
-    wish: RestoreSpec
+    request: RestoreSpec
     holder: str
     """The name of the retention lock that keeps the backup's objects."""
     lsn: Lsn

@@ -20,7 +20,7 @@ from volume.ids import MAIN_VOLUME
 
 def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> State:
     """Make `main` a multi-writer cluster of these instances, or add members. Its writer keeps its volume."""
-    if state.standing.others:
+    if state.main_region_state.others:
         raise InvalidRequest(
             "a region of a global database cannot be multi-writer: run `sixfold up`, then `sixfold leave`"
         )
@@ -41,8 +41,8 @@ def put_members(state: State, addresses: Mapping[str, str], now_s: float) -> Sta
         for id, address in addresses.items()
     )
     # The deployment may have had other regions before.
-    region_state = RegionState(serial=state.standing.serial)
-    return replace(state, standing=region_state, writer_group=replace(group, members=tuple(members)))
+    region_state = RegionState(serial=state.main_region_state.serial)
+    return replace(state, main_region_state=region_state, writer_group=replace(group, members=tuple(members)))
 
 
 def next_generation(state: State) -> State:

@@ -11,7 +11,7 @@ from runtime.addresses import address_at, host_and_port
 def proxy_endpoints(state: State) -> Iterator[Endpoint]:
     """Yield the endpoints of all proxies. Their hosts exist only in a deployment on one machine."""
     ports = {it.cluster: host_and_port(it.address)[1] for it in state.endpoints if it.name == WRITER_ENDPOINT}
-    for key, record in state.memos.items() if not state.machines else ():
+    for key, record in state.api_records.items() if not state.machines else ():
         if key.startswith(PROXY_ROUTE_PREFIX) and record.cluster in ports:
             route = parse_proxy_route(record.json)
             for host in (*route.writer_hosts, *route.reader_hosts):

@@ -51,7 +51,7 @@ def with_region_state(state: State, cluster: str, region_state: RegionState) -> 
         state = replace(state, records={**state.records, old.volume.id: new})
     region_state = replace(region_state, serial=before.serial + 1)
     if cluster == MAIN_VOLUME:
-        return replace(state, standing=region_state)
+        return replace(state, main_region_state=region_state)
     return replace(state, region_states=tuple((dict(state.region_states) | {cluster: region_state}).items()))
 
 
@@ -83,9 +83,9 @@ def check_own_address(state: State, cluster: str, address: str) -> None:
 
 
 def topology_of(region_state: RegionState) -> GlobalTopology:
-    if region_state.charter is None or not region_state.others:
+    if region_state.topology is None or not region_state.others:
         raise InvalidRequest("this cluster has no other regions; create one with `sixfold follow`")
-    return region_state.charter
+    return region_state.topology
 
 
 def new_global_database(own: Region, user: str, id: str, now_s: float) -> RegionState:
@@ -96,20 +96,20 @@ def new_global_database(own: Region, user: str, id: str, now_s: float) -> Region
 
 
 def revised(region_state: RegionState, **changes: Any) -> RegionState:
-    topology = region_state.charter
+    topology = region_state.topology
     assert topology is not None
     if region_state.follows:
         raise InvalidRequest(
             f"{region_state.own} is not the primary region: run this on {topology.primary.name}, at {topology.primary.sql}"
         )
-    return replace(region_state, charter=replace(topology, revision=topology.revision + 1, **changes))
+    return replace(region_state, topology=replace(topology, revision=topology.revision + 1, **changes))
 
 
 def joined(region_state: RegionState, new: Region, primary: Region) -> RegionState:
     """Append a region. It replaces a secondary with the same address."""
-    assert region_state.charter is not None
+    assert region_state.topology is not None
     known = (
-        region_state.charter.regions if region_state.others else (replace(primary, name=region_state.own),)
+        region_state.topology.regions if region_state.others else (replace(primary, name=region_state.own),)
     )
     kept = [each for each in known if each.sql != new.sql or each.name == region_state.own]
     if any(each.sql == new.sql for each in kept):
@@ -171,7 +171,9 @@ def commit_switchover(region_state: RegionState, pause: int, to: str, id: str, n
     primary_term = PrimaryTerm(
         topology.primary_term.term + 1, id, secondary_region(region_state, to).name, now_s
     )
-    return resumed(revised(region_state, reigns=(*topology.reigns, primary_term)[-PRIMARY_TERMS_KEPT:]))
+    return resumed(
+        revised(region_state, primary_terms=(*topology.primary_terms, primary_term)[-PRIMARY_TERMS_KEPT:])
+    )
 
 
 def promoted(region_state: RegionState, own: Progress, id: str, now_s: float) -> RegionState:
@@ -187,43 +189,43 @@ def promoted(region_state: RegionState, own: Progress, id: str, now_s: float) ->
             f"{region_state.own} was removed from the global database; run `sixfold leave` to let it accept writes"
         )
     if topology.primary_term.is_undecided:  # this region has no data of that term
-        before, cut_s = topology.reigns[:-1], topology.primary_term.cut_s
+        before, cut_s = topology.primary_terms[:-1], topology.primary_term.cut_s
     elif own.serves and own.complete_s:
-        before, cut_s = topology.reigns, own.complete_s
+        before, cut_s = topology.primary_terms, own.complete_s
     else:
         raise InvalidRequest(f"{region_state.own} cannot become the primary now: {own.problem}")
     primary_term = PrimaryTerm(topology.primary_term.term + 1, id, region_state.own, now_s, cut_s)
     primary_terms = (*before, primary_term)[-PRIMARY_TERMS_KEPT:]
     max_lag_s = topology.max_lag_s if len(region_state.others) > 1 else 0.0
-    return replace(region_state, charter=replace(topology, reigns=primary_terms, max_lag_s=max_lag_s))
+    return replace(region_state, topology=replace(topology, primary_terms=primary_terms, max_lag_s=max_lag_s))
 
 
 def served(region_state: RegionState, mark: str, divergence: str, user: str) -> RegionState:
     """Record that the primary's writer serves clients under this mark."""
-    topology = region_state.charter
+    topology = region_state.topology
     if topology is None or topology.mark != mark or (topology.primary_term.begun and topology.user == user):
         return region_state
     primary_term = replace(
-        topology.primary_term, begun=True, parting=topology.primary_term.parting or divergence
+        topology.primary_term, begun=True, divergence=topology.primary_term.divergence or divergence
     )
-    return revised(region_state, reigns=(*topology.reigns[:-1], primary_term), user=user)
+    return revised(region_state, primary_terms=(*topology.primary_terms[:-1], primary_term), user=user)
 
 
 def merge_topology(region_state: RegionState, received: GlobalTopology) -> RegionState:
     """Adopt another region's topology if it is newer. Of two promotions in one term, the later one wins."""
-    own = region_state.charter
+    own = region_state.topology
     if own is None or own.id != received.id:
         raise InvalidRequest("the two regions do not belong to the same global database")
     if _rank(received) <= _rank(own):
         return region_state
-    shared = {each.id for each in own.reigns} & {each.id for each in received.reigns}
+    shared = {each.id for each in own.primary_terms} & {each.id for each in received.primary_terms}
     cuts = [
         each.cut_s or each.since_s
-        for each in (*own.reigns, *received.reigns)
-        if each.id not in shared and each.term >= received.reigns[0].term
+        for each in (*own.primary_terms, *received.primary_terms)
+        if each.id not in shared and each.term >= received.primary_terms[0].term
     ]
     return replace(
-        region_state, charter=received, pause=0, back_to_s=min(cuts, default=region_state.back_to_s)
+        region_state, topology=received, pause=0, back_to_s=min(cuts, default=region_state.back_to_s)
     )
 
 

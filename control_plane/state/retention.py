@@ -15,7 +15,7 @@ from volume.quorum import WRITE_QUORUM
 NO_HISTORY: Final = Lsn(2**63 - 1)
 """The start of an empty retention window: it is above every LSN."""
 
-_MOMENTS: Final = 48
+_SAMPLES: Final = 48
 """The number of samples in one window. At most 1/48 more history is kept than the window needs."""
 
 _NOTE_EVERY_S: Final = 1.0
@@ -36,7 +36,7 @@ def is_due(samples: Sequence[VdlSample], window_s: int, now_s: float, vdl: Lsn) 
         return True
     newest = samples[-1]
     # The newest sample lies in the future if the clock was set back.
-    return vdl > newest.lsn and abs(now_s - newest.time_s) >= max(_NOTE_EVERY_S, window_s / _MOMENTS)
+    return vdl > newest.lsn and abs(now_s - newest.time_s) >= max(_NOTE_EVERY_S, window_s / _SAMPLES)
 
 
 def window_from(

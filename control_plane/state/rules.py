@@ -89,7 +89,9 @@ def remove_instance(state: State, id: str) -> State:
     if state.has_volume(cluster := state.instance(id).cluster):
         state = change_spec(state, cluster, is_cluster=True)
     return replace(
-        state, instances=left, memos={it.key: it for it in state.memos.values() if it.instance != id}
+        state,
+        instances=left,
+        api_records={it.key: it for it in state.api_records.values() if it.instance != id},
     )
 
 
@@ -155,9 +157,7 @@ def create_fork(
         engine=source.engine,
     )
     inherited = state.spec(cluster_of(state.live_record(source.id))).options
-    return _with(
-        state, VolumeRecord(fork, owner=id, profile=ClusterSpec(moment_s=moment_s, options=inherited))
-    )
+    return _with(state, VolumeRecord(fork, owner=id, spec=ClusterSpec(moment_s=moment_s, options=inherited)))
 
 
 def cluster_of(record: VolumeRecord) -> str:
@@ -170,7 +170,7 @@ def cluster_of(record: VolumeRecord) -> str:
 
 def change_spec(state: State, name: str, **fields: Any) -> State:
     record = state.record(name)
-    return _with(state, replace(record, profile=replace(record.profile, **fields)))
+    return _with(state, replace(record, spec=replace(record.spec, **fields)))
 
 
 def transition(state: State, name: str, event: Transition, /, **fields: Any) -> State:
@@ -202,10 +202,10 @@ def replace_volume(state: State, name: str, fork: str, old_name: str, until_s: f
     """
     state = rename(rename(state, name, old_name), fork, name)
     old, new = state.record(old_name), state.record(name)
-    new = replace(new, appointments=old.appointments, owner=old.owner, before=old.volume.id)
+    new = replace(new, writer_terms=old.writer_terms, owner=old.owner, before=old.volume.id)
     new = replace(new, histories_used=max(old.history, old.histories_used) + HISTORIES_UNREPORTED)
-    new = replace(new, profile=replace(old.profile, number=old.number, created_s=old.created_s))
-    left = replace(old, appointments=(), left=(name, until_s), profile=ClusterSpec(number=old.number))
+    new = replace(new, spec=replace(old.spec, number=old.number, created_s=old.created_s))
+    left = replace(old, writer_terms=(), left=(name, until_s), spec=ClusterSpec(number=old.number))
     return _with(state, new, left)
 
 
@@ -229,9 +229,11 @@ def delete_volume(state: State, name: str) -> State:
     groups = tuple(_next_membership(group, ()) for group in old.volume.groups)
     gone = replace(old.volume, name=volume_names.deleted(old.volume.id), groups=groups)
     later = (replace(each, before=old.before) for each in state.records.values() if each.before == gone.id)
-    spec = ClusterSpec(number=old.profile.number)
-    state = _with(state, *later, VolumeRecord(gone, deleted=True, profile=spec, release=old.release))
-    state = replace(state, memos={it.key: it for it in state.memos.values() if it.cluster != name})
+    spec = ClusterSpec(number=old.spec.number)
+    state = _with(state, *later, VolumeRecord(gone, deleted=True, spec=spec, release=old.release))
+    state = replace(
+        state, api_records={it.key: it for it in state.api_records.values() if it.cluster != name}
+    )
     state = replace(state, backups=tuple(each for each in state.backups if each.cluster != name))
     state = replace(state, region_states=tuple(each for each in state.region_states if each[0] != name))
     return replace(state, endpoints=tuple(each for each in state.endpoints if each.cluster != name))
@@ -246,9 +248,9 @@ def set_window(state: State, name: str, window_s: int) -> State:
 def record_vdl_sample(state: State, name: str, sample: VdlSample, needed_since_s: float) -> State:
     """Add a VDL sample, and remove those that are older than the last one before `needed_since_s`."""
     record = state.record(name)
-    samples = sorted((*record.moments, sample), key=lambda each: each.lsn)
+    samples = sorted((*record.vdl_samples, sample), key=lambda each: each.lsn)
     first = max((each.lsn for each in samples if each.time_s <= needed_since_s), default=0)
-    return _with(state, replace(record, moments=tuple(each for each in samples if each.lsn >= first)))
+    return _with(state, replace(record, vdl_samples=tuple(each for each in samples if each.lsn >= first)))
 
 
 def _next_id(state: State) -> VolumeId:
@@ -290,7 +292,7 @@ def grant_epoch(state: State, name: str, writer: str, now_us: int = 0) -> State:
 def promote(state: State, name: str, writer_term: WriterTerm) -> State:
     """Promote an instance to writer. Raises StaleEpoch unless the term is the next one."""
     record, term = state.record(name), writer_term.term
-    newest = record.appointments[0].term if record.appointments else 0
+    newest = record.writer_terms[0].term if record.writer_terms else 0
     if term != newest + 1:
         raise StaleEpoch(
             f"cannot promote {writer_term.writer} to writer of {name} in term {term}: term {newest} has"
@@ -301,7 +303,7 @@ def promote(state: State, name: str, writer_term: WriterTerm) -> State:
 
 def add_writer_term(state: State, name: str, writer_term: WriterTerm) -> State:
     record = state.record(name)
-    return _with(state, replace(record, appointments=(writer_term, *record.appointments)[:WRITER_TERMS_KEPT]))
+    return _with(state, replace(record, writer_terms=(writer_term, *record.writer_terms)[:WRITER_TERMS_KEPT]))
 
 
 def record_served(state: State, name: str, term: int, served_at_s: float) -> State:
@@ -312,10 +314,10 @@ def record_served(state: State, name: str, term: int, served_at_s: float) -> Sta
     record = state.record(name)
     noted = tuple(
         replace(each, served_at_s=served_at_s) if each.term == term and each.served_at_s is None else each
-        for each in record.appointments
+        for each in record.writer_terms
     )
     before = None if noted and noted[0].term == term else record.before
-    return _with(state, replace(record, appointments=noted, before=before))
+    return _with(state, replace(record, writer_terms=noted, before=before))
 
 
 def record_history(state: State, volume: VolumeId, history: int) -> State:

@@ -38,7 +38,7 @@ def known_version(state: State, name: str) -> str:
 
 def misleading_label(state: State, name: str) -> str:
     """Return the `EngineVersion` that the API reports for the cluster, if another series runs; otherwise ""."""
-    record = next((it.json for key, it in state.memos.items() if cluster_in_key(key) == name), "")
+    record = next((it.json for key, it in state.api_records.items() if cluster_in_key(key) == name), "")
     if not record or not state.has_volume(name):
         return ""
     engine, version = state.engine_of(name), known_version(state, name)

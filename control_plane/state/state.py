@@ -43,10 +43,10 @@ class VolumeRecord:
 
     volume: PlacedVolume
     deleted: bool = False
-    moments: tuple[VdlSample, ...] = ()
-    """The VDL samples, sorted by LSN."""
-    appointments: tuple[WriterTerm, ...] = ()
-    """The writer terms, newest first."""
+    vdl_samples: tuple[VdlSample, ...] = ()
+    """Sorted by LSN."""
+    writer_terms: tuple[WriterTerm, ...] = ()
+    """Newest first."""
     owner: int = 0
     histories_used: int = 0
     """These two are explained in Database."""
@@ -56,7 +56,7 @@ class VolumeRecord:
     """The cluster's previous volume, as long as its writer may still serve clients."""
     left: tuple[str, float] | None = None
     """The cluster that has left the volume in a backtrack, and when."""
-    profile: ClusterSpec = DEFAULT_SPEC
+    spec: ClusterSpec = DEFAULT_SPEC
     release: str = ""
     """The release of the engine that a writer ran last on the volume."""
     history_start: Lsn = LSN_ZERO
@@ -65,15 +65,15 @@ class VolumeRecord:
     @property
     def number(self) -> int:
         """An id that distinguishes a cluster or snapshot from all others that have ever had its name."""
-        return self.profile.number or self.volume.id
+        return self.spec.number or self.volume.id
 
     @property
     def phase(self) -> Phase:
-        return phase_of(self.profile.flags, self.volume.name)
+        return phase_of(self.spec.flags, self.volume.name)
 
     @property
     def created_s(self) -> float:
-        return self.profile.created_s or self.volume.first_opened_us / 1e6
+        return self.spec.created_s or self.volume.first_opened_us / 1e6
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,23 +86,23 @@ class State:
     records: Mapping[VolumeId, VolumeRecord] = field(default_factory=dict)
     backups: tuple[Backup, ...] = ()
     meter: MeterState = field(default_factory=MeterState)
-    standing: RegionState = NO_REGION_STATE
+    main_region_state: RegionState = NO_REGION_STATE
     """The region state of `main` in a global database."""
     writer_group: WriterGroup | None = None
     """Set if `main` is a multi-writer cluster."""
-    memos: Mapping[str, ApiRecord] = field(default_factory=dict)
+    api_records: Mapping[str, ApiRecord] = field(default_factory=dict)
     events: Mapping[int, Event] = field(default_factory=dict)
     """By sequence number."""
     tokens: tuple[AccessToken, ...] = ()
     audit: Mapping[int, AuditEntry] = field(default_factory=dict)
-    trust: Pki | None = None
-    """The PKI; None as long as no process has a certificate."""
+    pki: Pki | None = None
+    """None as long as no process has a certificate."""
     region_tokens: tuple[RegionToken, ...] = ()
     machines: tuple[Machine, ...] = ()
     """In the order in which they joined, with the removed ones. Empty on loopback."""
     join_tokens: tuple[JoinToken, ...] = ()
-    holds: tuple[ProcessOverride, ...] = ()
-    council: EtcdCluster = field(default_factory=EtcdCluster)
+    overrides: tuple[ProcessOverride, ...] = ()
+    etcd: EtcdCluster = field(default_factory=EtcdCluster)
     shared: SharedSettings = field(default_factory=SharedSettings)
     upgrades: tuple[Upgrade, ...] = ()
     """At most one for each cluster. The key exists only after the first upgrade, because older releases reject it."""
@@ -151,7 +151,7 @@ class State:
         return {it.volume.name: it for it in self.records.values() if USER_NAME.fullmatch(it.volume.name)}
 
     def spec(self, name: str) -> ClusterSpec:
-        return next((it.profile for it in self.records.values() if it.volume.name == name), DEFAULT_SPEC)
+        return next((it.spec for it in self.records.values() if it.volume.name == name), DEFAULT_SPEC)
 
     def phase(self, name: str) -> Phase:
         """Return the phase of a volume. A cluster whose instances still wait for their volume is RUNNING."""
@@ -170,7 +170,7 @@ class State:
     def source_of(self, name: str) -> str:
         """The cluster or snapshot that this one is a copy of; empty if there is none, or if it is deleted."""
         record = self.record(name)
-        if number := record.profile.source_number:
+        if number := record.spec.source_number:
             return next((it for it, each in self.named().items() if each.number == number), "")
         origin = self.records[VolumeId(record.number)].volume.origin
         if origin is None:
@@ -193,12 +193,12 @@ class State:
 
     def region_state(self, cluster: str) -> RegionState:
         if cluster == MAIN_VOLUME:
-            return self.standing
+            return self.main_region_state
         return next((each for name, each in self.region_states if name == cluster), NO_REGION_STATE)
 
     def other_regions(self) -> list[Region]:
         """Return the other regions of all clusters."""
-        return [*self.standing.others, *(it for _, each in self.region_states for it in each.others)]
+        return [*self.main_region_state.others, *(it for _, each in self.region_states for it in each.others)]
 
     def group_of(self, cluster: str) -> WriterGroup | None:
         """Return the cluster's writer group. The metadata has room for one, which belongs to `main`."""
@@ -236,10 +236,10 @@ class State:
         return found
 
     def vdl_samples(self, name: str) -> tuple[VdlSample, ...]:
-        return self.record(name).moments
+        return self.record(name).vdl_samples
 
     def writer_terms(self, name: str) -> tuple[WriterTerm, ...]:
-        return self.record(name).appointments
+        return self.record(name).writer_terms
 
     def writer_of(self, name: str) -> str:
         """The instance that was promoted last; empty before the first promotion."""

@@ -58,7 +58,7 @@ class Gauges:
     async def update(self, poller: NodePoller, machines: MachineRegistry) -> None:
         state = await self._metadata.state()
         volumes, nodes = state.volumes(), state.nodes
-        answering, reporting, etcd_members = poller.answering(), machines.heard(), state.council.seats
+        answering, reporting, etcd_members = poller.answering(), machines.heard(), state.etcd.members
         running = {each.id for each in machines.statuses() if each.pid} if etcd_members else set()
         disputed = [*self._conflicts.foreign_hosts, *self._conflicts.claimed_by()] if self._conflicts else []
         self._values = {

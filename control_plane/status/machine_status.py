@@ -58,10 +58,10 @@ def add_machines(
 def add_metadata(status: pb.ClusterStatus, state: State, leader: str) -> None:
     """Add the metadata store to the status. `leader` is the address of this control plane."""
     machines, reported = state.present_machines(), status.metadata
-    reported.store = "etcd" if state.council.in_etcd else "sqlite"
+    reported.store = "etcd" if state.etcd.in_etcd else "sqlite"
     reported.leader = next((each.name for each in machines if each.at(CONTROL_PORT) == leader), "")
     reported.members.extend(each.name for each in machines if each.runs_control)
-    reported.joining.extend(each.machine for each in state.council.seats if not each.votes)
+    reported.joining.extend(each.machine for each in state.etcd.members if not each.votes)
 
 
 def add_rotation(status: pb.ClusterStatus, state: State, reporting: Mapping[str, str]) -> None:

@@ -35,7 +35,7 @@ class UpgradeHandlers:
         check_cluster(state, name)
         check_not_idle(state, name)
         last = upgrades.upgrade_of(state, name)
-        if not (last and last.is_running and (last.to_version, last.dry_run) == _wish_of(request)):
+        if not (last and last.is_running and (last.to_version, last.dry_run) == _target_of(request)):
             try:
                 await uninterrupted(self._start(name, request))
             except InvalidRequest as error:
@@ -90,5 +90,5 @@ class UpgradeHandlers:
         yield from (running, failed)
 
 
-def _wish_of(request: pb.StartUpgradeRequest) -> tuple[str, bool]:
+def _target_of(request: pb.StartUpgradeRequest) -> tuple[str, bool]:
     return request.version, request.dry_run

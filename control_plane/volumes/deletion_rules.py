@@ -98,7 +98,7 @@ def _needed_records(state: State) -> Iterator[VolumeRecord]:
 def _failed_restores(state: State) -> list[VolumeId]:
     """The newest failed restores that no later attempt under the same name has followed."""
     last: dict[str, tuple[VolumeId, RestoreState]] = {
-        restored.wish.name: (id, restored)
+        restored.request.name: (id, restored)
         for id, each in state.records.items()
         if (restored := each.volume.restored)
     }

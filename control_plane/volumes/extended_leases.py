@@ -24,8 +24,8 @@ class ExtendedLeases:
 
     def inherit(self, state: State) -> None:
         """Take over the leases that the previous leader has recorded in `state`."""
-        if state.council.in_etcd:
-            self._until_s = dict.fromkeys(state.council.prolonged, self._others_until_s)
+        if state.etcd.in_etcd:
+            self._until_s = dict.fromkeys(state.etcd.extended_leases, self._others_until_s)
             self._others_until_s = 0.0
 
     def left_s(self, volume: int) -> float:
@@ -38,14 +38,16 @@ class ExtendedLeases:
         Call this right after checking the writer's epoch, and confirm nothing if it raises.
         """
         self._until_s[volume] = self._clock.monotonic() + LEASE_S
-        if (await self._metadata.state()).council.in_etcd:
+        if (await self._metadata.state()).etcd.in_etcd:
             await self._metadata.change_as_leader(
-                lambda state: with_extended(state, {*state.council.prolonged, volume})
+                lambda state: with_extended(state, {*state.etcd.extended_leases, volume})
             )
 
     async def drop_expired(self) -> None:
         self._until_s = {id: until_s for id, until_s in self._until_s.items() if self.left_s(id)}
-        if (await self._metadata.state()).council.prolonged:
+        if (await self._metadata.state()).etcd.extended_leases:
             await self._metadata.change(
-                lambda state: with_extended(state, [it for it in state.council.prolonged if self.left_s(it)])
+                lambda state: with_extended(
+                    state, [it for it in state.etcd.extended_leases if self.left_s(it)]
+                )
             )

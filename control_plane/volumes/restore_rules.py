@@ -69,10 +69,10 @@ def begin_restore(
     # A secondary region learns of no later password. If it kept the backup's admin, its promotion would set
     # the old password again.
     is_region = state.region_state(spec.name).follows
-    profile = ClusterSpec() if is_region else ClusterSpec(options=properties.options)
+    cluster_spec = ClusterSpec() if is_region else ClusterSpec(options=properties.options)
     # The volume's id cannot serve as its owner, because the source may have had the same id.
     record = VolumeRecord(
-        volume, owner=now_us, histories_used=properties.history + HISTORIES_UNREPORTED, profile=profile
+        volume, owner=now_us, histories_used=properties.history + HISTORIES_UNREPORTED, spec=cluster_spec
     )
     return replace(state, records={**state.records, id: record})
 
@@ -82,7 +82,7 @@ def is_begun(state: State, spec: RestoreSpec) -> bool:
     for volume in state.volumes():
         has_name = volume.name in (spec.name, restoring(spec.name))
         if has_name and volume.restored and not volume.restored.complete:
-            if volume.restored.wish == spec:
+            if volume.restored.request == spec:
                 return True
             if volume.is_restoring:
                 raise InvalidRequest(

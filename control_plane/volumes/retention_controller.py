@@ -96,7 +96,7 @@ class RetentionController:
         """Return the volume's VDL samples, after storing the current one if it is due."""
 
         def samples_in(state: State) -> tuple[VdlSample, ...]:
-            return state.records[volume.id].moments if volume.id in state.records else ()
+            return state.records[volume.id].vdl_samples if volume.id in state.records else ()
 
         def record(state: State) -> State:
             """The volume may have been renamed or deleted during this round."""

@@ -36,7 +36,7 @@ class RegionReplication:
 
     async def prepare(self, shipping: LogShipping) -> None:
         """Call this before the engine starts. It may set `halted`."""
-        topology = self.region_state.charter
+        topology = self.region_state.topology
         assert topology is not None
         primary = topology.primary_term.primary
         if self.region_state.pause:
@@ -87,15 +87,15 @@ class RegionReplication:
                 await self._changed.wait()
 
     async def _is_within_lag_limit(self, shipping: LogShipping, recent: deque[tuple[float, str]]) -> bool:
-        assert self.region_state.charter is not None
+        assert self.region_state.topology is not None
         now_s = self._clock.monotonic()
         recent.append((now_s, (await shipping.progress("")).position))
-        while recent[0][0] < now_s - self.region_state.charter.max_lag_s:
+        while recent[0][0] < now_s - self.region_state.topology.max_lag_s:
             recent.popleft()
         return await shipping.is_delivered(recent[0][1])
 
     def _lag_limited_regions(self) -> tuple[str, ...]:
         """Return the regions of which one must stay within the lag limit; empty if there is no limit."""
         region_state = self.region_state
-        is_limited = region_state.charter and region_state.charter.max_lag_s and not region_state.follows
+        is_limited = region_state.topology and region_state.topology.max_lag_s and not region_state.follows
         return tuple(each.name for each in region_state.others) if is_limited else ()

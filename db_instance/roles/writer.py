@@ -252,7 +252,7 @@ class Writer(InstanceRole):
 
     async def _start(self, engine: Engine, volume: Volume) -> None:
         region_state, left = self.region.region_state, partial(self._until_left, volume)
-        if topology := region_state.charter:
+        if topology := region_state.topology:
             if region_state.follows or region_state.pause or not topology.primary_term.begun:
                 await left()
             await self.region.prepare(engine.shipping)

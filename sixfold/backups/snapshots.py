@@ -42,7 +42,7 @@ async def delete_snapshot(store: BackupStore, name: str, *, as_json: bool) -> No
     else:
         space = (
             "Its objects are kept while a restore reads the backup"
-            if index.holds
+            if index.locks
             else f"Freed {size_text(freed)}"
         )
         console.out(f"Deleted {name} from {store.url}. {space}.")

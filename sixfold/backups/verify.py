@@ -132,7 +132,7 @@ def _test_restore(store: BackupStore, key: KeySource | None, restore_plan: Resto
 
 
 def _lock_holders(store: BackupStore) -> set[str]:
-    return {holder for holder, _ in asyncio.run(store.index()).holds}
+    return {holder for holder, _ in asyncio.run(store.index()).locks}
 
 
 def _wait_until_fetched(client: ControlClient) -> ClusterStatus:

@@ -107,11 +107,11 @@ def follow(
     check_engines(data_dir, replace(settings, engine=engine))
     use_master_key(data_dir, key)
     region_state = _join(primary, cluster, own, access, is_exact=names_control_plane(cluster_url))
-    assert region_state.charter is not None
-    primary = replace(primary, sql=region_state.charter.primary.sql)
+    assert region_state.topology is not None
+    primary = replace(primary, sql=region_state.topology.primary.sql)
     file = data_dir.data_dir(spec.control.id) / FIRST_REGION_STATE
     try:
-        write_privately(file, pb.Standing(**asdict(region_state)).SerializeToString())
+        write_privately(file, pb.RegionState(**asdict(region_state)).SerializeToString())
         if password:
             write_password(data_dir.password_file, password)
         restore_from(backup, MAIN_VOLUME, dir, settings)
@@ -133,8 +133,8 @@ def _print_next_steps(spec: DeploymentSpec, region_state: RegionState, dir: Path
     console.out(f"  {spec.process('endpoints').address} serves reads")
     console.out(f"  {spec.endpoint} routes to the primary")
     console.out(f"  {command('regions', dir=dir)}")
-    if os.environ.get("SIXFOLD_TOKEN") and region_state.charter:
-        token_command = command("region-token", region_state.charter.primary.name, dir=dir)
+    if os.environ.get("SIXFOLD_TOKEN") and region_state.topology:
+        token_command = command("region-token", region_state.topology.primary.name, dir=dir)
         console.out(f"Next, give it an access token of the primary: {token_command}")
 
 

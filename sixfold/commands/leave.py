@@ -50,9 +50,10 @@ Lost = Annotated[
         " of its zone.",
     ),
 ]
-StandIns = Annotated[
+TemporaryNodes = Annotated[
     bool,
     typer.Option(
+        "--stand-ins",
         "--stand-ins",
         help="Allow removing the last machine of a zone. Other machines then run temporary storage"
         " nodes for that zone.",
@@ -63,7 +64,7 @@ StandIns = Annotated[
 def leave(
     name: Name = None,
     lost: Lost = False,
-    stand_ins: StandIns = False,
+    temporary_nodes: TemporaryNodes = False,
     dir: Dir = DEFAULT_DIR,
     cluster: Cluster = MAIN_VOLUME,
     control: Control = None,
@@ -78,13 +79,13 @@ def leave(
     with connect(dir, control) as client:
         machine = _resolve_machine(name, own, found := client.status(cluster))
         if machine is None:
-            if lost or stand_ins:
+            if lost or temporary_nodes:
                 raise CommandFailed(
                     "--lost and --stand-ins apply only to machines: `sixfold status` lists them"
                 )
             return leave_region(client, cluster, name)
         is_own = own is not None and own.name == machine
-        request = pb.LeaveRequest(machine=machine, stand_ins=stand_ins or lost, lost=lost)
+        request = pb.LeaveRequest(machine=machine, temporary_nodes=temporary_nodes or lost, lost=lost)
         hint = f"If the removal of {machine} has started, it continues. `sixfold status` shows its progress."
         with on_interrupt(hint):
             _drain(client, request, is_own=is_own)

@@ -119,7 +119,7 @@ def promote(
         f"When {before.primary} returns, it saves them in a snapshot, and becomes a secondary region."
         " Until then, keep clients away from it."
     )
-    if before.max_lag_s and region_state.charter and not region_state.charter.max_lag_s:
+    if before.max_lag_s and region_state.topology and not region_state.topology.max_lag_s:
         console.out("Disabled the lag limit, because no secondary region remains.")
     print_disabled(after)
     if warning := backup_warning(after.regions):
@@ -127,12 +127,12 @@ def promote(
 
 
 def _wait_for_primary(client: ControlClient, cluster: str, region_state: RegionState) -> PrimaryTerm:
-    assert region_state.charter is not None
-    primary_term = region_state.charter.primary_term
+    assert region_state.topology is not None
+    primary_term = region_state.topology.primary_term
     wait_for_regions(
         client,
         cluster,
-        lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
+        lambda found: any(each.id == primary_term.id and each.begun for each in found.primary_terms),
         f"{primary_term.primary} is the primary, but is not accepting connections yet",
     )
     return primary_term

@@ -77,7 +77,7 @@ def _start_alone(data_dir: DataDirectory, etcd: EtcdFiles, client: ControlClient
 
 def _remove(client: ControlClient, name: str) -> None:
     """Remove a lost machine, with retries, because the new leader first waits for the machine's report."""
-    request = LeaveRequest(machine=name, lost=True, stand_ins=True)
+    request = LeaveRequest(machine=name, lost=True, temporary_nodes=True)
     if not _succeeds(lambda: client.change(request), 2 * ELECTION_S_MAX):
         try:
             client.change(request)

@@ -21,7 +21,7 @@ def is_halted(status: ClusterStatus) -> bool:
     """
     regions = status.regions
     return is_secondary(status) and bool(
-        regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
+        regions.trouble or (regions.primary_terms[-1].cut_s and not regions.primary_terms[-1].begun)
     )
 
 
@@ -79,7 +79,7 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
 def primary_changes(regions: GlobalStatus) -> list[tuple[float, str]]:
     """Return the time and a description of each change of the primary region."""
     lines = []
-    for each in regions.reigns:
+    for each in regions.primary_terms:
         how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"
         line = f"{each.primary} became the primary: {how if each.term > 1 else 'initial primary'}"
         lines.append((each.since_s, line))

@@ -36,7 +36,7 @@ def remove_lost_machine(
         if az and zones.get(name, az) != az:
             raise CommandFailed(f"{name} is in {zones[name]}, and so must be its replacement: omit --az")
         with console.status(f"checking whether {name} is reachable"):
-            client.ask(LeaveRequest(machine=name, stand_ins=True, lost=True), LeaveReply, SLOW_S_MAX)
+            client.ask(LeaveRequest(machine=name, temporary_nodes=True, lost=True), LeaveReply, SLOW_S_MAX)
     console.out(
         f"Removed {name} from the deployment. Its disk still has the SQL password and the API's access key: if you"
         " do not trust it, run `sixfold rotate-ca` and `sixfold rotate-passwords` when its replacement runs."

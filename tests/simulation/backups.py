@@ -323,7 +323,7 @@ class RestoreChecker:
             )
         young = ("index/", f"layers/{index.generation}/", f"bases/{index.generation}/")
         left = {name for name in await archive.objects.sizes() if not name.startswith(young)} - needed
-        if left and not index.holds:
+        if left and not index.locks:
             await asyncio.sleep(2 * PACE.prune_s)
             left &= self.world.stores[index.cluster].stored.keys()
             assert not left, f"unused objects were not pruned: {sorted(left)[:3]}"

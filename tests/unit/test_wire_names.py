@@ -1,10 +1,13 @@
 """The names that are stored, or sent to processes of other releases, must not change.
 
-Records are stored by the names of their fields and the values of their enums, and errors travel by class name.
+Records are stored by the names of their fields, or those of volume/stored_names.py, and by the values of their enums.
+Errors travel by class name.
 wire_names.txt lists those names. The class names of records are not stored, so the list does not contain them.
 After adding a name, run `python -m tests.unit.test_wire_names`, which extends the list and never shortens it.
 """
 
+import re
+import tokenize
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass
 from enum import Enum
@@ -14,18 +17,30 @@ from typing import Any, get_args, get_type_hints
 from backup.chunks import ChunkHeader
 from backup.contents import BackupIndex, BaseBackup
 from backup.restore_plan import GroupRestorePlan
+from clients.as_json import json_object
 from control_plane.state.clock_history import ClockHistory
 from control_plane.state.state import State
 from db_instance.engines.engine import DisabledLink
 from launcher.data_directory import DeploymentSpec
 from launcher.etcd_files import LocalEtcdMember
+from proto.regions_pb2 import GlobalStatus
 from runtime.encryption.master_key import Encryption, WrappedKey
 from runtime.tls.directory import Policy
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.remote import RemoteLayer
+from tests.unit.test_directions import MAY_IMPORT
 from volume import errors
+from volume.stored_names import STORED_NAMES, stored_name
 
 _LIST = Path(__file__).with_name("wire_names.txt")
+_ROOT = Path(__file__).parents[2]
+_ALSO_PLAIN_WORDS = {"facts", "holds", "moments", "room", "trust"}
+"""Stored names that the code uses in other meanings."""
+_OTHER_MEANINGS = {
+    "control_plane/election/controller.py: take_seat",  # the handler of a gRPC route
+    "db_instance/mount/mounting.py: profile",  # AppArmor's
+    "launcher/etcd.py: seat",  # a field of log events
+}
 _RECORDS = {
     "backup_index": BackupIndex,
     "base_backup": BaseBackup,
@@ -51,8 +66,8 @@ def _names_in(path: str, kind: Any) -> Iterator[tuple[str, str]]:
     elif is_dataclass(kind) or hasattr(kind, "_fields"):
         types = get_type_hints(kind)
         for name in [each.name for each in fields(kind)] if is_dataclass(kind) else kind._fields:
-            yield path, name
-            yield from _names_in(f"{path}.{name}", types[name])
+            yield path, (stored := stored_name(kind.__name__, name))
+            yield from _names_in(f"{path}.{stored}", types[name])
     else:
         for argument in get_args(kind):
             yield from _names_in(path, argument)
@@ -76,6 +91,38 @@ def test_no_wire_name_is_renamed_or_removed() -> None:
 
 def test_every_wire_name_is_listed() -> None:
     assert not sorted(_current() - _listed()), "run `python -m tests.unit.test_wire_names`"
+
+
+def test_json_output_keeps_the_stored_names() -> None:
+    (term,) = json_object(GlobalStatus(primary_terms=[{"divergence": "0/1"}]))["reigns"]
+    assert term["parting"] == "0/1"
+
+
+def _identifiers(path: Path) -> set[str]:
+    if path.suffix == ".proto":
+        return set(
+            re.findall(r"(?:message )(\w+)", path.read_text()) + re.findall(r"(\w+) = \d", path.read_text())
+        )
+    with path.open() as file:
+        return {each.string for each in tokenize.generate_tokens(file.readline) if each.type == tokenize.NAME}
+
+
+def test_the_code_does_not_use_the_stored_names() -> None:
+    stored = {name for each in STORED_NAMES.values() for name in each.values()}
+    words = {each.removesuffix("s") for each in stored - _ALSO_PLAIN_WORDS} | {
+        "nursery",
+        "recipe",
+        "stranger",
+    }
+    pattern = re.compile(rf"(^|_)({'|'.join(words)}|stand_in)s?(_|$)")
+    found = {
+        f"{path.relative_to(_ROOT)}: {name}"
+        for package in (*MAY_IMPORT, "proto")
+        for path in (_ROOT / package).rglob("*.proto" if package == "proto" else "*.py")
+        for name in {path.stem, *_identifiers(path)}
+        if pattern.search(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower())
+    }
+    assert found == _OTHER_MEANINGS, "use the terms of docs/reference/glossary.md"
 
 
 if __name__ == "__main__":

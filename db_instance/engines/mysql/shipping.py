@@ -116,7 +116,7 @@ class BinlogShipping:
         found = Progress(True, executed, reached=bool(awaits) and gtids.is_within(awaits, executed))
         if state is None:
             uuid = await self._server.session.value("@@server_uuid") if self._diverges else ""
-            return found._replace(parting=uuid and gtids.without(executed, uuid))
+            return found._replace(divergence=uuid and gtids.without(executed, uuid))
         self._note_complete(executed)
         self._complete_s = max(self._complete_s, state.applied_s)
         follows = state.is_connected and not state.has_stopped

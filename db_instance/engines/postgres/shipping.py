@@ -146,7 +146,7 @@ class WalShipping:
         row = await self._query(_PROGRESS)
         found = Progress(True, str(row.position), reached=bool(awaits) and row.position >= _number(awaits))
         if not row.follows:
-            return found._replace(parting=await self._divergence())
+            return found._replace(divergence=await self._divergence())
         has_all = row.known_end is not None and row.position >= row.known_end
         self._complete_s = max(self._complete_s, row.repeated_s, row.sent_s if has_all else 0.0)
         if row.sent_s is None:

@@ -79,7 +79,7 @@ def test_only_objects_that_nothing_can_reference_again_are_unused() -> None:
         *map(span.chunk_name, (9, 10, 19)),
     ]
     assert unused(index, {shared}, stay + go) == sorted(go)
-    held = replace(index, holds=(("restore", 50),))
+    held = replace(index, locks=(("restore", 50),))
     assert not unused(trimmed(held, 49, 99, 99), {shared}, go)
     assert unused(trimmed(held, 50, 99, 99), {shared}, go) == sorted(go)
 

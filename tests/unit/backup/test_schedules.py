@@ -65,7 +65,7 @@ def test_only_an_administrator_can_schedule_the_jobs_of_a_backup():
         schedule_key("main", "mine"),
         Schedule("mine", Job.BACKUP_SNAPSHOT, "rate(1 day)", 0).to_json(),
     )
-    assert not list(schedules_in(State(memos={key: ApiRecord(key, text, 1, "main")})))
+    assert not list(schedules_in(State(api_records={key: ApiRecord(key, text, 1, "main")})))
 
 
 async def _run_now(it, job, **fields):
@@ -96,5 +96,5 @@ async def test_the_scheduler_takes_a_snapshot_and_finds_damage(it) -> None:
         lost = it.store.stored.pop(name)
         assert problem in (await _run_now(it, Job.BACKUP_VERIFY)).verify_schedule.first_problem
         it.store.stored[name] = lost
-    assert not (await it.archive.index()).holds
+    assert not (await it.archive.index()).locks
     await cancel_and_wait(running)

@@ -36,15 +36,15 @@ def test_every_transition_stores_the_phase_that_the_table_names():
 @pytest.mark.parametrize(
     ("events", "flags"),
     [
-        ("STOP", Flags(stopped=True, halting=True)),
+        ("STOP", Flags(stopped=True, stopping=True)),
         ("STOP HALTED", Flags(stopped=True)),
-        ("STOP START", Flags(halting=True)),
+        ("STOP START", Flags(stopping=True)),
         ("STOP HALTED START", Flags()),
         ("STOP HALTED PAUSE", Flags(stopped=True)),
         ("STOP HALTED RESUME", Flags(stopped=True)),
         ("PAUSE START", Flags(paused=True)),
         ("PAUSE STOP HALTED START", Flags()),
-        ("PAUSE RESTART RESUME", Flags(halting=True)),
+        ("PAUSE RESTART RESUME", Flags(stopping=True)),
         ("PAUSE RESTART HALTED", Flags(paused=True)),
         ("STOP HALTED DELETE START", Flags(stopped=True, deleting=True)),
         ("PAUSE DELETE RESUME", Flags(paused=True, deleting=True)),

@@ -78,7 +78,7 @@ class SimEngine:
             serves=True,
             position=await self.final_position(),
             complete_s=self.complete_s,
-            parting=self._stored["divergence"],
+            divergence=self._stored["divergence"],
             reached=bool(awaits) and len(self.rows) >= int(awaits),
         )
 
@@ -107,12 +107,14 @@ class SimInstance:
 
     @property
     def global_database(self) -> str:
-        return self._assignment.database.standing.charter.id
+        return self._assignment.database.region_state.topology.id
 
     @property
     def is_primary(self) -> bool:
         """Whether it has the volume open, outside a secondary region."""
-        return self.engine is not None and not region_state_from(self._assignment.database.standing).follows
+        return (
+            self.engine is not None and not region_state_from(self._assignment.database.region_state).follows
+        )
 
     @property
     def accepts_writes(self) -> bool:
@@ -147,7 +149,7 @@ class SimInstance:
 
     def _accept(self, assignment: instance_pb2.AttendRequest) -> None:
         self._assignment, writes = assignment, assignment.writer == self.id
-        region_state = region_state_from(assignment.database.standing)
+        region_state = region_state_from(assignment.database.region_state)
         key = (
             writes and (assignment.term, region_state.restart_key),
             assignment.database.volume,
@@ -186,7 +188,7 @@ class SimInstance:
             if self.last_row:
                 await engine.store(rows=[*engine.rows, self.last_row])
                 self.last_row = ""
-            if self._assignment.database.HasField("standing"):
+            if self._assignment.database.HasField("region_state"):
                 await self._region.prepare(engine)
             while not self._assignment.alone and SimClock().monotonic() > volume.lease_expiry_s:
                 await asyncio.sleep(_START_S)
@@ -205,9 +207,9 @@ class SimInstance:
                 return await Volume.open(control, SimClock(), self._agent.rng, VolumeSettings(self._spec.az))
 
     async def _replicate(self, engine: SimEngine) -> None:
-        region_state = region_state_from(self._assignment.database.standing)
+        region_state = region_state_from(self._assignment.database.region_state)
         while self.serves and region_state.follows:
-            if (rows := self._agent.primary_rows(region_state.charter)) is not None:
+            if (rows := self._agent.primary_rows(region_state.topology)) is not None:
                 read_s = SimClock().now()
                 if len(rows) > len(engine.rows):
                     await engine.store(rows=[*engine.rows, *rows[len(engine.rows) :]])
@@ -239,7 +241,10 @@ class SimInstance:
 
     async def _survey(self, request: instance_pb2.SurveyRequest) -> regions_pb2.Progress:
         database = self._assignment.database
-        if not self.engine or (request.volume, request.serial) != (database.volume, database.standing.serial):
+        if not self.engine or (request.volume, request.serial) != (
+            database.volume,
+            database.region_state.serial,
+        ):
             raise VolumeBusy("its writer is starting")
         progress = self._region.halted or await self._region.survey(
             self.engine, request.positions, request.awaits

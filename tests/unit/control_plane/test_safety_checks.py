@@ -58,7 +58,7 @@ def test_api_records_have_a_total_size_limit_and_can_always_shrink(monkeypatch):
     monkeypatch.setattr(api_records, "TOTAL_LENGTH_MAX", 50)
     with pytest.raises(InvalidRequest, match="all API records"):
         put_api_records(state, [ApiRecord("c", "1")])
-    assert put_api_records(state, [ApiRecord("a", "", version=1)]).memos.keys() == {"b"}
+    assert put_api_records(state, [ApiRecord("a", "", version=1)]).api_records.keys() == {"b"}
 
 
 async def test_encrypted_metadata_refuses_a_plaintext_value(tmp_path):
@@ -85,6 +85,6 @@ def test_a_process_that_cannot_be_inspected_does_not_count_as_exited():
 
 
 def test_a_revoked_certificate_has_no_role_even_before_the_policy_file_says_so():
-    state = State(trust=Pki("", "", names=("new", "old"), revoked=("old",)))
+    state = State(pki=Pki("", "", names=("new", "old"), revoked=("old",)))
     new, old = (authenticate(Caller(name=name, is_encrypted=True), state, None, 0) for name in ("new", "old"))
     assert new.right is not None and old.right is None

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from launcher import pids
-from launcher.nursery import ForkedProcess, ForkServer
+from launcher.fork_server import ForkedProcess, ForkServer
 
 _ENDPOINTS = [sys.executable, "-P", "-m", "endpoints"]
 

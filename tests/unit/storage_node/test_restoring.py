@@ -145,7 +145,7 @@ async def test_peers_give_what_they_have_fetched(group: RestoredGroup) -> None:
 
 @_restored
 async def test_a_corrupt_layer_is_neither_served_nor_stored(group: RestoredGroup) -> None:
-    name = group.origin.recipe.layers[0].parts[0]
+    name = group.origin.restore_plan.layers[0].parts[0]
     sound = group.objects.stored[name]
     group.objects.stored[name] = sound[:40] + b"wrong" + sound[45:]
     with pytest.raises(ArchiveDamaged):
@@ -159,9 +159,9 @@ async def test_a_corrupt_layer_is_neither_served_nor_stored(group: RestoredGroup
 
 @_restored
 async def test_log_with_a_gap_makes_no_segment(group: RestoredGroup) -> None:
-    restore_plan = group.origin.recipe
+    restore_plan = group.origin.restore_plan
     for sections in (restore_plan.sections[::2], restore_plan.sections[:2]):
-        origin = replace(group.origin, recipe=replace(restore_plan, sections=sections))
+        origin = replace(group.origin, restore_plan=replace(restore_plan, sections=sections))
         with pytest.raises(ArchiveDamaged, match="lacks log"):
             await group.a.restorer.make(VolumeId(9), SegmentId(GROUP, 0), _MEMBERS, origin)
         assert not group.disks["a"].list("segments/9-0")

@@ -45,7 +45,7 @@ class Leader(World):
         self.stack.push_async_callback(self.port.metadata.close)
         machines = tuple(Machine(name, "az1", name, 0, name != "m3") for name in ("m1", "m2", "m3"))
         trust = Pki(OURS.certificate, OURS.key, False)
-        await self.port.metadata.change(lambda state: replace(state, machines=machines, trust=trust))
+        await self.port.metadata.change(lambda state: replace(state, machines=machines, pki=trust))
         self.jane = f"{await self.port.token('jane', AccessRole.OPERATE)}.{ca_hash(OURS.certificate)}"
         handlers = self.port.guard.before(Handlers(dict.fromkeys((FAILOVER, JOIN), self.port.handle)))
         server = await SocketTransport(self.tls).serve("127.0.0.1:0", handlers, self.port.guard)

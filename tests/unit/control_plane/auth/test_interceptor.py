@@ -167,18 +167,18 @@ def test_a_flood_evicts_only_its_own_lines():
 
     first = {1: line(AuditCategory.CHANGES, "jane"), 2: line(AuditCategory.REFUSALS, "lea")}
     flood = {
-        n: line(AuditCategory.CHANGES, "bot") if n % 2 else line(AuditCategory.STRANGERS, str(n))
+        n: line(AuditCategory.CHANGES, "bot") if n % 2 else line(AuditCategory.UNAUTHENTICATED, str(n))
         for n in range(3, 4100)
     }
     kept = with_entries(first, flood)
     assert first.keys() < kept.keys() and 4099 in kept
-    assert len(kept) == ENTRIES_MAX[AuditCategory.CHANGES] + ENTRIES_MAX[AuditCategory.STRANGERS] + 1
+    assert len(kept) == ENTRIES_MAX[AuditCategory.CHANGES] + ENTRIES_MAX[AuditCategory.UNAUTHENTICATED] + 1
 
 
 def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
     assert local_owners("0.0.0.0:5450", tmp_path) is None and 0 in local_owners("127.0.0.1:5450", tmp_path)
-    secure = State(trust=Pki("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
-    mixed, plain = replace(secure, trust=Pki("", "", accepts_plain=True)), Caller("10.0.0.1:1")
+    secure = State(pki=Pki("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
+    mixed, plain = replace(secure, pki=Pki("", "", accepts_plain=True)), Caller("10.0.0.1:1")
     tls = replace(plain, is_encrypted=True)
 
     def right(caller, state):

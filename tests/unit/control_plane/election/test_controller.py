@@ -91,7 +91,7 @@ class Machines:
             for it in (state.machines if state else self.all.values())
             if it.runs_control
         }
-        wanted |= {(self.run_etcd, each.machine) for each in (state.council.seats if state else ())}
+        wanted |= {(self.run_etcd, each.machine) for each in (state.etcd.members if state else ())}
         wanted = {each for each in wanted if each[1] not in self.down}
         for key in self.tasks.keys() - wanted:
             await self.end(key)
@@ -114,7 +114,7 @@ class Machines:
 
     async def until_voters(self, *names):
         await self.until(
-            lambda it: {(s.machine, s.votes) for s in it.council.seats} == {(n, True) for n in names}
+            lambda it: {(s.machine, s.votes) for s in it.etcd.members} == {(n, True) for n in names}
         )
 
 
@@ -123,12 +123,12 @@ async def test_members_join_leave_and_are_replaced(tmp_path):
     try:
         await machines.until_voters("m1", "m2", "m3")
 
-        number = machines.metadata.known.council.etcd_member_of("m3").number
+        number = machines.metadata.known.etcd.etcd_member_of("m3").number
         await machines.end((machines.run_etcd, "m3"))
         shutil.rmtree(tmp_path / "m3/etcd/data")
         await machines.until(
             lambda it: (
-                (etcd_member := it.council.etcd_member_of("m3"))
+                (etcd_member := it.etcd.etcd_member_of("m3"))
                 and etcd_member.votes
                 and etcd_member.number != number
             )

@@ -22,7 +22,7 @@ class World:
         self.state = election_rules.moved(
             election_rules.bootstrapped(change_machine(self.state, "m1", runs_control=True), "", "")
         )
-        self.members = [election_rules.EtcdMember(1, self.state.council.seats[0].url, True)]
+        self.members = [election_rules.EtcdMember(1, self.state.etcd.members[0].url, True)]
 
     def join(self, zone):
         number = len(self.state.machines) + 1
@@ -40,7 +40,7 @@ class World:
         answering = {each.name for each in self.state.machines} - self.silent
         for _ in range(30):
             self.state = election_rules.as_in_etcd(self.state, self.members)
-            voters = [each.machine for each in self.state.council.seats if each.votes]
+            voters = [each.machine for each in self.state.etcd.members if each.votes]
             assert 2 * len(answering.intersection(voters)) > len(voters)
             match election_rules.next_step(self.state, self.members, answering):
                 case None:
@@ -74,7 +74,7 @@ def test_three_machines_of_different_zones_get_the_etcd_members(crashes):
 
 def test_etcd_begins_with_the_third_machine():
     state = World(1, 2, 3).state
-    state = replace(state, council=State().council)
+    state = replace(state, etcd=State().etcd)
     assert election_rules.is_due(state) and not election_rules.is_due(
         change_machine(state, "m3", arrived=False)
     )

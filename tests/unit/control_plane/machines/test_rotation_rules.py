@@ -19,8 +19,8 @@ from volume.errors import InvalidRequest
 _ALL = ["m1", "m2", "m3"]
 _OLDER = State(
     machines=tuple(Machine(name, "az1", name, 0) for name in _ALL),
-    trust=Pki("old ", "old key"),
-    council=EtcdCluster(authority="OLD ", authority_key="OLD KEY"),
+    pki=Pki("old ", "old key"),
+    etcd=EtcdCluster(authority="OLD ", authority_key="OLD KEY"),
 )
 _STATE = reduce(lambda state, name: record_version(state, name, VERSION), _ALL, _OLDER)
 _CAS = Rotation(
@@ -39,7 +39,7 @@ def _confirmed_by(state, names):
 def test_every_machine_confirms_each_step_in_turn():
     state, seen = rules.start(_STATE, _CAS, _ALL), []
     while state.rotation:
-        seen.append((trusted_cas(state), trusted_etcd_cas(state), state.trust.key))
+        seen.append((trusted_cas(state), trusted_etcd_cas(state), state.pki.key))
         state = _confirmed_by(state, _ALL[:2])
         assert rules.confirm(state, "m3", "an earlier step") is state
         assert rules.in_turn(state, _ALL) == ["m3"] and rules.in_turn(state, _ALL[1:]) == []
@@ -49,7 +49,7 @@ def test_every_machine_confirms_each_step_in_turn():
         ("new old ", "NEW OLD ", "new key"),
         ("new ", "NEW ", "new key"),
     ]
-    assert state.council.authority_key == "NEW KEY"
+    assert state.etcd.authority_key == "NEW KEY"
     assert encode_changes(before, state) == {"rotation": None}
 
 

@@ -162,7 +162,7 @@ def test_a_machine_leaves_only_if_its_copies_can_move_elsewhere():
         with pytest.raises(InvalidRequest, match=why):
             join_rules.leave(state, name)
     for leaving in (
-        join_rules.leave(state, "m3", stand_ins=True),
+        join_rules.leave(state, "m3", temporary_nodes=True),
         join_rules.leave(joined(state, "az3"), "m3"),
     ):
         assert not leaving.machine("m3").removed
@@ -174,12 +174,12 @@ def test_a_machine_leaves_only_if_its_copies_can_move_elsewhere():
 
 
 def test_temporary_nodes_stay_if_the_new_machine_leaves_before_they_are_drained():
-    state = settled(join_rules.leave(joined(first(), "az2"), "m2", stand_ins=True))
+    state = settled(join_rules.leave(joined(first(), "az2"), "m2", temporary_nodes=True))
     assert state.nodes == first().nodes
 
 
 def test_a_lost_machine_is_removed_at_once_and_shown_until_its_copies_are_replaced():
-    state = join_rules.leave(settled(joined(first(), "az2", "az3")), "m3", stand_ins=True, lost=True)
+    state = join_rules.leave(settled(joined(first(), "az2", "az3")), "m3", temporary_nodes=True, lost=True)
     assert state.machine("m3").removed and shown(state)["m3"].state == "lost"
     assert "m3" not in shown(settled(state))
 
@@ -215,7 +215,7 @@ def test_ports_of_endpoints_are_free_on_every_machine():
 def test_events_record_machines_that_join_and_leave():
     before = first(readers=1)
     states = [before, joined(before, "az2")]
-    states += [settled(states[-1]), join_rules.leave(settled(states[-1]), "m2", stand_ins=True)]
+    states += [settled(states[-1]), join_rules.leave(settled(states[-1]), "m2", temporary_nodes=True)]
     states.append(settled(states[-1]))
     assert [it.message for pair in pairwise(states) for it in with_events(*pair, 0).events.values()] == [
         "The machine m2 has joined az2, at 10.0.0.2",

@@ -126,7 +126,7 @@ async def test_a_leader_that_was_frozen_serves_nothing_from_memory(etcd_member):
 async def test_a_new_leader_waits_only_for_leases_that_were_extended(etcd_member):
     old, _ = await leader_on(etcd_member)
     metadata = Metadata(old)
-    await metadata.change(lambda state: replace(state, council=replace(state.council, in_etcd=True)))
+    await metadata.change(lambda state: replace(state, etcd=replace(state.etcd, in_etcd=True)))
     await (leases := ExtendedLeases(metadata, RealClock())).extend(1)
     await leases.drop_expired()
     await depose(old)
@@ -223,8 +223,8 @@ async def test_a_crash_at_any_step_of_the_migration_leaves_one_authoritative_sto
         await metadata.close()
         leadership, metadata = await control_plane(tmp_path)
         after, has_moved = await metadata.state(), method == "mark_authoritative"
-        assert replace(after, council=before.council) == before
-        assert after.council.in_etcd == has_moved != (tmp_path / "control/metadata.db").exists()
+        assert replace(after, etcd=before.etcd) == before
+        assert after.etcd.in_etcd == has_moved != (tmp_path / "control/metadata.db").exists()
     await metadata.close()
     _, metadata = await control_plane(tmp_path, "next")
     assert Keyring(tmp_path / "next/backup").access(access.url) == access

@@ -51,7 +51,7 @@ async def test_format_1_has_its_clusters(tmp_path):
 async def test_format_2_keeps_its_deletion_protection_and_its_tag(tmp_path):
     _, state = await _migrated(_SHARED / "03c5d28.tar.xz", tmp_path)
     assert [name for name in state.named() if state.spec(name).deletion_protection] == ["dev"]
-    assert any("billing" in each.json for each in state.memos.values())
+    assert any("billing" in each.json for each in state.api_records.values())
 
 
 async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
@@ -72,5 +72,5 @@ async def test_format_3_becomes_typed_and_is_written_again_as_it_was(tmp_path):
 
 @pytest.mark.parametrize("commit", ["03c5d28", "e43732c"])
 def test_a_backups_index_is_written_again_as_it_was(commit):
-    stored = _extracted(_SHARED / f"{commit}.tar.xz", r"(^|/)backup/.*index/\d+")
+    stored = _extracted(_SHARED / f"{commit}.tar.xz", r"(^|/)backup/.*index/\w+")
     assert wrap(unwrap(BackupIndex, stored, "the index"), INDEX_FORMAT) == stored

@@ -148,7 +148,7 @@ async def test_a_revoked_name_is_refused_permanently(cluster):
     ):
         with pytest.raises(InvalidRequest, match=told):
             await cluster.certificate(name, own, hosts)
-    assert (await cluster.metadata.state()).trust.names == ("lost",)
+    assert (await cluster.metadata.state()).pki.names == ("lost",)
 
 
 async def test_a_process_renews_its_certificate_and_follows_the_policy(cluster, monkeypatch):

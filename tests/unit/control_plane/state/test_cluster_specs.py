@@ -84,7 +84,7 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
     following = RegionState("west", GlobalTopology("id", (), (PrimaryTerm(1, "id", "east", 0),), "sixfold"))
     for region_state, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
         state = begin_restore(
-            State(standing=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
+            State(main_region_state=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
         )
         assert assign_name(state, "main").spec("main").options == options
 
@@ -97,7 +97,7 @@ def test_a_backtrack_keeps_what_belongs_to_the_cluster():
     assert forked(state, "dev~1", "early").spec("early").options.admin == OPTIONS.admin
     state = rules.delete_volume(state, "dev~1")
     assert state.record("dev").number == before.record("dev").number
-    assert (state.spec("dev").expires_s, list(state.memos)) == (100, ["k"])
+    assert (state.spec("dev").expires_s, list(state.api_records)) == (100, ["k"])
     assert (state.source_of("dev"), state.source_of("child")) == ("main", "dev")
     assert cloned(rules.delete_volume(state, "dev"), "child", "dev").source_of("child") == ""
 
@@ -117,7 +117,7 @@ def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
 
 def test_another_port_moves_endpoints_and_instances():
     state = cluster_specs.set_port(DEV, "dev", 6000, 5440)
-    assert state.spec("dev").halting
+    assert state.spec("dev").stopping
     assert set(cluster_specs.assignment_of(state, "dev", state.instances_of("dev")[0], 1).reached_at) == {
         *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000"),
         *(f"{host}.dev.sixfold:6000" for host in ("cluster", "reader", "dev-db1")),
@@ -160,7 +160,7 @@ def test_api_records_need_their_version_and_go_with_what_they_describe():
         with pytest.raises(InvalidRequest):
             put_api_records(state, [wrong])
     assert encode_changes(state, put_api_records(state, [ApiRecord("free", "", 1)])) == {"memo/free": None}
-    assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").memos) == ["free"]
+    assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").api_records) == ["free"]
 
 
 def test_events_are_derived_from_the_changes():

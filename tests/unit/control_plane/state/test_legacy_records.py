@@ -100,16 +100,16 @@ def test_no_new_field_is_stored_while_a_machine_cannot_read_it():
 @pytest.mark.parametrize("text", ["{", "[]", "{}", '{"networks": []}', '{"networks": [0]}', "[" * 100_000])
 def test_a_corrupt_record_never_lifts_a_restriction(text):
     state = from_format_8(
-        replace(PLAIN, memos={key: ApiRecord(key, text, 1) for key in RECORDS if key != ARN})
+        replace(PLAIN, api_records={key: ApiRecord(key, text, 1) for key in RECORDS if key != ARN})
     )
     spec = state.spec("dev")
     assert spec.allowed_networks == ("127.0.0.0/8",) and spec.is_staging and spec.prepare_script
-    assert not state.memos
+    assert not state.api_records
 
 
 def test_a_stored_version_that_is_a_path_is_ignored():
     record = ApiRecord("sixfold:software/main", '{"version": "../../tmp"}', 1)
-    assert from_format_8(replace(PLAIN, memos={record.key: record})) == PLAIN
+    assert from_format_8(replace(PLAIN, api_records={record.key: record})) == PLAIN
 
 
 @pytest.mark.parametrize("kind", ["allowed-networks", "backup-verify", "import", "prepare", "staging"])
@@ -118,7 +118,7 @@ def test_a_previous_command_writes_reads_and_deletes_its_record(kind):
     record = ApiRecord(key, json.dumps(RECORDS[key]), 0, "dev")
     state = put_client_records(PLAIN, [record])
     read = records_for_clients(state)[key]
-    assert (json.loads(read.json), read.version, state.memos) == (RECORDS[key], 1, {})
+    assert (json.loads(read.json), read.version, state.api_records) == (RECORDS[key], 1, {})
     with pytest.raises(RecordChanged):
         put_client_records(state, [record])
     assert put_client_records(state, [replace(read, json="")]) == PLAIN
@@ -136,7 +136,7 @@ def test_a_previous_api_disables_deletion_protection_only_by_saying_so():
     tagged = put_client_records(TYPED, [ApiRecord(ARN, '{"TagList": []}', 0, "dev")])
     assert json.loads(records_for_clients(tagged)[ARN].json) == {"TagList": [], "DeletionProtection": True}
     state = put_client_records(tagged, [ApiRecord(ARN, '{"DeletionProtection": false}', 1, "dev")])
-    assert not state.spec("dev").deletion_protection and state.memos[ARN].json == "{}"
+    assert not state.spec("dev").deletion_protection and state.api_records[ARN].json == "{}"
 
 
 @pytest.mark.parametrize(

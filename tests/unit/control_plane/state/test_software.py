@@ -24,5 +24,5 @@ def test_the_release_that_ran_replaces_the_request() -> None:
 def test_only_a_label_of_another_series_is_misleading() -> None:
     for label, expected in (("16.4", ""), ("13.9", "13.9")):
         record = ApiRecord("arn:aws:rds:us-west-2:1:cluster:main", f'{{"EngineVersion": "{label}"}}', 1)
-        state = replace(_main(), memos={**_main().memos, record.key: record})
+        state = replace(_main(), api_records={**_main().api_records, record.key: record})
         assert misleading_label(state, "main") == expected

@@ -95,7 +95,7 @@ def test_a_cluster_that_cannot_be_upgraded_is_refused_with_the_way_out():
     secondary = RegionState("there", GlobalTopology("id", (), (PrimaryTerm(1, "a", "here", 0),), "user"))
     for state, way_out in (
         (replace(serving(), writer_group=WriterGroup((), 0, 1)), "clone NEW --upgrade"),
-        (replace(serving(), standing=secondary), "sixfold leave"),
+        (replace(serving(), main_region_state=secondary), "sixfold leave"),
         (cluster_specs.set_stopped(serving(), "main", True), "start-cluster"),
         (begun(serving()), "still running"),
     ):

@@ -143,7 +143,7 @@ def test_a_chain_of_backtracks_keeps_a_fixed_number_of_records():
     for _ in range(50):
         state = prune_records(backtracked(state, "dev"))
     assert len(state.records) == 5
-    assert restore_rules.restore_of(state, state.volume("dev")).wish.name == "old"
+    assert restore_rules.restore_of(state, state.volume("dev")).request.name == "old"
 
 
 def test_status_keeps_the_reasons_of_the_last_failed_restores():

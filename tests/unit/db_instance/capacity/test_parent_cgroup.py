@@ -95,7 +95,7 @@ def test_processes_are_also_known_from_the_user_namespace_of_an_instance_without
 def test_processes_are_known_by_what_python_runs_and_by_their_ancestors(ours):
     assert all(map(is_ours, ours))
     for line in (
-        "-P -m launcher.nursery 5",
+        "-P -m launcher.fork_server 5",
         "-m sixfold._parts.api",
         "-P /usr/bin/sixfold up",
         "-m container",

@@ -25,7 +25,7 @@ from runtime import linux
 from runtime.installation import module_name
 
 _PROGRAM: Final = [sys.executable, "-P", "-m"]
-_FORK_SERVER: Final = [*_PROGRAM, module_name("launcher.nursery")]
+_FORK_SERVER: Final = [*_PROGRAM, module_name("launcher.fork_server")]
 _SERVICES: Final = [
     module_name(module) for role, module in MODULES.items() if role not in ("control", "etcd")
 ]
