@@ -113,7 +113,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
             owner=database.owner,
             timelines_used=database.histories_used,
             before=database.before,
-            main_region_state=region_state_message(database.region_state),
+            region_state=region_state_message(database.region_state),
         ),
     )
 
@@ -164,7 +164,7 @@ def software_from(message: pb.Software) -> Software:
 
 
 def _database_from(message: pb.Database) -> Database:
-    region_state = region_state_from(message.main_region_state)
+    region_state = region_state_from(message.region_state)
     volume, before = VolumeId(message.volume), tuple(message.before)
     return Database(volume, message.owner, message.timelines_used, before, region_state)
 

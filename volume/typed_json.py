@@ -6,7 +6,7 @@ A new field with a default therefore needs no migration.
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import fields
 from functools import cache, partial
 from types import NoneType
 from typing import Any, Final, get_args, get_origin, get_type_hints
@@ -36,7 +36,8 @@ def as_object(value: Any) -> dict[str, Any]:
 def _plain(optional: Mapping[type, Collection[str]], value: Any) -> Any:
     if isinstance(value, bytes):
         return b64encode(value).decode()
-    kind, left_out = type(value), optional.get(type(value), ())
+    kind: Any = type(value)
+    left_out = optional.get(kind, ())
     return {
         key: getattr(value, name)
         for key, (name, _) in stored_fields(kind).items()
@@ -52,7 +53,7 @@ def typed(kind: Any, value: Any) -> Any:
     if get_origin(kind) is tuple:
         kinds = inner[:1] * len(value) if inner[-1] is ... else inner
         return tuple(typed(*pair) for pair in zip(kinds, value, strict=True))
-    if not is_dataclass(kind):
+    if not hasattr(kind, "__dataclass_fields__"):
         return b64decode(value) if kind is bytes else kind(value)
     known = stored_fields(kind)
-    return kind(**{known[key][0]: typed(known[key][1], each) for key, each in value.items()})  # type: ignore[operator]
+    return kind(**{known[key][0]: typed(known[key][1], each) for key, each in value.items()})

@@ -71,7 +71,7 @@ def _decode_value(key: str, found: Any) -> Any:
 
 def state_of(values: Mapping[str, Any]) -> State:
     """Assemble the state from decoded values. Raises UnknownFormat."""
-    rest, parts = dict(values), {}
+    rest, parts = dict(values), dict[str, Any]()
     with _well_formed():
         for part, (prefix, id_type, _) in _ONE_KEY_EACH.items():
             keys = {id_type(key.removeprefix(prefix)): key for key in values if key.startswith(prefix)}

@@ -207,9 +207,10 @@ def to_format_8(state: State) -> State:
 
 
 def _without_new_fields(value: T) -> T:
-    return replace(
-        value, **{it.name: it.default for it in fields(value) if it.name in NEW_FIELDS[type(value)]}
-    )  # type: ignore[arg-type]
+    defaults: dict[str, Any] = {
+        it.name: it.default for it in fields(value) if it.name in NEW_FIELDS[type(value)]
+    }
+    return replace(value, **defaults)
 
 
 def records_for_clients(state: State) -> dict[str, ApiRecord]:

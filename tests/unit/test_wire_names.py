@@ -28,7 +28,6 @@ from runtime.encryption.master_key import Encryption, WrappedKey
 from runtime.tls.directory import Policy
 from storage_node.layers.coverage import LayerInfo
 from storage_node.layers.remote import RemoteLayer
-from tests.unit.test_directions import MAY_IMPORT
 from volume import errors
 from volume.stored_names import STORED_NAMES, stored_name
 
@@ -117,8 +116,8 @@ def test_the_code_does_not_use_the_stored_names() -> None:
     pattern = re.compile(rf"(^|_)({'|'.join(words)}|stand_in)s?(_|$)")
     found = {
         f"{path.relative_to(_ROOT)}: {name}"
-        for package in (*MAY_IMPORT, "proto")
-        for path in (_ROOT / package).rglob("*.proto" if package == "proto" else "*.py")
+        for package in (each.parent for each in _ROOT.glob("*/__init__.py") if each.parent.name != "tests")
+        for path in package.rglob("*.proto" if package.name == "proto" else "*.py")
         for name in {path.stem, *_identifiers(path)}
         if pattern.search(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower())
     }
