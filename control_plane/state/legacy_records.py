@@ -27,11 +27,12 @@ from control_plane.state.machine_model import Machine
 from control_plane.state.model import ApiRecord, ClusterSpec, Instance
 from control_plane.state.rules import change_record, change_spec
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.upgrade_model import Upgrade
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.typed_json import MALFORMED, as_json, typed
 
-T = TypeVar("T", ClusterSpec, VolumeRecord, Instance, Machine)
+T = TypeVar("T", ClusterSpec, VolumeRecord, Instance, Machine, Upgrade)
 
 NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     ClusterSpec: (
@@ -41,6 +42,7 @@ NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     VolumeRecord: ("release", "history_start"),
     Instance: ("settings",),
     Machine: ("version",),
+    Upgrade: ("warnings",),
 }
 """The fields that format 8 lacks, besides `State.clock`. They are not stored while they have their defaults."""
 
@@ -192,11 +194,12 @@ def _with_protection_of(state: State, record: ApiRecord, *, may_disable: bool = 
 
 
 def to_format_8(state: State) -> State:
-    """Return the state as a previous release stores it."""
+    """Return the state as a previous release stores it. It has no place for the warnings of an engine's upgrade."""
     return replace(
         state,
         instances=tuple(map(_without_new_fields, state.instances)),
         machines=tuple(map(_without_new_fields, state.machines)),
+        upgrades=tuple(map(_without_new_fields, state.upgrades)),
         records={
             id: replace(_without_new_fields(each), spec=_without_new_fields(each.spec))
             for id, each in state.records.items()

@@ -25,6 +25,7 @@ from control_plane.state.legacy_records import (
 from control_plane.state.machine_model import Machine
 from control_plane.state.model import ApiRecord, Instance
 from control_plane.state.state import State
+from control_plane.state.upgrade_model import Upgrade
 from proto import clusters_pb2 as pb
 from tests.unit.control_plane.simulated_deployment import simulated
 from volume.errors import InvalidRequest, RecordChanged
@@ -32,6 +33,7 @@ from volume.errors import InvalidRequest, RecordChanged
 PREVIOUS = "0.2.0.dev0"
 ARN = arn("cluster", "dev")
 SCHEDULE = Schedule(Job.BACKUP_VERIFY, Job.BACKUP_VERIFY, "rate(1 day)", 5.0, problems=2)
+UPGRADE = Upgrade("dev", "16.1", "17", True, 2, 2, 2, 0.0)
 PLAIN = rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1)
 TYPED = replace(
     rules.change_spec(
@@ -93,8 +95,9 @@ def test_no_new_field_is_stored_while_a_machine_cannot_read_it():
         return {name for name in names if f'"{name}":' in text or name in stored}
 
     names = {"clock", *(name for each in NEW_FIELDS.values() for name in each)}
-    assert not new_fields(TYPED)
-    assert new_fields(replace(TYPED, machines=(replace(TYPED.machines[0], version=VERSION),))) == names
+    state = replace(TYPED, upgrades=(replace(UPGRADE, warnings=("a warning",)),))
+    assert not new_fields(state)
+    assert new_fields(replace(state, machines=(replace(TYPED.machines[0], version=VERSION),))) == names
 
 
 @pytest.mark.parametrize("text", ["{", "[]", "{}", '{"networks": []}', '{"networks": [0]}', "[" * 100_000])
@@ -166,6 +169,6 @@ async def test_the_store_has_format_8_exactly_while_a_machine_needs_it(world):
         await deployment.restart_control_plane()
         stored = await deployment.stored_values()
         assert any(key.startswith("memo/") for key in stored) == (version == PREVIOUS)
-        assert (b"prepare_script" in b"".join(stored.values())) == (version == VERSION)
+        assert (b'"prepare_script":' in b"".join(stored.values())) == (version == VERSION)
         assert (await deployment.ask(pb.GetPrepareScriptRequest(cluster="dev"))).script == "SELECT 1"
         assert (await deployment.clusters())["dev"].deletion_protection
