@@ -300,10 +300,11 @@ def _renaming(request: pb.ChangeClusterRequest | pb.ChangeInstanceRequest) -> tu
 
 
 def _with_settings(state: State, id: str, settings: Mapping[str, str]) -> State:
-    if settings and not id:
-        raise InvalidRequest("an instance with its own settings needs a name")
-    valid = validate_settings(state.instance(id).engine, settings) if settings else ()
-    return aurora.set_instance_settings(state, id, valid)
+    if not id:  # the control plane has chosen the name
+        if settings:
+            raise InvalidRequest("an instance with its own settings needs a name")
+        return state
+    return aurora.set_instance_settings(state, id, validate_settings(state.instance(id).engine, settings))
 
 
 def _engine_for(state: State, request: pb.MakeClusterRequest) -> EngineName:

@@ -89,7 +89,7 @@ _KINDS: Final = {
     "import": _Kind(lambda spec: spec.importing, lambda found: {"importing": typed(Import, found)}, {}),
     "prepare": _Kind(
         lambda spec: spec.prepare_script,
-        lambda found: {"prepare_script": "" + found},
+        lambda found: {"prepare_script": _text(found)},
         {"prepare_script": "The stored script is corrupt. Give it again with --prepare;"},
     ),
     "software": _Kind(
@@ -169,6 +169,12 @@ def _with_other_fields(state: State, kind: str, name: str, found: Any) -> State:
         case "release":
             return change_record(state, VolumeId(int(name)), release=str(found))
     return state
+
+
+def _text(found: object) -> str:
+    if not isinstance(found, str):
+        raise TypeError(found)
+    return found
 
 
 def _pairs(found: Any) -> tuple[tuple[str, str], ...]:

@@ -61,3 +61,12 @@ async def test_a_malformed_setting_is_refused(world):
     ):
         with pytest.raises(InvalidRequest):
             await deployment.ask(pb.ChangeClusterRequest(name="main", **fields))
+
+
+@simulated
+async def test_only_an_instance_with_its_own_settings_needs_a_name(world):
+    deployment = await world.deploy()
+    with pytest.raises(InvalidRequest, match="needs a name"):
+        await deployment.ask(pb.MakeInstanceRequest(settings={"work_mem": "1MB"}))
+    await deployment.ask(pb.MakeInstanceRequest())
+    assert len((await deployment.clusters())["main"].instance) == 2
