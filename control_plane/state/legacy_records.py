@@ -27,11 +27,12 @@ from control_plane.state.machine_model import Machine
 from control_plane.state.model import ApiRecord, ClusterSpec, Instance
 from control_plane.state.rules import change_record, change_spec
 from control_plane.state.state import State, VolumeRecord
+from control_plane.state.upgrade_model import Upgrade
 from volume.errors import InvalidRequest
 from volume.ids import VolumeId
 from volume.typed_json import MALFORMED, as_json, typed
 
-T = TypeVar("T", ClusterSpec, VolumeRecord, Instance, Machine)
+T = TypeVar("T", ClusterSpec, VolumeRecord, Instance, Machine, Upgrade)
 
 NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     ClusterSpec: (
@@ -41,6 +42,7 @@ NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     VolumeRecord: ("release", "history_start"),
     Instance: ("settings",),
     Machine: ("version",),
+    Upgrade: ("warnings",),
 }
 """The fields that format 8 lacks, besides `State.clock`. They are not stored while they have their defaults."""
 
@@ -114,7 +116,7 @@ _DELETED: Final[dict[str, dict[str, Any]]] = {
 
 def from_format_8(state: State) -> State:
     """Move the content of all such records to typed fields. Nothing changes if there are none."""
-    for record in state.memos.values():
+    for record in state.api_records.values():
         state = _absorbed(state, record)
     return state
 
@@ -122,7 +124,9 @@ def from_format_8(state: State) -> State:
 def _absorbed(state: State, record: ApiRecord) -> State:
     if not record.key.startswith(_OWN):
         return _with_protection_of(state, record)
-    state = replace(state, memos={key: it for key, it in state.memos.items() if key != record.key})
+    state = replace(
+        state, api_records={key: it for key, it in state.api_records.items() if key != record.key}
+    )
     kind, _, name = record.key.removeprefix(_OWN).partition("/")
     if kind in _KINDS:
         return _with_spec_fields(state, kind, name, record) if state.has_volume(name) else state
@@ -180,44 +184,46 @@ def _with_protection_of(state: State, record: ApiRecord, *, may_disable: bool = 
         return state
     if (is_protected := bool(found.pop(PROTECTION))) or may_disable:
         state = change_spec(state, name, deletion_protection=is_protected)
-    records = {**state.memos, record.key: replace(record, json=json.dumps(found))}
+    records = {**state.api_records, record.key: replace(record, json=json.dumps(found))}
     if not record.version:  # `_cluster_record` has made it up
         del records[record.key]
-    return replace(state, memos=records)
+    return replace(state, api_records=records)
 
 
 # From fields to records
 
 
 def to_format_8(state: State) -> State:
-    """Return the state as a previous release stores it."""
+    """Return the state as a previous release stores it. It has no place for the warnings of an engine's upgrade."""
     return replace(
         state,
         instances=tuple(map(_without_new_fields, state.instances)),
         machines=tuple(map(_without_new_fields, state.machines)),
+        upgrades=tuple(map(_without_new_fields, state.upgrades)),
         records={
-            id: replace(_without_new_fields(each), profile=_without_new_fields(each.profile))
+            id: replace(_without_new_fields(each), spec=_without_new_fields(each.spec))
             for id, each in state.records.items()
         },
-        memos=records_for_clients(state),
+        api_records=records_for_clients(state),
         clock=None,
     )
 
 
 def _without_new_fields(value: T) -> T:
-    return replace(
-        value, **{it.name: it.default for it in fields(value) if it.name in NEW_FIELDS[type(value)]}
-    )  # type: ignore[arg-type]
+    defaults: dict[str, Any] = {
+        it.name: it.default for it in fields(value) if it.name in NEW_FIELDS[type(value)]
+    }
+    return replace(value, **defaults)
 
 
 def records_for_clients(state: State) -> dict[str, ApiRecord]:
     """Return all API records, including those that a previous release would have."""
-    return {**state.memos, **{each.key: each for each in _legacy_records(state)}}
+    return {**state.api_records, **{each.key: each for each in _legacy_records(state)}}
 
 
 def _legacy_records(state: State) -> Iterator[ApiRecord]:
     for id, record in state.records.items():
-        name, spec = record.volume.name, record.profile
+        name, spec = record.volume.name, record.spec
         for kind, each in _KINDS.items():
             if (value := each.value(spec)) is not None:
                 version = spec.import_version if kind == "import" else 1
@@ -245,7 +251,7 @@ def _record(key: str, value: Any, *, version: int = 1, cluster: str = "", instan
 def _cluster_record(state: State, name: str) -> ApiRecord:
     """Return the API's record of a protected cluster. If the API has stored none, its version is 0."""
     key = _CLUSTER_KEY + name
-    record = state.memos.get(key) or ApiRecord(key, '{"region": ""}', 0, name)
+    record = state.api_records.get(key) or ApiRecord(key, '{"region": ""}', 0, name)
     return replace(record, json=json.dumps(cluster_record(record.json) | {PROTECTION: True}))
 
 
@@ -259,8 +265,8 @@ def put_client_records(state: State, records: Iterable[ApiRecord]) -> State:
             state = _put_own(state, record)
     others = [each for each in records if not each.key.startswith(_OWN)]
     state = put_api_records(state, others) if others else state
-    for key in (each.key for each in others if each.key in state.memos):
-        state = _with_protection_of(state, state.memos[key], may_disable=True)
+    for key in (each.key for each in others if each.key in state.api_records):
+        state = _with_protection_of(state, state.api_records[key], may_disable=True)
     return state
 
 
@@ -272,7 +278,9 @@ def _put_own(state: State, record: ApiRecord) -> State:
     name = record.key.partition("/")[2]
     if record.json and not state.has_volume(name):
         raise InvalidRequest(f"cannot store {record.key[:80]}: no cluster or snapshot has that name")
-    put_api_records(replace(state, memos=records_for_clients(state)), [record])  # checks its version and size
+    put_api_records(
+        replace(state, api_records=records_for_clients(state)), [record]
+    )  # checks its version and size
     changed = _absorbed(state, replace(record, version=record.version + 1))
     if (script := changed.spec(name).prepare_script) != state.spec(name).prepare_script:
         return set_script(state, name, script)

@@ -204,7 +204,7 @@ def remove(
         result["removed"] = machine = machine_named(name, own, found)
         if lost:
             confirm(f"The copies on {machine} will be given up, and it cannot return with its data.", yes=yes)
-        request = pb.LeaveRequest(machine=machine, stand_ins=temporary_nodes or lost, lost=lost)
+        request = pb.LeaveRequest(machine=machine, temporary_nodes=temporary_nodes or lost, lost=lost)
         remove_machine(client, request, found, folder if own and own.name == machine else None)
 
 
