@@ -17,7 +17,9 @@ from volume.errors import InvalidRequest
 def check_not_rotating(state: State, action: str) -> None:
     if state.rotation is not None:
         command = "rotate-passwords" if state.rotation.step is RotationStep.PASSWORDS else "rotate-ca"
-        raise InvalidRequest(f"cannot {action} during a rotation: complete it with `sixfold {command}`")
+        raise InvalidRequest(
+            f"cannot {action} during a rotation: complete it with `sixfold security {command}`"
+        )
 
 
 def start(state: State, new: Rotation, reporting: Collection[str]) -> State:

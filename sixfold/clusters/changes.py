@@ -8,11 +8,13 @@ import typer
 from clients.capacity import scaling_message
 from proto import clusters_pb2 as pb
 from proto.capacity_pb2 import SetScalingRequest
+from proto.control_pb2 import SetWindowRequest
 from sixfold.cluster_settings import change_settings, settings_of
 from sixfold.clusters.scaling import changed_policy
 from sixfold.control_client import ControlClient
 from sixfold.display.output import confirm
 from sixfold.parsing.times import format_duration
+from sixfold.software import described
 
 
 def parse_parameters(settings: list[str] | None) -> pb.ChangeClusterRequest.Parameters | None:
@@ -45,13 +47,17 @@ def apply_changes(
     yes: bool,
 ) -> pb.Cluster:
     """Apply the request together with changes to the auto scaling policy, and return the new settings."""
-    before = settings_of(client, name := request.name)
+    before = described(client, name := request.name)
     if request.HasField("window_s") and request.window_s < before.window_s:
         older = f"that is older than {format_duration(request.window_s)} " if request.window_s else ""
         confirm(f"The history of {name} {older}will be deleted. Snapshots and backups are kept.", yes=yes)
     if scaling:
         request.scaling.policy.CopyFrom(scaling_message(changed_policy(before, scaling)))
-    if {field.name for field, _ in request.ListFields()} == {"name", "scaling"}:
+    changed = {field.name for field, _ in request.ListFields()} - {"name"}
+    if changed == {"window_s"} and before.is_snapshot:  # its only setting
+        client.change(SetWindowRequest(volume=name, window_s=request.window_s))
+        return described(client, name)
+    if changed == {"scaling"}:
         # Unlike the general request, this one also works during a rolling upgrade.
         policy = request.scaling.policy if scaling else None
         client.change(SetScalingRequest(cluster=name, scaling=policy))

@@ -28,7 +28,7 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.cluster_settings import parameters_of, restart_cluster, settings_of
+from sixfold.cluster_settings import parameters_of, restart_cluster
 from sixfold.clusters.changes import apply_changes, parse_parameters
 from sixfold.clusters.events import all_events, writer_changes
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
@@ -69,6 +69,7 @@ from sixfold.options import (
     resolve_cluster_name,
 )
 from sixfold.parsing.times import format_time, parse_duration
+from sixfold.software import described
 from volume.ids import MAIN_VOLUME
 
 _name: Final = partial(
@@ -119,7 +120,7 @@ def show(
         sixfold clusters show dev
     """
     with connect(dir, control) as client:
-        found = settings_of(client, name)
+        found = described(client, name)
     if as_json:
         print_json(settings_object(found))
     else:
@@ -223,6 +224,7 @@ def parameters(
 
     The source of a value is `cluster` (`sixfold clusters set`), `instance` (the
     RDS API) or `deployment` (`sixfold up --set`). Each overrides those before it.
+    Values from ALTER SYSTEM are not listed, and override the first two.
 
     Example:
         sixfold clusters parameters dev

@@ -41,6 +41,8 @@ def pending_restart(cluster: pb.Cluster) -> list[str]:
 
 
 def _state(cluster: pb.Cluster) -> str:
+    if cluster.is_snapshot:
+        return "snapshot"
     if cluster.stopped or cluster.paused:
         return "stopped" if cluster.stopped else "paused"
     return "available" if any(each.serves for each in cluster.instance) else "unavailable"

@@ -116,7 +116,7 @@ def how_to_join(spec: DeploymentSpec, status: pb.ClusterStatus, folder: DataDire
         *(f"  sixfold machines join {address} --az {zone}" for zone in empty),
     ]
     lines.append(
-        f"Each needs a single-use join token, valid for an hour. Create one with `{command('invite', dir=folder.path)}`."
+        f"Each needs a single-use join token, valid for an hour. Create one with `{command('machines invite', dir=folder.path)}`."
     )
     if console.is_terminal:
         with connect(folder.path) as client:
