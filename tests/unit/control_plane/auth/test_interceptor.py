@@ -99,7 +99,7 @@ async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
             (looker, _FAILOVER, "requires the role operator, but lea has the role viewer"),
             (looker, clusters_pb2.GetRecordsRequest(), "role admin"),
             (looker, clusters_pb2.GetRecordsRequest(prefix="arn:aws:secretsmanager:x"), "operate"),
-            (looker, pb.MakeTokenRequest(name="me", right="role admin", lifetime_s=9), "role admin"),
+            (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "role admin"),
             (looker, pb.ActForRequest(method=CONTROL.method(type(_FAILOVER))), "own processes"),
             (admin, pb.GetKeyRequest(), "own processes"),
         ]
@@ -185,7 +185,7 @@ def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
         return authenticate(caller, state, None, 0).right
 
     assert (
-        right(plain, State()) == right(plain, mixed) == right(replace(tls, name="m1"), secure) == "role admin"
+        right(plain, State()) == right(plain, mixed) == right(replace(tls, name="m1"), secure) == "administer"
     )
     assert right(plain, secure) is right(tls, mixed) is right(replace(tls, name="m2"), secure) is None
 
