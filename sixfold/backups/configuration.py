@@ -10,7 +10,7 @@ from proto import archive_pb2 as pb
 from runtime.objects.access import access_from_environment
 from sixfold.backups.schedules import ScheduleOptions, changed_schedules
 from sixfold.backups.takeover import take_over_backup
-from sixfold.catch_up import catch_up
+from sixfold.clusters.catch_up import catch_up
 from sixfold.control_client import ControlClient
 from sixfold.display.backup_status import backup_line
 from sixfold.display.output import print_progress

@@ -9,10 +9,10 @@ import typer
 from cluster.schedule_expressions import next_time_s
 from cluster.schedules import SNAPSHOTS_KEPT_MAX, Job
 from proto.clusters_pb2 import BackupSchedule, ChangeClusterRequest
+from sixfold.clusters.software import described
 from sixfold.control_client import ControlClient
 from sixfold.errors import CommandFailed
 from sixfold.parsing.times import parse_duration
-from sixfold.software import described
 
 _PANEL: Final = "Schedules"
 _SNAPSHOT_AT: Final = "cron(0 3 * * ? *)"

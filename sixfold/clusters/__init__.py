@@ -1,1 +1,1 @@
-"""What commands do to one cluster: its settings, instances, endpoints, regions and data."""
+"""What commands do to one cluster: its lifecycle, copies, settings, endpoints, extensions and upgrades."""

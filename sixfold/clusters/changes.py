@@ -9,12 +9,12 @@ from clients.capacity import scaling_message
 from proto import clusters_pb2 as pb
 from proto.capacity_pb2 import SetScalingRequest
 from proto.control_pb2 import SetWindowRequest
-from sixfold.cluster_settings import change_settings, settings_of
 from sixfold.clusters.scaling import changed_policy
+from sixfold.clusters.settings import change_settings, settings_of
+from sixfold.clusters.software import described
 from sixfold.control_client import ControlClient
 from sixfold.display.output import confirm
 from sixfold.parsing.times import format_duration
-from sixfold.software import described
 
 
 def parse_parameters(settings: list[str] | None) -> pb.ChangeClusterRequest.Parameters | None:

@@ -8,8 +8,8 @@ from launcher.data_directory import DataDirectory
 from proto import control_pb2 as pb
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.status_pb2 import ClusterStatus
-from sixfold.clones import make_cluster, wait_for_new_cluster
-from sixfold.cluster_settings import settings_of
+from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
+from sixfold.clusters.settings import settings_of
 from sixfold.control_client import ControlClient
 from sixfold.engines import fetch_for, running_version
 from sixfold.errors import CommandFailed

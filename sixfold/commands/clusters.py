@@ -19,7 +19,7 @@ from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.billing.estimate import DEFAULT_CLASS, estimate_cost
 from sixfold.billing.prices import OWN_PRICES, read_prices
 from sixfold.billing.table import print_bill
-from sixfold.capacity import (
+from sixfold.clusters.capacity import (
     Gateway,
     MaxAcu,
     MinAcu,
@@ -28,7 +28,6 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.cluster_settings import parameters_of, restart_cluster
 from sixfold.clusters.changes import apply_changes, parse_parameters
 from sixfold.clusters.events import all_events, writer_changes
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
@@ -42,6 +41,8 @@ from sixfold.clusters.scaling import (
     Target,
     scaling_changes,
 )
+from sixfold.clusters.settings import parameters_of, restart_cluster
+from sixfold.clusters.software import described
 from sixfold.display.cluster_list import cluster_object, clusters_table
 from sixfold.display.cluster_settings import (
     change_lines,
@@ -69,7 +70,6 @@ from sixfold.options import (
     resolve_cluster_name,
 )
 from sixfold.parsing.times import format_time, parse_duration
-from sixfold.software import described
 from volume.ids import MAIN_VOLUME
 
 _name: Final = partial(

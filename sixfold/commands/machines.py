@@ -32,7 +32,7 @@ from sixfold.local.systemd import UNITS
 from sixfold.master_key import MasterKeyCommand, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
-from sixfold.regions import leave_region
+from sixfold.regions.steps import leave_region
 from sixfold.rolling_upgrade import complete_machines
 from volume.ids import MAIN_VOLUME
 

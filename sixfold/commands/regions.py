@@ -16,7 +16,6 @@ from clients.as_json import json_object
 from proto import regions_pb2 as pb
 from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest
 from runtime.user_files import chunks_of, decode_text
-from sixfold.clusters.primary_change import promote_region, switch_over
 from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
 from sixfold.errors import CommandFailed
@@ -24,7 +23,8 @@ from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.times import parse_lag_limit
-from sixfold.regions import check_supports_regions, leave_region
+from sixfold.regions.primary_change import promote_region, switch_over
+from sixfold.regions.steps import check_supports_regions, leave_region
 from volume.ids import MAIN_VOLUME
 
 PrimaryUrl = Annotated[
@@ -124,7 +124,7 @@ def follow(
     Example:
         sixfold regions follow 10.0.0.1:5440 --from s3://bucket/shop --name west --dir west
     """
-    from sixfold.clusters.follow import Primary, follow_primary  # the other verbs start sooner without it
+    from sixfold.regions.follow import Primary, follow_primary  # the other verbs start sooner without it
 
     primary = Primary(cluster_url, primary_name, cluster, backup)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)

@@ -10,7 +10,8 @@ from typing import Annotated
 import typer
 
 from sixfold.backups.takeover import TakeOver
-from sixfold.capacity import (
+from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
+from sixfold.clusters.capacity import (
     Gateway,
     MaxAcu,
     MinAcu,
@@ -19,8 +20,7 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.clones import ClusterMaker, clone_and_report, make_cluster
-from sixfold.clusters.backtrack import backtrack_cluster, find_restore_point, with_offset
+from sixfold.clusters.clones import ClusterMaker, clone_and_report, make_cluster
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
 from sixfold.display.output import console, print_json, text_output
@@ -90,7 +90,10 @@ def clone(
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
     make: ClusterMaker = make_cluster
     if prepare is not None:
-        from sixfold.prepared_clones import make_prepared_clone, read_script  # other clones start sooner
+        from sixfold.clusters.prepared_clones import (  # other clones start sooner
+            make_prepared_clone,
+            read_script,
+        )
 
         make = partial(make_prepared_clone, read_script(prepare), dir, control)
     clone_and_report(

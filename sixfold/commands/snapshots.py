@@ -12,8 +12,8 @@ from typing import Annotated
 import typer
 
 from proto import control_pb2 as pb
-from sixfold.catch_up import catch_up
-from sixfold.clones import explaining_early_times
+from sixfold.clusters.catch_up import catch_up
+from sixfold.clusters.clones import explaining_early_times
 from sixfold.control_client import SLOW_S_MAX
 from sixfold.display.output import confirm, console, json_result, print_json, text_table
 from sixfold.errors import CommandFailed

@@ -65,7 +65,7 @@ def sql(
         raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
         # Imported only here, so that other statements start quickly.
-        from sixfold.temporary_clone import clone_at
+        from sixfold.clusters.temporary_clone import clone_at
 
         with clone_at(cluster, at, dir, control) as copy:
             done = run(copy)

@@ -6,12 +6,12 @@ import typer
 
 from clients.as_json import json_object
 from proto.upgrades_pb2 import CancelUpgradeRequest, Upgrade
-from sixfold.clusters.upgrade import failure_message, upgrade_cluster
+from sixfold.clusters.upgrade_report import failure_message, upgrade_cluster
+from sixfold.clusters.upgrades import has_failed
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, on_interrupt, print_json, text_output
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, connect
-from sixfold.upgrades import has_failed
 from volume.ids import MAIN_VOLUME
 
 

@@ -14,7 +14,7 @@ from launcher.data_directory import DataDirectory
 from proto.capacity_pb2 import Capacity
 from runtime.aws_signature import AccessKey
 from sixfold.api_access import parse_access_key, parse_aws_fallback
-from sixfold.capacity import check_new_capacity
+from sixfold.clusters.capacity import check_new_capacity
 from sixfold.errors import CommandFailed
 from sixfold.local.layout import parse_size
 from sixfold.local.options import engine_option, network_option

@@ -10,8 +10,9 @@ import typer
 from cluster.engine import EngineName, parse_engine_name
 from launcher.data_directory import DataDirectory
 from proto.control_pb2 import FindPointReply, FindPointRequest, Moment
-from sixfold.catch_up import catch_up
-from sixfold.clones import explaining_early_times
+from sixfold.clusters.catch_up import catch_up
+from sixfold.clusters.clones import explaining_early_times
+from sixfold.clusters.temporary_clone import TemporaryClone, temporary_clone
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.engines import client_bindir, use_password
 from sixfold.errors import CommandFailed
@@ -19,7 +20,6 @@ from sixfold.history.bisection import Commit
 from sixfold.history.engine import HistoryEngine, Server
 from sixfold.options import connect
 from sixfold.sql_target import connection_target
-from sixfold.temporary_clone import TemporaryClone, temporary_clone
 from volume.errors import QuorumLost, VolumeBusy, no_such_cluster
 
 Database = Annotated[

@@ -13,6 +13,7 @@ from cluster.imports import Import, ImportPhase
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest, GetImportRequest, ImportVersion
 from proto.instance_pb2 import ImportStatus
+from sixfold.clusters.software import described
 from sixfold.control_client import ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.import_status import import_report
@@ -21,7 +22,6 @@ from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.importing.importer import EngineImport, Importer
 from sixfold.local.readiness import READY_S_MAX, status_with_retry
-from sixfold.software import described
 from sixfold.sql_target import status_and_address
 from volume.errors import NotAllowed
 

@@ -14,7 +14,8 @@ from cluster.software import OFFERED, parse_version, series_of, version_key
 from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import MakeClusterRequest, Options
-from sixfold.clones import make_cluster, wait_for_new_cluster
+from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
+from sixfold.clusters.software import described
 from sixfold.display.output import console, print_lines
 from sixfold.engines import bindir_of, fetch_for, running_version
 from sixfold.errors import CommandFailed
@@ -24,7 +25,6 @@ from sixfold.importing.importer import EngineImport, Importer, LoginRefused, Sou
 from sixfold.importing.pipelines import Program, outputs_of
 from sixfold.local.readiness import status_with_retry
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE
-from sixfold.software import described
 
 
 class ImportOptions(NamedTuple):

@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from proto.clusters_pb2 import ChangeClusterRequest
-from sixfold.cluster_settings import change_settings, parameters_of, restart_cluster, settings_of
+from sixfold.clusters.settings import change_settings, parameters_of, restart_cluster, settings_of
 from sixfold.errors import CommandFailed
 from sixfold.options import connect
 from tests.aws.own_cluster import ADMIN, PASSWORD, own_cluster

@@ -16,7 +16,7 @@ from control_plane.state.model import Instance, InstanceReport, WriterTerm
 from control_plane.state.multi_writer import put_members
 from control_plane.state.state import State
 from runtime.clock import RealClock
-from sixfold.capacity import capacity_request, check_new_capacity
+from sixfold.clusters.capacity import capacity_request, check_new_capacity
 from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 

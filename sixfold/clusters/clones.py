@@ -12,7 +12,9 @@ from proto.capacity_pb2 import Capacity
 from proto.clusters_pb2 import MakeClusterReply, MakeClusterRequest
 from proto.control_pb2 import Moment
 from proto.status_pb2 import ClusterStatus
-from sixfold.catch_up import catch_up
+from sixfold.clusters.catch_up import catch_up
+from sixfold.clusters.software import described
+from sixfold.clusters.upgrades import upgrade_clone
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.disabled import print_copy_json, print_disabled
@@ -22,8 +24,6 @@ from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready
 from sixfold.options import connect
 from sixfold.parsing.times import format_time, format_time_us, parse_time_us
-from sixfold.software import described
-from sixfold.upgrades import upgrade_clone
 from volume.errors import LsnCollected
 from volume.ids import MAIN_VOLUME
 

@@ -9,13 +9,13 @@ from control_plane.state.upgrade_model import Step
 from launcher.data_directory import DataDirectory
 from proto.status_pb2 import ClusterStatus
 from proto.upgrades_pb2 import StartUpgradeRequest, Upgrade
+from sixfold.clusters.upgrades import follow, has_failed, is_current, running_release, target_version
 from sixfold.control_client import SLOW_S_MAX, ControlClient
 from sixfold.display.command_hints import command
 from sixfold.display.output import console
 from sixfold.display.upgrade_status import is_running
 from sixfold.local.readiness import resume_and_wait, status_with_retry, wait_until_ready
 from sixfold.parsing.times import format_duration
-from sixfold.upgrades import follow, has_failed, is_current, running_release, target_version
 
 
 def upgrade_cluster(

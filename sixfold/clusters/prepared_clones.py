@@ -18,13 +18,13 @@ from proto.clusters_pb2 import (
     MakeClusterRequest,
 )
 from runtime.user_files import read_text
-from sixfold.clones import make_cluster
+from sixfold.clusters.clones import make_cluster
+from sixfold.clusters.temporary_clone import TemporaryClone, temporary_clone
 from sixfold.control_client import ControlClient
 from sixfold.engines import use_password
 from sixfold.errors import CommandFailed
 from sixfold.history.engine import Server
 from sixfold.sql_target import connection_target
-from sixfold.temporary_clone import TemporaryClone, temporary_clone
 
 _SCRIPT_BYTES_MAX: Final = 200 * 1024
 

@@ -17,8 +17,8 @@ from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from proto.control_pb2 import DeleteClusterRequest, Moment
 from proto.status_pb2 import ClusterStatus
-from sixfold.catch_up import catch_up
-from sixfold.clones import make_cluster
+from sixfold.clusters.catch_up import catch_up
+from sixfold.clusters.clones import make_cluster
 from sixfold.control_client import ControlClient, ControlTarget
 from sixfold.errors import CommandFailed
 from sixfold.local.readiness import wait_until_ready

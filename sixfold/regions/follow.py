@@ -28,7 +28,7 @@ from sixfold.local.source_binaries import with_source_binaries
 from sixfold.master_key import backup_access, use_master_key
 from sixfold.options import DEFAULT_DIR, connect
 from sixfold.parsing.region_urls import names_control_plane, parse_region
-from sixfold.regions import check_supports_regions, wait_for_regions
+from sixfold.regions.steps import check_supports_regions, wait_for_regions
 from volume.commit_stamps import wall_us
 from volume.errors import NotTrusted, PeerUnavailable, VolumeError
 from volume.ids import MAIN_VOLUME

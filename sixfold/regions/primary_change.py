@@ -12,7 +12,7 @@ from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time
 from sixfold.local.readiness import status_with_retry
-from sixfold.regions import check_supports_regions, wait_for_regions
+from sixfold.regions.steps import check_supports_regions, wait_for_regions
 
 
 def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:

@@ -1,0 +1,1 @@
+"""What commands do to a global database: create a secondary region, change the primary, and detach a region."""
