@@ -19,7 +19,7 @@ from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.billing.estimate import DEFAULT_CLASS, estimate_cost
 from sixfold.billing.prices import OWN_PRICES, read_prices
 from sixfold.billing.table import print_bill
-from sixfold.capacity import (
+from sixfold.clusters.capacity import (
     Gateway,
     MaxAcu,
     MinAcu,
@@ -28,7 +28,6 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.cluster_settings import parameters_of, restart_cluster, settings_of
 from sixfold.clusters.changes import apply_changes, parse_parameters
 from sixfold.clusters.events import all_events, writer_changes
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
@@ -42,6 +41,8 @@ from sixfold.clusters.scaling import (
     Target,
     scaling_changes,
 )
+from sixfold.clusters.settings import parameters_of, restart_cluster
+from sixfold.clusters.software import described
 from sixfold.display.cluster_list import cluster_object, clusters_table
 from sixfold.display.cluster_settings import (
     change_lines,
@@ -52,8 +53,8 @@ from sixfold.display.cluster_settings import (
     settings_object,
 )
 from sixfold.display.command_hints import command
-from sixfold.display.disabled import print_copy_json, print_json
-from sixfold.display.output import confirm, console, json_result, print_lines, text_output
+from sixfold.display.disabled import print_copy_json
+from sixfold.display.output import confirm, console, json_result, print_json, print_lines, text_output
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.errors import CommandFailed
 from sixfold.names import snapshot_names
@@ -119,7 +120,7 @@ def show(
         sixfold clusters show dev
     """
     with connect(dir, control) as client:
-        found = settings_of(client, name)
+        found = described(client, name)
     if as_json:
         print_json(settings_object(found))
     else:
@@ -152,7 +153,9 @@ def create(
     """
     started_s = time.monotonic()
     check_new_capacity(spec := capacity_request(gateway, min_acu, max_acu, pause_after, quiet_clients))
-    request = MakeClusterRequest(name=new, engine=engine, aurora_defaults=aurora_defaults, capacity=spec)
+    request = MakeClusterRequest(
+        name=new, engine=engine or "", aurora_defaults=aurora_defaults, capacity=spec
+    )
     with json_result(as_json, cluster=new) as result, connect(dir, control) as client:
         status = create_cluster(client, request, engine_version, dir, control)
         result.update(engine=status.engine, endpoint=status.endpoint)
@@ -221,6 +224,7 @@ def parameters(
 
     The source of a value is `cluster` (`sixfold clusters set`), `instance` (the
     RDS API) or `deployment` (`sixfold up --set`). Each overrides those before it.
+    Values from ALTER SYSTEM are not listed, and override the first two.
 
     Example:
         sixfold clusters parameters dev

@@ -14,17 +14,17 @@ import typer
 
 from clients.as_json import json_object
 from proto import regions_pb2 as pb
+from proto.trust_pb2 import SetRegionTokenReply, SetRegionTokenRequest
 from runtime.user_files import chunks_of, decode_text
-from sixfold.clusters.primary_change import promote_region, switch_over
-from sixfold.display.disabled import print_json
-from sixfold.display.output import confirm, console, json_result
+from sixfold.display.output import confirm, console, json_result, print_json
 from sixfold.display.region_status import region_notes, regions_table
 from sixfold.errors import CommandFailed
 from sixfold.local.options import BasePort, MySql, Postgres, Set, engine_options
 from sixfold.master_key import MasterKeyCommand, MasterKeyFile, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.times import parse_lag_limit
-from sixfold.regions import check_supports_regions, leave_region
+from sixfold.regions.primary_change import promote_region, switch_over
+from sixfold.regions.steps import check_supports_regions, leave_region
 from volume.ids import MAIN_VOLUME
 
 PrimaryUrl = Annotated[
@@ -124,7 +124,7 @@ def follow(
     Example:
         sixfold regions follow 10.0.0.1:5440 --from s3://bucket/shop --name west --dir west
     """
-    from sixfold.clusters.follow import Primary, follow_primary  # the other verbs start sooner without it
+    from sixfold.regions.follow import Primary, follow_primary  # the other verbs start sooner without it
 
     primary = Primary(cluster_url, primary_name, cluster, backup)
     settings = replace(engine_options(set, postgres, mysql), base_port=base_port, readers=readers)
@@ -226,9 +226,7 @@ def token(
             raise CommandFailed(f"no token was given: create one with `sixfold tokens create` in {region}")
     with connect(dir, control) as client:
         check_supports_regions(client, cluster)
-        client.ask(
-            pb.SetRegionTokenRequest(region=region, token=secret, cluster=cluster), pb.SetRegionTokenReply
-        )
+        client.ask(SetRegionTokenRequest(region=region, token=secret, cluster=cluster), SetRegionTokenReply)
     with json_result(as_json, region=region, has_token=bool(secret)):
         console.out(
             f"Now connecting to {region} {'with this token' if secret else 'without TLS'}. `sixfold regions`"

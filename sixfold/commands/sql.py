@@ -6,7 +6,7 @@ import typer
 
 from cluster.engine import EngineName, Login, parse_engine_name
 from launcher.data_directory import DataDirectory
-from sixfold.display.disabled import print_json
+from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS, client_bindir, login_of, use_password
 from sixfold.errors import CommandFailed
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, complete_instance
@@ -65,7 +65,7 @@ def sql(
         raise typer.BadParameter("--at queries a temporary clone: omit --instance and --reader")
     else:
         # Imported only here, so that other statements start quickly.
-        from sixfold.temporary_clone import clone_at
+        from sixfold.clusters.temporary_clone import clone_at
 
         with clone_at(cluster, at, dir, control) as copy:
             done = run(copy)

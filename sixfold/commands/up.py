@@ -8,8 +8,8 @@ import typer
 
 from launcher.data_directory import DataDirectory
 from proto.control_pb2 import ShutdownRequest
-from sixfold.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
 from sixfold.cluster_status import status_of
+from sixfold.clusters.capacity import Gateway, MaxAcu, MinAcu, PauseAfter, QuietClients, capacity_request
 from sixfold.deployment.up_options import (
     KEY_VARIABLE,
     AllowWeakAccessKey,
@@ -28,8 +28,7 @@ from sixfold.deployment.up_options import (
     check_json_detaches,
     with_listen_address,
 )
-from sixfold.display.disabled import print_json
-from sixfold.display.output import console, json_result, text_output
+from sixfold.display.output import console, json_result, print_json, text_output
 from sixfold.display.status import status_object
 from sixfold.engines import AuroraDefaults, EngineOption, EngineVersion
 from sixfold.local.launch import run
