@@ -18,7 +18,9 @@ from volume.errors import InvalidRequest
 def check_not_rotating(state: State, action: str) -> None:
     if state.rotation is not None:
         command = "rotate-passwords" if state.rotation.step is RotationStep.PASSWORDS else "rotate-ca"
-        raise InvalidRequest(f"cannot {action} during a rotation: complete it with `sixfold {command}`")
+        raise InvalidRequest(
+            f"cannot {action} during a rotation: complete it with `sixfold security {command}`"
+        )
 
 
 def with_chosen_password(new: Rotation, password: str, api_key_file: str) -> Rotation:
@@ -49,7 +51,7 @@ def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
             "nothing was changed, because other regions log in with these passwords: docs/operate/rotation.md"
             " describes what you can change by hand"
         )
-    if not state.council.authority:
+    if not state.etcd.authority:
         new = replace(new, etcd_authority="", etcd_key="")
     return replace(state, rotation=new, join_tokens=())
 
@@ -104,11 +106,9 @@ def confirm(state: State, machine: str, confirmed_id: str) -> State:
 
 def _signing_with_new_cas(state: State, new: Rotation) -> State:
     """Swap the new CAs with the old ones, whose keys are discarded."""
-    pki, etcd = pki_of(state), state.council
+    pki, etcd = pki_of(state), state.etcd
     old = Rotation(RotationStep.ISSUE, authority=pki.authority)
     if new.etcd_authority:
         old = replace(old, etcd_authority=etcd.authority)
         etcd = replace(etcd, authority=new.etcd_authority, authority_key=new.etcd_key)
-    return replace(
-        state, trust=replace(pki, authority=new.authority, key=new.key), council=etcd, rotation=old
-    )
+    return replace(state, pki=replace(pki, authority=new.authority, key=new.key), etcd=etcd, rotation=old)

@@ -19,7 +19,7 @@ from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
 from sixfold.billing.estimate import DEFAULT_CLASS, estimate_cost
 from sixfold.billing.prices import OWN_PRICES, read_prices
 from sixfold.billing.table import print_bill
-from sixfold.capacity import (
+from sixfold.clusters.capacity import (
     Gateway,
     MaxAcu,
     MinAcu,
@@ -28,7 +28,6 @@ from sixfold.capacity import (
     capacity_request,
     check_new_capacity,
 )
-from sixfold.cluster_settings import parameters_of, restart_cluster, settings_of
 from sixfold.clusters.changes import apply_changes, parse_parameters
 from sixfold.clusters.events import all_events, writer_changes
 from sixfold.clusters.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
@@ -42,6 +41,8 @@ from sixfold.clusters.scaling import (
     Target,
     scaling_changes,
 )
+from sixfold.clusters.settings import parameters_of, restart_cluster
+from sixfold.clusters.software import described
 from sixfold.display.cluster_list import cluster_object, clusters_table
 from sixfold.display.cluster_settings import (
     change_lines,
@@ -119,7 +120,7 @@ def show(
         sixfold clusters show dev
     """
     with connect(dir, control) as client:
-        found = settings_of(client, name)
+        found = described(client, name)
     if as_json:
         print_json(settings_object(found))
     else:
@@ -223,6 +224,7 @@ def parameters(
 
     The source of a value is `cluster` (`sixfold clusters set`), `instance` (the
     RDS API) or `deployment` (`sixfold up --set`). Each overrides those before it.
+    Values from ALTER SYSTEM are not listed, and override the first two.
 
     Example:
         sixfold clusters parameters dev

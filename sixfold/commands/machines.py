@@ -32,7 +32,7 @@ from sixfold.local.systemd import UNITS
 from sixfold.master_key import MasterKeyCommand, key_source
 from sixfold.options import DEFAULT_DIR, AsJson, Cluster, Control, Dir, Yes, connect
 from sixfold.parsing.hosts import own_address, parse_address, parse_zone
-from sixfold.regions import leave_region
+from sixfold.regions.steps import leave_region
 from sixfold.rolling_upgrade import complete_machines
 from volume.ids import MAIN_VOLUME
 
@@ -204,7 +204,7 @@ def remove(
         result["removed"] = machine = machine_named(name, own, found)
         if lost:
             confirm(f"The copies on {machine} will be given up, and it cannot return with its data.", yes=yes)
-        request = pb.LeaveRequest(machine=machine, stand_ins=temporary_nodes or lost, lost=lost)
+        request = pb.LeaveRequest(machine=machine, temporary_nodes=temporary_nodes or lost, lost=lost)
         remove_machine(client, request, found, folder if own and own.name == machine else None)
 
 

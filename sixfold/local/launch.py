@@ -17,9 +17,9 @@ from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
 from runtime.other_users import admission_library
 from sixfold.api_access import api_usage_lines
-from sixfold.capacity import apply_capacity
 from sixfold.client_programs import shortest_invocation
 from sixfold.cluster_status import status_of
+from sixfold.clusters.capacity import apply_capacity
 from sixfold.display.capacity_status import pause_lines
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines

@@ -25,6 +25,7 @@ from control_plane.state.legacy_records import (
 from control_plane.state.machine_model import Machine
 from control_plane.state.model import ApiRecord, Instance
 from control_plane.state.state import State
+from control_plane.state.upgrade_model import Upgrade
 from proto import clusters_pb2 as pb
 from tests.unit.control_plane.simulated_deployment import simulated
 from volume.errors import InvalidRequest, RecordChanged
@@ -32,6 +33,7 @@ from volume.errors import InvalidRequest, RecordChanged
 PREVIOUS = "0.2.0.dev0"
 ARN = arn("cluster", "dev")
 SCHEDULE = Schedule(Job.BACKUP_VERIFY, Job.BACKUP_VERIFY, "rate(1 day)", 5.0, problems=2)
+UPGRADE = Upgrade("dev", "16.1", "17", True, 2, 2, 2, 0.0)
 PLAIN = rules.create_volume(rules.create_volume(State(), "main", 1), "dev", 1)
 TYPED = replace(
     rules.change_spec(
@@ -93,23 +95,24 @@ def test_no_new_field_is_stored_while_a_machine_cannot_read_it():
         return {name for name in names if f'"{name}":' in text or name in stored}
 
     names = {"clock", *(name for each in NEW_FIELDS.values() for name in each)}
-    assert not new_fields(TYPED)
-    assert new_fields(replace(TYPED, machines=(replace(TYPED.machines[0], version=VERSION),))) == names
+    state = replace(TYPED, upgrades=(replace(UPGRADE, warnings=("a warning",)),))
+    assert not new_fields(state)
+    assert new_fields(replace(state, machines=(replace(TYPED.machines[0], version=VERSION),))) == names
 
 
 @pytest.mark.parametrize("text", ["{", "[]", "{}", '{"networks": []}', '{"networks": [0]}', "[" * 100_000])
 def test_a_corrupt_record_never_lifts_a_restriction(text):
     state = from_format_8(
-        replace(PLAIN, memos={key: ApiRecord(key, text, 1) for key in RECORDS if key != ARN})
+        replace(PLAIN, api_records={key: ApiRecord(key, text, 1) for key in RECORDS if key != ARN})
     )
     spec = state.spec("dev")
     assert spec.allowed_networks == ("127.0.0.0/8",) and spec.is_staging and spec.prepare_script
-    assert not state.memos
+    assert not state.api_records
 
 
 def test_a_stored_version_that_is_a_path_is_ignored():
     record = ApiRecord("sixfold:software/main", '{"version": "../../tmp"}', 1)
-    assert from_format_8(replace(PLAIN, memos={record.key: record})) == PLAIN
+    assert from_format_8(replace(PLAIN, api_records={record.key: record})) == PLAIN
 
 
 @pytest.mark.parametrize("kind", ["allowed-networks", "backup-verify", "import", "prepare", "staging"])
@@ -118,7 +121,7 @@ def test_a_previous_command_writes_reads_and_deletes_its_record(kind):
     record = ApiRecord(key, json.dumps(RECORDS[key]), 0, "dev")
     state = put_client_records(PLAIN, [record])
     read = records_for_clients(state)[key]
-    assert (json.loads(read.json), read.version, state.memos) == (RECORDS[key], 1, {})
+    assert (json.loads(read.json), read.version, state.api_records) == (RECORDS[key], 1, {})
     with pytest.raises(RecordChanged):
         put_client_records(state, [record])
     assert put_client_records(state, [replace(read, json="")]) == PLAIN
@@ -136,7 +139,7 @@ def test_a_previous_api_disables_deletion_protection_only_by_saying_so():
     tagged = put_client_records(TYPED, [ApiRecord(ARN, '{"TagList": []}', 0, "dev")])
     assert json.loads(records_for_clients(tagged)[ARN].json) == {"TagList": [], "DeletionProtection": True}
     state = put_client_records(tagged, [ApiRecord(ARN, '{"DeletionProtection": false}', 1, "dev")])
-    assert not state.spec("dev").deletion_protection and state.memos[ARN].json == "{}"
+    assert not state.spec("dev").deletion_protection and state.api_records[ARN].json == "{}"
 
 
 @pytest.mark.parametrize(
@@ -166,6 +169,6 @@ async def test_the_store_has_format_8_exactly_while_a_machine_needs_it(world):
         await deployment.restart_control_plane()
         stored = await deployment.stored_values()
         assert any(key.startswith("memo/") for key in stored) == (version == PREVIOUS)
-        assert (b"prepare_script" in b"".join(stored.values())) == (version == VERSION)
+        assert (b'"prepare_script":' in b"".join(stored.values())) == (version == VERSION)
         assert (await deployment.ask(pb.GetPrepareScriptRequest(cluster="dev"))).script == "SELECT 1"
         assert (await deployment.clusters())["dev"].deletion_protection

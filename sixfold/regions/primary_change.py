@@ -12,7 +12,7 @@ from sixfold.display.disabled import print_disabled
 from sixfold.display.output import console
 from sixfold.display.region_status import backup_warning, exact_time
 from sixfold.local.readiness import status_with_retry
-from sixfold.regions import check_supports_regions, wait_for_regions
+from sixfold.regions.steps import check_supports_regions, wait_for_regions
 
 
 def switch_over(client: ControlClient, cluster: str, to: str) -> PrimaryTerm:
@@ -43,7 +43,7 @@ def promote_region(client: ControlClient, cluster: str, *, force: bool) -> Prima
         f"When {before.primary} returns, it saves them in a snapshot, and becomes a secondary region."
         " Until then, keep clients away from it."
     )
-    if before.max_lag_s and region_state.charter and not region_state.charter.max_lag_s:
+    if before.max_lag_s and region_state.topology and not region_state.topology.max_lag_s:
         console.out("Disabled the lag limit, because no secondary region remains.")
     print_disabled(after)
     _warn_about_backup(after)
@@ -56,12 +56,12 @@ def _warn_about_backup(status: ClusterStatus) -> None:
 
 
 def _wait_for_primary(client: ControlClient, cluster: str, region_state: RegionState) -> PrimaryTerm:
-    assert region_state.charter is not None
-    primary_term = region_state.charter.primary_term
+    assert region_state.topology is not None
+    primary_term = region_state.topology.primary_term
     wait_for_regions(
         client,
         cluster,
-        lambda found: any(each.id == primary_term.id and each.begun for each in found.reigns),
+        lambda found: any(each.id == primary_term.id and each.begun for each in found.primary_terms),
         f"{primary_term.primary} is the primary, but is not accepting connections yet",
     )
     return primary_term
