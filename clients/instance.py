@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from clients.as_json import json_object
 from clients.capacity import capacity_from, capacity_message
@@ -22,7 +22,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import Epoch, GroupId, Lsn, VolumeId
 from volume.limits import CALL_TIMEOUT_S
 from volume.read_point import ReadPoint
-from volume.typed_json import typed
+from volume.typed_json import MALFORMED, typed
 
 INSTANCE: Final = Service(pb.DESCRIPTOR)
 
@@ -119,8 +119,10 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
         sibling=[pb.Sibling(name=name, host=host) for name, host in assignment.siblings],
         reached_at=assignment.reached_at,
         capacity=capacity_message(assignment.capacity),
-        importing=pb.Import(**asdict(assignment.importing)) if assignment.importing else None,
+        importing=import_message(assignment.importing),
         is_staging=assignment.is_staging,
+        allowed_networks=assignment.allowed_networks,
+        machine_hosts=assignment.machine_hosts,
         upgrade=pb.UpgradeAssignment(**asdict(assignment.upgrade)) if assignment.upgrade else None,
         software=software_message(assignment.software),
         database=pb.Database(
@@ -128,7 +130,7 @@ def assignment_message(instance: str, assignment: Assignment) -> pb.AttendReques
             owner=database.owner,
             timelines_used=database.histories_used,
             before=database.before,
-            standing=region_state_message(database.region_state),
+            region_state=region_state_message(database.region_state),
         ),
     )
 
@@ -149,13 +151,27 @@ def assignment_from(request: pb.AttendRequest) -> Assignment:
         tuple(Sibling(each.name, each.host) for each in request.sibling),
         tuple(request.reached_at),
         capacity_from(request.capacity),
-        importing=typed(Import, json_object(request.importing)) if request.HasField("importing") else None,
+        importing=import_from(request.importing) if request.HasField("importing") else None,
         is_staging=request.is_staging,
+        allowed_networks=tuple(request.allowed_networks),
+        machine_hosts=tuple(request.machine_hosts),
         software=software_from(request.software),
         upgrade=UpgradeAssignment(**json_object(request.upgrade)) if request.HasField("upgrade") else None,
         aurora_defaults=request.aurora_defaults,
         native_verifier=request.native_verifier,
     )
+
+
+def import_message(job: Import | None) -> pb.Import | None:
+    return pb.Import(**asdict(job)) if job else None
+
+
+def import_from(message: pb.Import) -> Import:
+    """Convert a message. Raises InvalidRequest."""
+    try:
+        return cast(Import, typed(Import, json_object(message)))
+    except MALFORMED:
+        raise InvalidRequest("an import needs a source and a known phase") from None
 
 
 def software_message(software: Software) -> pb.Software:
@@ -167,7 +183,7 @@ def software_from(message: pb.Software) -> Software:
 
 
 def _database_from(message: pb.Database) -> Database:
-    region_state = region_state_from(message.standing)
+    region_state = region_state_from(message.region_state)
     volume, before = VolumeId(message.volume), tuple(message.before)
     return Database(volume, message.owner, message.timelines_used, before, region_state)
 
@@ -184,20 +200,20 @@ def options_from(message: pb.Options) -> ClusterParameters:
     return ClusterParameters(message.version, tuple(sorted(message.settings.items())), admin, message.tokens)
 
 
-def group_message(assignment: GroupAssignment) -> pb.GroupOrders:
+def group_message(assignment: GroupAssignment) -> pb.GroupAssignment:
     founding = assignment.founding or GroupBootstrap("", ())
-    return pb.GroupOrders(
+    return pb.GroupAssignment(
         identity=assignment.identity,
         generation=assignment.generation,
         volume=assignment.volume,
-        peer=[pb.GroupOrders.Peer(**asdict(each)) for each in assignment.peers],
+        peer=[pb.GroupAssignment.Peer(**asdict(each)) for each in assignment.peers],
         founds=founding.run,
         positions=dict(founding.positions),
         joins=assignment.joins,
     )
 
 
-def group_from(message: pb.GroupOrders) -> GroupAssignment:
+def group_from(message: pb.GroupAssignment) -> GroupAssignment:
     peers = tuple(Peer(each.id, each.sql, each.address) for each in message.peer)
     founding = (
         GroupBootstrap(message.founds, tuple(sorted(message.positions.items()))) if message.founds else None

@@ -297,7 +297,9 @@ def _add_volume_status(reply: pb.StatusReply, role: Writer, volume: Volume) -> N
         reply.used_bytes = use.pages * PAGE_SIZE_BYTES
         reply.used_up_to = use.last_page * PAGE_SIZE_BYTES
     for node in volume.nodes_seen():
-        reply.node.add(node=node.node, read_us=node.read_us, lost_log=node.lost_log)
+        reply.node.add(
+            node=node.node, read_us=node.read_us, lost_log=node.lost_log, disconnected=not node.connected
+        )
 
 
 def _member_status(role: MemberWriter) -> pb.MemberStatus:

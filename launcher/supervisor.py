@@ -1,6 +1,6 @@
 """`python -m launcher.supervisor`: restarts the control plane of a deployment on loopback.
 
-There the control plane restarts all other processes, this one included. The supervisor respects `sixfold kill control`,
+There the control plane restarts all other processes, this one included. The supervisor respects `sixfold faults kill control`,
 and exits when no process of the deployment is left. On several machines, launcher/machine.py does this job.
 """
 
@@ -15,8 +15,8 @@ from cluster.processes import Action, plan_processes
 from launcher import pids
 from launcher.command_lines import argument_parser, supervisor_command_line
 from launcher.data_directory import CONTROL_LOCK, SUPERVISOR, DataDirectory, DeploymentSpec, ProcessSpec
+from launcher.fork_server import ForkServer
 from launcher.local_processes import ProcessSupervisor
-from launcher.nursery import ForkServer
 from runtime import lifecycle, logs
 from runtime.clock import RealClock
 

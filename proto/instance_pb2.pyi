@@ -134,6 +134,8 @@ class AttendRequest(_message.Message):
     SOFTWARE_FIELD_NUMBER: _builtins.int
     AURORA_DEFAULTS_FIELD_NUMBER: _builtins.int
     NATIVE_VERIFIER_FIELD_NUMBER: _builtins.int
+    ALLOWED_NETWORKS_FIELD_NUMBER: _builtins.int
+    MACHINE_HOSTS_FIELD_NUMBER: _builtins.int
     term: _builtins.int
     """the writer term: an assignment with an older one is ignored"""
     writer: _builtins.str
@@ -163,7 +165,7 @@ class AttendRequest(_message.Message):
     @_builtins.property
     def database(self) -> Global___Database: ...
     @_builtins.property
-    def group(self) -> Global___GroupOrders:
+    def group(self) -> Global___GroupAssignment:
         """only in a multi-writer cluster: then `writer` is the instance itself"""
 
     @_builtins.property
@@ -188,6 +190,12 @@ class AttendRequest(_message.Message):
 
     @_builtins.property
     def software(self) -> Global___Software: ...
+    @_builtins.property
+    def allowed_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """if there are any, the engine admits only these and `machine_hosts`"""
+
+    @_builtins.property
+    def machine_hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -202,7 +210,7 @@ class AttendRequest(_message.Message):
         database: Global___Database | None = ...,
         instance: _builtins.str = ...,
         writer_serves: _builtins.bool = ...,
-        group: Global___GroupOrders | None = ...,
+        group: Global___GroupAssignment | None = ...,
         options: Global___Options | None = ...,
         restarts: _builtins.int = ...,
         sibling: _abc.Iterable[Global___Sibling] | None = ...,
@@ -214,10 +222,12 @@ class AttendRequest(_message.Message):
         software: Global___Software | None = ...,
         aurora_defaults: _builtins.bool = ...,
         native_verifier: _builtins.str = ...,
+        allowed_networks: _abc.Iterable[_builtins.str] | None = ...,
+        machine_hosts: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "options", b"options", "software", b"software", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alone", b"alone", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "native_verifier", b"native_verifier", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed_networks", b"allowed_networks", "alone", b"alone", "aurora_defaults", b"aurora_defaults", "capacity", b"capacity", "database", b"database", "group", b"group", "importing", b"importing", "instance", b"instance", "is_staging", b"is_staging", "known_version", b"known_version", "machine_hosts", b"machine_hosts", "native_verifier", b"native_verifier", "options", b"options", "reached_at", b"reached_at", "renews", b"renews", "restarts", b"restarts", "sibling", b"sibling", "software", b"software", "term", b"term", "upgrade", b"upgrade", "wait_ms", b"wait_ms", "writer", b"writer", "writer_address", b"writer_address", "writer_serves", b"writer_serves", "writer_sql", b"writer_sql"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -514,8 +524,8 @@ class ReadLogReply(_message.Message):
 Global___ReadLogReply: _TypeAlias = ReadLogReply  # noqa: Y015
 
 @_typing.final
-class GroupOrders(_message.Message):
-    """GroupAssignment in cluster/writer_group.py explains these fields."""
+class GroupAssignment(_message.Message):
+    """cluster/writer_group.py explains these fields."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -577,7 +587,7 @@ class GroupOrders(_message.Message):
     """the run that may join"""
     identity: _builtins.str
     @_builtins.property
-    def peer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupOrders.Peer]: ...
+    def peer(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupAssignment.Peer]: ...
     @_builtins.property
     def positions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """by member"""
@@ -587,7 +597,7 @@ class GroupOrders(_message.Message):
         *,
         generation: _builtins.int = ...,
         volume: _builtins.str = ...,
-        peer: _abc.Iterable[Global___GroupOrders.Peer] | None = ...,
+        peer: _abc.Iterable[Global___GroupAssignment.Peer] | None = ...,
         founds: _builtins.str = ...,
         positions: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         joins: _builtins.str = ...,
@@ -599,7 +609,7 @@ class GroupOrders(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___GroupOrders: _TypeAlias = GroupOrders  # noqa: Y015
+Global___GroupAssignment: _TypeAlias = GroupAssignment  # noqa: Y015
 
 @_typing.final
 class CatchUpRequest(_message.Message):
@@ -647,7 +657,7 @@ class Database(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     TIMELINES_USED_FIELD_NUMBER: _builtins.int
     BEFORE_FIELD_NUMBER: _builtins.int
-    STANDING_FIELD_NUMBER: _builtins.int
+    REGION_STATE_FIELD_NUMBER: _builtins.int
     volume: _builtins.int
     owner: _builtins.int
     """the cluster's number, if it began as a copy of another one; else 0"""
@@ -658,7 +668,7 @@ class Database(_message.Message):
         """the cluster's previous volumes: their writers may still answer clients"""
 
     @_builtins.property
-    def standing(self) -> _regions_pb2.Standing: ...
+    def region_state(self) -> _regions_pb2.RegionState: ...
     def __init__(
         self,
         *,
@@ -666,11 +676,11 @@ class Database(_message.Message):
         owner: _builtins.int = ...,
         timelines_used: _builtins.int = ...,
         before: _abc.Iterable[_builtins.str] | None = ...,
-        standing: _regions_pb2.Standing | None = ...,
+        region_state: _regions_pb2.RegionState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["standing", b"standing"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["region_state", b"region_state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "owner", b"owner", "standing", b"standing", "timelines_used", b"timelines_used", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "owner", b"owner", "region_state", b"region_state", "timelines_used", b"timelines_used", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1736,21 +1746,25 @@ class NodeSeen(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     READ_US_FIELD_NUMBER: _builtins.int
     LOST_LOG_FIELD_NUMBER: _builtins.int
+    DISCONNECTED_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     read_us: _builtins.int
     """the mean latency of its page reads"""
     lost_log: _builtins.bool
     """it came back without log that it had acknowledged"""
+    disconnected: _builtins.bool
+    """the writer cannot send it log now"""
     def __init__(
         self,
         *,
         node: _builtins.str = ...,
         read_us: _builtins.int = ...,
         lost_log: _builtins.bool = ...,
+        disconnected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost_log", b"lost_log", "node", b"node", "read_us", b"read_us"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disconnected", b"disconnected", "lost_log", b"lost_log", "node", b"node", "read_us", b"read_us"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -40,16 +40,28 @@ class GetOlderMachinesReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MACHINE_FIELD_NUMBER: _builtins.int
+    PREVIOUS_MACHINE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    """of the leader; previous releases send none"""
     @_builtins.property
-    def machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """those that report no version"""
+
+    @_builtins.property
+    def previous_machine(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """these, and those of a release in cluster/versions.py's PREVIOUS"""
+
     def __init__(
         self,
         *,
         machine: _abc.Iterable[_builtins.str] | None = ...,
+        previous_machine: _abc.Iterable[_builtins.str] | None = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine", "previous_machine", b"previous_machine", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -97,19 +109,23 @@ class RotateRequest(_message.Message):
 
     PASSWORDS_FIELD_NUMBER: _builtins.int
     PREPARE_FIELD_NUMBER: _builtins.int
+    PASSWORD_FIELD_NUMBER: _builtins.int
     passwords: _builtins.bool
     """rotate the generated passwords instead"""
     prepare: _builtins.bool
     """stop when every machine trusts the new CAs"""
+    password: _builtins.str
+    """with `passwords`: set this one instead of a random one, and keep the API's access key"""
     def __init__(
         self,
         *,
         passwords: _builtins.bool = ...,
         prepare: _builtins.bool = ...,
+        password: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["passwords", b"passwords", "prepare", b"prepare"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["password", b"password", "passwords", b"passwords", "prepare", b"prepare"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -616,23 +632,23 @@ class LeaveRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MACHINE_FIELD_NUMBER: _builtins.int
-    STAND_INS_FIELD_NUMBER: _builtins.int
+    TEMPORARY_NODES_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     machine: _builtins.str
-    stand_ins: _builtins.bool
+    temporary_nodes: _builtins.bool
     """if it is the last machine of its zone: other machines run temporary nodes for that zone"""
     lost: _builtins.bool
-    """it is permanently unreachable: remove it at once. It implies stand_ins"""
+    """it is permanently unreachable: remove it at once. It implies temporary_nodes"""
     def __init__(
         self,
         *,
         machine: _builtins.str = ...,
-        stand_ins: _builtins.bool = ...,
+        temporary_nodes: _builtins.bool = ...,
         lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost", "machine", b"machine", "stand_ins", b"stand_ins"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost", "machine", b"machine", "temporary_nodes", b"temporary_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

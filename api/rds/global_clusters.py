@@ -26,7 +26,7 @@ from volume.errors import InvalidRequest, VolumeBusy
 from volume.ids import MAIN_VOLUME
 
 HOW_TO_ADD_REGIONS: Final = (
-    "each secondary region is a deployment of its own: start it with `sixfold follow --cluster NAME`"
+    "each secondary region is a deployment of its own: start it with `sixfold regions follow --cluster NAME`"
     " (docs/operate/regions.md)"
 )
 
@@ -284,7 +284,9 @@ def _fields(found: _Global) -> Fields:
     name = MAIN_VOLUME if found.is_of_main else found.source
     source = cluster_fields(found.inventory, found.inventory.cluster(name)) if name else {}
     members = found.members
-    primary_term = found.regions.reigns[-1] if found.regions.reigns else pb.Reign(begun=True)
+    primary_term = (
+        found.regions.primary_terms[-1] if found.regions.primary_terms else pb.PrimaryTerm(begun=True)
+    )
     transition = "failing-over" if primary_term.cut_s else "switching-over"
     secondaries = [key for key, each in members.items() if each.role != "primary"]
     usual = {"DeletionProtection": False, "TagList": []} | pick(source, *_OF_THE_CLUSTER)

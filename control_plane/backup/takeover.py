@@ -37,15 +37,15 @@ class _LogEnd(NamedTuple):
 def check_takeover(state: State, cluster: str, url: str) -> None:
     """Raise InvalidRequest unless the cluster may become the owner of this location."""
     restored = restore_of(state, state.volume(cluster))
-    if restored is None or restored.wish.url != url:
+    if restored is None or restored.request.url != url:
         raise InvalidRequest(
             f"cannot take over {url}: {cluster} was not restored from it. Choose an empty location"
         )
     for other in state.backups:
         if other.on and other.url == url and other.cluster != cluster:
             raise InvalidRequest(
-                f"cannot take over {url}: {other.cluster} is still backed up there. Run `sixfold backup"
-                f" off --cluster {other.cluster}` first"
+                f"cannot take over {url}: {other.cluster} is still backed up there. Run `sixfold backups"
+                f" disable --cluster {other.cluster}` first"
             )
 
 

@@ -1,10 +1,18 @@
-"""Rules for a cluster's capacity, its gateway, and auto-pause. Pure."""
+"""Rules for a cluster's capacity, its gateway, its auto scaling policy, and auto-pause. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from cluster.capacity import Capacity, GatewayCounts, check_capacity
+from cluster.capacity import (
+    COOLDOWN_S_MAX,
+    READERS_MAX,
+    Capacity,
+    GatewayCounts,
+    Load,
+    Scaling,
+    check_capacity,
+)
 from cluster.endpoint import WRITER_ENDPOINT
 from cluster.engine import EngineName
 from cluster.phase import Transition
@@ -45,6 +53,26 @@ def set_capacity(
     return state if capacity.pauses else resume(state, name, "a new minimum", now_s)
 
 
+def set_scaling(state: State, name: str, scaling: Scaling | None) -> State:
+    """Set or clear the autoscaling policy. Raises InvalidRequest."""
+    if scaling is None:
+        return change_spec(state, name, scaling=None)
+    if state.is_multi_writer(name):
+        raise InvalidRequest(f"{name} is a multi-writer cluster, so it has no readers to scale")
+    if not 1 <= scaling.max_readers <= READERS_MAX:
+        raise InvalidRequest(f"choose a maximum of 1 to {READERS_MAX} readers")
+    if scaling.min_readers > scaling.max_readers:
+        raise InvalidRequest(
+            f"the minimum of {scaling.min_readers} readers is above the maximum of {scaling.max_readers}"
+        )
+    most = 99 if scaling.load is Load.CPU else 100_000
+    if not 1 <= scaling.target <= most:
+        raise InvalidRequest(f"choose a target from 1 to {most} for {scaling.load}")
+    if not all(1 <= each <= COOLDOWN_S_MAX for each in (scaling.out_cooldown_s, scaling.in_cooldown_s)):
+        raise InvalidRequest("a cooldown must be between one second and one day")
+    return change_spec(state, name, scaling=scaling)
+
+
 def with_gateway_for_tokens(state: State, name: str, now_s: float) -> State:
     """Enable the gateway if the cluster needs it for IAM tokens, which an unmodified MySQL cannot check."""
     if not _needs_gateway_for_tokens(state, name):
@@ -64,7 +92,7 @@ def why_no_gateway(state: State, name: str) -> str:
     if state.is_multi_writer(name):
         return "it is a multi-writer cluster. `sixfold clone NEW` creates a single-writer copy"
     if (region_state := state.region_state(name)).others or region_state.follows:
-        return "it is a region of a global database. `sixfold leave` detaches it"
+        return "it is a region of a global database. `sixfold regions remove` detaches it"
     if all((each.cluster, each.name) != (name, WRITER_ENDPOINT) for each in state.endpoints):
         return (
             "its clients find the writer through DNS. These features need a deployment that `sixfold"

@@ -54,7 +54,7 @@ class ClusterController:
 
     def _due(self, state: State) -> list[str]:
         now_s = self._clock.now()
-        ended = (each.volume.name for each in state.records.values() if each.profile.is_over(now_s))
+        ended = (each.volume.name for each in state.records.values() if each.spec.is_over(now_s))
         over = {name for name in ended if self._is_due(state, name)}
         return [name for name in sorted(over | self._dirty) if not self._clusters.lock(name).locked()]
 
@@ -100,12 +100,12 @@ class ClusterController:
         if not state.instance(id).machine:
             raise InvalidRequest(
                 f"cannot remove {id}: it is managed externally; stop it there, then run `sixfold"
-                f" remove-reader {id}`"
+                f" instances remove {id}`"
             )
         if state.database(name).region_state.others and len(state.instances_of(name)) == 1:
             raise InvalidRequest(
                 f"cannot remove {id}: a region of a global database needs an instance; run `sixfold"
-                " leave` first"
+                " regions remove` first"
             )
 
     async def _try_switchover(self, state: State, name: str) -> None:

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Collection
 from dataclasses import replace
 
+from cluster.passwords import check_chosen
 from control_plane.pki.certificate_authority import pki_of, trusted_cas
 from control_plane.state.machine_versions import older_machines
 from control_plane.state.pki_model import Rotation, RotationStep
@@ -17,7 +18,15 @@ from volume.errors import InvalidRequest
 def check_not_rotating(state: State, action: str) -> None:
     if state.rotation is not None:
         command = "rotate-passwords" if state.rotation.step is RotationStep.PASSWORDS else "rotate-ca"
-        raise InvalidRequest(f"cannot {action} during a rotation: complete it with `sixfold {command}`")
+        raise InvalidRequest(
+            f"cannot {action} during a rotation: complete it with `sixfold security {command}`"
+        )
+
+
+def with_chosen_password(new: Rotation, password: str, api_key_file: str) -> Rotation:
+    """Make a rotation set this password, and keep the API's access key. Raises InvalidRequest."""
+    check_chosen(password)
+    return replace(new, password=password, api_key_file=api_key_file)
 
 
 def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
@@ -42,7 +51,7 @@ def start(state: State, new: Rotation, reporting: Collection[str]) -> State:
             "nothing was changed, because other regions log in with these passwords: docs/operate/rotation.md"
             " describes what you can change by hand"
         )
-    if not state.council.authority:
+    if not state.etcd.authority:
         new = replace(new, etcd_authority="", etcd_key="")
     return replace(state, rotation=new, join_tokens=())
 
@@ -75,7 +84,7 @@ def obstacles(state: State, reporting: Collection[str]) -> list[str]:
 
 
 def _unreachable(name: str) -> str:
-    return f"{name} is unreachable: start it, or remove it with `sixfold leave {name} --lost`"
+    return f"{name} is unreachable: start it, or remove it with `sixfold machines remove {name} --lost`"
 
 
 def confirm(state: State, machine: str, confirmed_id: str) -> State:
@@ -97,11 +106,9 @@ def confirm(state: State, machine: str, confirmed_id: str) -> State:
 
 def _signing_with_new_cas(state: State, new: Rotation) -> State:
     """Swap the new CAs with the old ones, whose keys are discarded."""
-    pki, etcd = pki_of(state), state.council
+    pki, etcd = pki_of(state), state.etcd
     old = Rotation(RotationStep.ISSUE, authority=pki.authority)
     if new.etcd_authority:
         old = replace(old, etcd_authority=etcd.authority)
         etcd = replace(etcd, authority=new.etcd_authority, authority_key=new.etcd_key)
-    return replace(
-        state, trust=replace(pki, authority=new.authority, key=new.key), council=etcd, rotation=old
-    )
+    return replace(state, pki=replace(pki, authority=new.authority, key=new.key), etcd=etcd, rotation=old)

@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
-from cluster.versions import OLDER, VERSION
+from cluster.versions import OLDER, PREVIOUS, VERSION
 from control_plane.machines import join_rules, rotation_rules
 from control_plane.machines.address_conflicts import AddressConflicts
 from control_plane.machines.process_rules import release
@@ -15,7 +15,7 @@ from control_plane.machines.registry import MachineRegistry
 from control_plane.metadata.metadata import Metadata
 from control_plane.pki.certificate_authority import certify, policy_of, trusted_cas, trusted_etcd_cas
 from control_plane.state.machine_model import JoinToken
-from control_plane.state.machine_versions import machine_versions, older_machines, record_version
+from control_plane.state.machine_versions import older_machines, record_version
 from control_plane.state.model import segments_by_node
 from control_plane.state.pki_model import Rotation, RotationStep
 from control_plane.state.state import State
@@ -23,7 +23,7 @@ from proto import machines_pb2 as pb
 from runtime.aws_signature import KEY_FILE, access_key_text, new_access_key
 from runtime.clock import Clock, until_tick
 from runtime.encryption.master_key import DataKey
-from runtime.password_file import read_password, read_replica_password
+from runtime.password_file import new_password, new_replica_password, read_password, read_replica_password
 from runtime.rpc.callers import caller
 from runtime.tls.directory import ca_hash
 from volume.errors import InvalidRequest, NotTrusted, VolumeError
@@ -68,7 +68,10 @@ class MachineHandlers:
         self._conflicts.note_claim()
 
     async def get_older_machines(self, request: pb.GetOlderMachinesRequest) -> pb.GetOlderMachinesReply:
-        return pb.GetOlderMachinesReply(machine=older_machines(await self._metadata.state()))
+        state = await self._metadata.state()
+        return pb.GetOlderMachinesReply(
+            machine=older_machines(state), previous_machine=state.machines_running(PREVIOUS), version=VERSION
+        )
 
     async def make_join_token(self, request: pb.MakeJoinTokenRequest) -> pb.MakeJoinTokenReply:
         self._registry_and_directory()
@@ -115,7 +118,7 @@ class MachineHandlers:
         if token := join_rules.token_of(state, request.secret, self._clock.now()):
             return token
         raise NotTrusted(
-            "the join token is invalid, already used, or expired; create a new one with `sixfold invite`"
+            "the join token is invalid, already used, or expired; create a new one with `sixfold machines invite`"
         )
 
     async def report(self, request: pb.ReportRequest) -> pb.ReportReply:
@@ -127,7 +130,7 @@ class MachineHandlers:
         machine = (await self._metadata.state()).machine(name)
         if not machine.removed:
             machine_registry.note(request)
-            if machine_versions(self._metadata.known).get(name) != (version := request.version or OLDER):
+            if machine.version != (version := request.version or OLDER):
                 await self._metadata.change(record_version, name, version)
         if request.fresh or not machine.arrived:
             async with machine_registry.placement_lock:
@@ -162,7 +165,7 @@ class MachineHandlers:
             )
         async with machine_registry.placement_lock:
             state = await self._metadata.change(
-                join_rules.leave, name, stand_ins=request.stand_ins, lost=lost
+                join_rules.leave, name, temporary_nodes=request.temporary_nodes, lost=lost
             )
         machine_registry.wake()
         held = segments_by_node(state.volumes())
@@ -175,11 +178,14 @@ class MachineHandlers:
     async def rotate(self, request: pb.RotateRequest) -> None:
         if self._parts is None:
             raise InvalidRequest(
-                "only a deployment that was started with `up --listen` can rotate its CA and passwords:"
+                "only a deployment that was started with `up --listen` can rotate its CA:"
                 " docs/operate/rotation.md describes the others"
             )
         machine_registry = self._parts[0]
         new = _new_passwords() if request.passwords else _new_cas(self._clock.now(), pauses=request.prepare)
+        if request.passwords and request.password:
+            key_file = self._parts[1] / "api" / KEY_FILE
+            new = rotation_rules.with_chosen_password(new, request.password, key_file.read_text())
         # A new leader has not heard from every machine yet.
         await asyncio.gather(
             *(machine_registry.confirm_lost(each.name) for each in self._metadata.known.present_machines())
@@ -234,10 +240,9 @@ def _new_cas(now_s: float, *, pauses: bool) -> Rotation:
 def _new_passwords() -> Rotation:
     return Rotation(
         RotationStep.PASSWORDS,
-        password=secrets.token_hex(16),
+        password=new_password(),
         api_key_file=access_key_text(new_access_key()),
-        # MySQL takes up to 32 characters for replication, and validate_password may demand all classes of characters.
-        replica_password=f"Aa1-{secrets.token_urlsafe(21)}",
+        replica_password=new_replica_password(),
     )
 
 
@@ -258,8 +263,8 @@ def _settings(state: State) -> pb.Settings:
 
 
 def _authority(state: State) -> str:
-    assert state.trust is not None  # a machine's control plane does not start without a CA
-    return state.trust.authority
+    assert state.pki is not None  # a machine's control plane does not start without a CA
+    return state.pki.authority
 
 
 def _wrapped_key(key: DataKey | None, master_id: str, *other_ids: str) -> bytes:

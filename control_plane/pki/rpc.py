@@ -48,7 +48,7 @@ class PkiHandlers:
             machine = next((each for each in state.machines if each.name == name), None)
             if machine is None:
                 raise InvalidRequest(
-                    f"no machine is named {name}: a new machine gets its certificate through `sixfold join`"
+                    f"no machine is named {name}: a new machine gets its certificate through `sixfold machines join`"
                 )
             hosts.append(machine.host)
         reply = pb.CertifyReply(is_machine=bool(state.machines))
@@ -66,18 +66,18 @@ class PkiHandlers:
     def _with_name(self, state: State, name: str) -> State:
         from runtime.tls.certificates import make_ca  # a large import
 
-        if (pki := state.trust) is None:
+        if (pki := state.pki) is None:
             authority = make_ca("cluster", self._clock.now())
             pki = Pki(authority.certificate, authority.key, accepts_plain=True)
         if len(names := {*pki.names, name}) > _NAMES_MAX:
             raise InvalidRequest(f"the deployment has reached the limit of {_NAMES_MAX} certificate names")
-        return replace(state, trust=replace(pki, names=tuple(sorted(names))))
+        return replace(state, pki=replace(pki, names=tuple(sorted(names))))
 
     async def revoke(self, request: pb.RevokeRequest) -> None:
         name, tls = request.name, self._transport.tls
         state = await self._metadata.state()
         if name not in pki_of(state).names:
-            known = ", ".join(pki_of(state).names) or "none; `sixfold leave NAME` removes a machine"
+            known = ", ".join(pki_of(state).names) or "none; `sixfold machines remove NAME` removes a machine"
             raise InvalidRequest(f"no certificate is named {name!r}. Certificates: {known}")
         if name == caller().name or (tls is not None and name == name_of(tls)):
             raise InvalidRequest(
@@ -88,11 +88,11 @@ class PkiHandlers:
     async def secure(self, request: pb.SecureRequest) -> pb.SecureReply:
         self._refuse_local()
         state = await self._metadata.state()
-        if state.trust is None or state.trust.accepts_plain:
+        if state.pki is None or state.pki.accepts_plain:
             if lacking := await self._without_certificate(state):
                 raise InvalidRequest(
                     f"nothing was changed, because these have no certificate: {'; '.join(lacking)}."
-                    " Issue one with `sixfold certificate`, then start the process with --tls"
+                    " Issue one with `sixfold security certificate`, then start the process with --tls"
                 )
             state = await self._change(lambda pki: replace(pki, accepts_plain=False))
         names = {*pki_of(state).names, *(each.name for each in state.machines)}
@@ -126,7 +126,7 @@ class PkiHandlers:
             stream.cancel()
 
     async def _change(self, rule: Callable[[Pki], Pki]) -> State:
-        state = await self._metadata.change(lambda state: replace(state, trust=rule(pki_of(state))))
+        state = await self._metadata.change(lambda state: replace(state, pki=rule(pki_of(state))))
         if tls := self._transport.tls:
             write_policy(tls.folder, policy_of(state))
         return state

@@ -5,50 +5,62 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from cluster.parameters import new_admin
 from cluster.schedule_expressions import next_time_s
-from cluster.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, backup_schedule_key, parse_schedule
+from cluster.schedules import BACKUP_JOBS, SCHEDULE_PREFIX, Job, Schedule, parse_schedule
 from cluster.secret_versions import with_password
 from control_plane.state.api_records import put_api_records
+from control_plane.state.backups import set_backup_schedule
 from control_plane.state.cluster_specs import set_parameters
 from control_plane.state.model import ApiRecord
 from control_plane.state.rules import change_spec
 from control_plane.state.state import State
-from volume.errors import InvalidRequest
+from volume.errors import InvalidRequest, RecordChanged
 
 _NAME_LENGTH_MAX: Final = 63
 
 
 class StoredSchedule(NamedTuple):
-    """A schedule, and the version of its record that it was read from."""
+    """A cluster's schedule, as it was read."""
 
-    record: ApiRecord
+    cluster: str
     schedule: Schedule
-
-    @property
-    def cluster(self) -> str:
-        return self.record.cluster
+    record: ApiRecord | None = None
+    """The API record that holds it. A backup's schedules are in the cluster's spec instead."""
 
 
 def schedules_in(state: State) -> Iterator[StoredSchedule]:
-    for key, record in state.memos.items():
-        is_of_backup = any(key == backup_schedule_key(record.cluster, job) for job in BACKUP_JOBS)
-        if (is_of_backup or key.startswith(SCHEDULE_PREFIX)) and record.cluster:
+    for each in state.records.values():
+        yield from (StoredSchedule(each.volume.name, it) for it in each.spec.backup_schedules)
+    for key, record in state.api_records.items():
+        if key.startswith(SCHEDULE_PREFIX) and record.cluster:
             with suppress(InvalidRequest):  # an operator can store any record under SCHEDULE_PREFIX
-                schedule = parse_schedule(record.json)
-                if (schedule.job in BACKUP_JOBS) == is_of_backup:
-                    yield StoredSchedule(record, schedule)
+                if (schedule := parse_schedule(record.json)).job not in BACKUP_JOBS:
+                    yield StoredSchedule(record.cluster, schedule, record)
 
 
-def advanced(state: State, due: StoredSchedule, now_s: float, **result: object) -> State:
+def is_current(state: State, stored: StoredSchedule) -> bool:
+    """Return whether the schedule is unchanged since it was read."""
+    if stored.record:
+        return state.api_records.get(stored.record.key) == stored.record
+    return stored.schedule in state.spec(stored.cluster).backup_schedules
+
+
+def advanced(state: State, due: StoredSchedule, now_s: float, **result: Any) -> State:
     """Set the time of the next run, and the fields of the result.
 
     Raises RecordChanged if the schedule has changed since it was read.
     """
-    fields = json.loads(due.record.json) | result | {"next_s": next_time_s(due.schedule.expression, now_s)}
-    return put_api_records(state, [replace(due.record, json=json.dumps(fields))])
+    if not is_current(state, due):
+        raise RecordChanged(f"the schedule {due.schedule.name} of {due.cluster} has changed")
+    result["next_s"] = next_time_s(due.schedule.expression, now_s)
+    if due.record:
+        return put_api_records(
+            state, [replace(due.record, json=json.dumps(json.loads(due.record.json) | result))]
+        )
+    return set_backup_schedule(state, due.cluster, due.schedule.job, replace(due.schedule, **result))
 
 
 # Snapshots
@@ -78,9 +90,9 @@ def with_retention(state: State) -> State:
         if each.schedule.job == Job.SNAPSHOT and not state.spec(each.cluster).expires_s
     }
     for name, record in state.named().items():
-        if record.profile.expires_s and not record.profile.deleting and not state.is_cluster(name):
+        if record.spec.expires_s and not record.spec.deleting and not state.is_cluster(name):
             keep_s = periods.get((name.partition(".")[0], state.source_of(name)))
-            if keep_s and record.profile.expires_s != record.profile.created_s + keep_s:
+            if keep_s and record.spec.expires_s != record.spec.created_s + keep_s:
                 state = with_expiry(state, name, keep_s)
     return state
 
@@ -98,7 +110,8 @@ class NewPassword(NamedTuple):
 
 def rotated(state: State, due: StoredSchedule, new: NewPassword, now_s: float) -> State:
     """Change the master password and its secret together. Without that secret, the schedule is deleted."""
-    secret, options = state.memos.get(due.schedule.secret), state.spec(due.cluster).options
+    assert due.record is not None
+    secret, options = state.api_records.get(due.schedule.secret), state.spec(due.cluster).options
     if secret is None or secret.cluster != due.cluster or options.admin is None:
         return put_api_records(state, [replace(due.record, json="")])
     if state.region_state(due.cluster).follows:

@@ -4,10 +4,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from cluster.clone_records import SCRIPT_PREFIX, STAGING_PREFIX
-from cluster.imports import RECORD_PREFIX
-from cluster.networks import NETWORKS_PREFIX
-from cluster.schedules import BACKUP_JOBS, backup_schedule_prefix
 from control_plane.state.model import ApiRecord
 from control_plane.state.state import State
 from volume.errors import InvalidRequest, RecordChanged
@@ -18,25 +14,13 @@ JSON_LENGTH_MAX: Final = 256 * 1024
 TOTAL_LENGTH_MAX: Final = 32 * 1024 * 1024
 """The limit for all keys and values together. The whole metadata must fit into one etcd transaction."""
 
-_OWN_PREFIX: Final = "sixfold:"
-OF_ADMINISTRATORS: Final = (*map(backup_schedule_prefix, BACKUP_JOBS), NETWORKS_PREFIX, RECORD_PREFIX)
-"""The records that only an administrator's commands may write: a backup's schedules, allowed networks, imports."""
-_OF_COMMANDS: Final = (SCRIPT_PREFIX, STAGING_PREFIX, *OF_ADMINISTRATORS)
-"""Sixfold's own records that commands write. The control plane writes all others, and trusts their content."""
-
-
-def check_client_may_write(key: str) -> None:
-    """Raise InvalidRequest for a record that would bypass the validation of a request, such as of settings."""
-    if key.startswith(_OWN_PREFIX) and not key.startswith(_OF_COMMANDS):
-        raise InvalidRequest(f"cannot change the record {key[:80]!r}: only the control plane writes it")
-
 
 def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
     """Write records by compare-and-swap on their versions. Empty JSON deletes a record.
 
     Raises RecordChanged or InvalidRequest.
     """
-    records = dict(state.memos)
+    records = dict(state.api_records)
     for spec in desired:
         found = records.pop(spec.key).version if spec.key in records else 0
         if found != spec.version:
@@ -48,12 +32,14 @@ def put_api_records(state: State, desired: Iterable[ApiRecord]) -> State:
         raise InvalidRequest(
             f"the limit of {API_RECORDS_MAX} API records is reached: delete a resource first"
         )
-    if (length := _length(records.values())) > TOTAL_LENGTH_MAX and length > _length(state.memos.values()):
+    if (length := _length(records.values())) > TOTAL_LENGTH_MAX and length > _length(
+        state.api_records.values()
+    ):
         raise InvalidRequest(
             f"the limit of {TOTAL_LENGTH_MAX} characters for all API records is reached: delete a"
             " resource first"
         )
-    return replace(state, memos=records)
+    return replace(state, api_records=records)
 
 
 def _length(records: Iterable[ApiRecord]) -> int:

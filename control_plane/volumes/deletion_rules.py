@@ -13,7 +13,6 @@ from typing import Final
 
 from cluster import volume_names
 from control_plane.state.model import NodeId, NodeReport, Origin, PlacedVolume, RestoreState
-from control_plane.state.software import prune_releases
 from control_plane.state.state import State, VolumeRecord
 from control_plane.volumes.restore_rules import first_ancestor, unfinished
 from volume.ids import LSN_ZERO, Epoch, GroupId, VolumeId
@@ -64,11 +63,11 @@ def prune_records(state: State) -> State:
     unused = (id for id, each in state.records.items() if each.deleted and id not in kept)
     removed = set(islice(unused, REMOVED_AT_ONCE_MAX))
     records = {id: kept.get(id, each) for id, each in state.records.items() if id not in removed}
-    return state if records == state.records else prune_releases(replace(state, records=records))
+    return state if records == state.records else replace(state, records=records)
 
 
 def skip_volume_ids(state: State) -> State:
-    """Leave a gap in the ids. After `take-over`, the metadata may lack the newest volumes that nodes know."""
+    """Leave a gap in the ids. After `machines take-over`, the metadata may lack the newest volumes that nodes know."""
     id = VolumeId(state.highest_volume_id + _IDS_SKIPPED)
     marker = VolumeRecord(PlacedVolume(id, volume_names.deleted(id), 0, Epoch(0), "", ()), deleted=True)
     return replace(state, records={**state.records, id: marker})
@@ -99,7 +98,7 @@ def _needed_records(state: State) -> Iterator[VolumeRecord]:
 def _failed_restores(state: State) -> list[VolumeId]:
     """The newest failed restores that no later attempt under the same name has followed."""
     last: dict[str, tuple[VolumeId, RestoreState]] = {
-        restored.wish.name: (id, restored)
+        restored.request.name: (id, restored)
         for id, each in state.records.items()
         if (restored := each.volume.restored)
     }

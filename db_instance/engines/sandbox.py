@@ -9,13 +9,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar, Final
 
+from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.engine import EngineError, EngineExit, EngineKilled
 from db_instance.engines.lease_file import LeaseFile
+from db_instance.engines.local_directory import LocalDirectory
 from db_instance.engines.owner import Owner
 from db_instance.engines.paths import LOCAL, VOLUME
 from db_instance.engines.process import EngineProcess
 from db_instance.engines.watchdog import Launch
 from runtime.clock import Clock
+from runtime.other_users import admission_library
 from volume.limits import MIB
 
 _LOG_CHECK_S: Final = 60.0
@@ -98,7 +101,25 @@ class Sandbox:
         if status != 0:
             raise EngineError(f"{self.name} cannot start: {self.exit_reason()}")
 
-    async def launch(self, script: str, more_folders: Mapping[str, Path]) -> EngineProcess:
+    async def launch_server(
+        self,
+        script: str,
+        more_folders: Mapping[str, Path],
+        admission: ClientAdmission,
+        folder: LocalDirectory,
+    ) -> EngineProcess:
+        """Launch a program that accepts clients, each of whom `admission` checks first."""
+        with folder.sockets() as sockets:
+            checking = admission.serve(sockets, self._owner.uid)
+        try:
+            process = await self.launch(script, more_folders, admission_library())
+        except BaseException:
+            checking.cancel()
+            raise
+        process.ended.add_done_callback(lambda _: checking.cancel())
+        return process
+
+    async def launch(self, script: str, more_folders: Mapping[str, Path], preload: str = "") -> EngineProcess:
         launch = Launch(
             command=("/bin/sh", "-c", script),
             environment={"PATH": f"{self._programs}:{os.defpath}", "HOME": LOCAL, "LC_ALL": "C"},
@@ -110,6 +131,7 @@ class Sandbox:
             lease=str(self._lease.path),
             device=self._device,
             parent=os.getpid(),
+            preload=preload,
         )
         self.log.mark()
         return await EngineProcess.start(launch, self.log.path)

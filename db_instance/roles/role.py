@@ -16,6 +16,7 @@ from cluster.software import DOWNLOADING
 from db_instance.assignment import Role
 from db_instance.capacity.controller import CapacityController
 from db_instance.config import InstanceConfig
+from db_instance.engines.admission import ClientAdmission
 from db_instance.engines.engine import (
     Activity,
     Engine,
@@ -70,6 +71,7 @@ class InstanceContext:
     identity: Identity | None = None
     capacity_controller: CapacityController = field(default_factory=CapacityController)
     load_sampler: LoadSampler | None = None
+    admission: ClientAdmission = field(default_factory=ClientAdmission)
 
 
 class InstanceRole(ABC):
@@ -175,7 +177,7 @@ class InstanceRole(ABC):
             owner=served.owner,
             password=password,
             replica_password=replica_password,
-            keeps_password=config.keeps_password,
+            keeps_password=config.keeps_password or bool(replica_password),
             locale=config.locale,
             identity=context.identity,
             device=served.mount.device,
@@ -184,6 +186,7 @@ class InstanceRole(ABC):
             access_client=AccessClient(context.transport, config.control),
             scratch=served.scratch,
             memory_bytes=context.capacity_controller.least_bytes,
+            admission=context.admission,
         )
 
     async def until_engine_ended(self) -> None:
@@ -196,7 +199,9 @@ class InstanceRole(ABC):
         """Apply the parameters and passwords to an engine that is ready. Return when the engine must restart."""
         parameter_applier = self.context.parameter_applier
         config, clock = self.context.config, self.context.clock
-        rotating = [keep_passwords_set(engine, config, clock)] if config.tls else []
+        rotating = (
+            [keep_passwords_set(engine, config, clock)] if config.tls or config.rotated_password_file else []
+        )
         await until_first_ends(
             parameter_applier.keep_applied(engine), parameter_applier.until_restart(), *rotating
         )

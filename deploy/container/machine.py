@@ -1,4 +1,4 @@
-"""The entry point of a container that is one machine of several. It executes `sixfold up` or `sixfold join`.
+"""The entry point of a container that is one machine of several. It executes `sixfold up` or `sixfold machines join`.
 
 The first of SIXFOLD_MACHINES creates the deployment and invites the others. It never creates a second one: after
 the loss of its volume, clients would find an empty database at its address.
@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from cluster.ports import BASE_PORT, CONTROL_PORT
-from container import invitations
+from container import invitations, reporting
 from launcher.data_directory import DataDirectory
 from runtime.loops import poll_until_blocking
 from runtime.objects.opening import write_privately
 
-_PASSWORD_FILE: Final = Path("/run/secrets/password")
+_PASSWORD_FILE: Final = Path(os.environ.get("SIXFOLD_PASSWORD_SECRET", "/run/secrets/password"))
 _WAIT_S_MAX: Final = 600.0
 """After a wait of this length the container exits, and its runtime restarts it."""
 
@@ -37,6 +37,8 @@ def main() -> NoReturn:
     folder = DataDirectory(Path(os.environ["SIXFOLD_DIR"]))
     place = [f"--{name.replace('_', '-')}={value}" for name, value in vars(given).items() if value]
     _until(lambda: _is_own(given.listen), f"{given.listen} to be an address of this container")
+    if os.fork() == 0:
+        reporting.report(folder, _PASSWORD_FILE)
     if not folder.exists():
         if "--existing" in up_options or not invitations.may_found(
             given.listen, machines, invitations.FOLDER, _answers
@@ -81,7 +83,7 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
     print(
         f"This volume is empty, so {address} joins the deployment. If it was a member before, run on"
         " another machine:\n"
-        f"  sixfold leave {address} --lost && python -m container.invitations {address}",
+        f"  sixfold machines remove {address} --lost && python -m container.invitations {address}",
         flush=True,
     )
     _until(token.exists, f"a join token in {token}")
@@ -89,7 +91,7 @@ def _join(address: str, machines: Sequence[str], place: Sequence[str]) -> NoRetu
     if address in machines[2:]:
         _wait_for_previous(machines[machines.index(address) - 1])
     other = next(filter(_answers, others), others[0])
-    os.execvp("sixfold", ["sixfold", "join", other, *place, "--token-file", str(token)])
+    os.execvp("sixfold", ["sixfold", "machines", "join", other, *place, "--token-file", str(token)])
 
 
 def _wait_for_previous(machine: str) -> None:

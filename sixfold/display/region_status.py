@@ -21,7 +21,7 @@ def is_halted(status: ClusterStatus) -> bool:
     """
     regions = status.regions
     return is_secondary(status) and bool(
-        regions.trouble or (regions.reigns[-1].cut_s and not regions.reigns[-1].begun)
+        regions.trouble or (regions.primary_terms[-1].cut_s and not regions.primary_terms[-1].begun)
     )
 
 
@@ -52,7 +52,7 @@ def backup_warning(regions: GlobalStatus) -> str:
         return ""
     return (
         f"The primary region {regions.primary} has no backup. Each region has its own:"
-        f" run `sixfold backup URL{_cluster_option_in(regions, regions.primary)}` in {regions.primary}, with an empty location."
+        f" run `sixfold backups enable URL{_cluster_option_in(regions, regions.primary)}` in {regions.primary}, with an empty location."
     )
 
 
@@ -61,16 +61,14 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
     if warning := backup_warning(regions):
         notes.append(Text(warning, style="yellow"))
     if regions.trouble:
-        way_out = (
-            f"Run `sixfold follow` with an empty --dir, or detach this region with `sixfold leave{option}`."
-        )
+        way_out = f"Run `sixfold regions follow` with an empty --dir, or detach this region with `sixfold regions remove{option}`."
         notes.append(Text(f"{regions.own} cannot replicate: {regions.trouble}. {way_out}", style="red"))
     if any(each.holds_commits for each in regions.members):
         why = f"no secondary region is within {regions.max_lag_s:g} s of {regions.primary}"
         line = f"Commits are blocked: {why}. Unblock them with `sixfold regions{option} --max-lag off`."
         notes.append(Text(line, style="red"))
     for name in regions.lost:
-        how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold delete {name}`"
+        how = f"open it with `sixfold restore {name} NEW`, or free its space with `sixfold snapshots delete {name}`"
         line = f"The snapshot {name} has this region's commits that were not replicated before a promotion: {how}."
         notes.append(Text(line, style="yellow"))
     return notes
@@ -79,7 +77,7 @@ def region_notes(regions: GlobalStatus) -> list[Text]:
 def primary_changes(regions: GlobalStatus) -> list[tuple[float, str]]:
     """Return the time and a description of each change of the primary region."""
     lines = []
-    for each in regions.reigns:
+    for each in regions.primary_terms:
         how = f"promoted with all commits up to {exact_time(each.cut_s)}" if each.cut_s else "a switchover"
         line = f"{each.primary} became the primary: {how if each.term > 1 else 'initial primary'}"
         lines.append((each.since_s, line))

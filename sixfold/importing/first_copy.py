@@ -14,7 +14,8 @@ from cluster.software import OFFERED, parse_version, series_of, version_key
 from db_instance.engines.programs import PACKAGES
 from launcher.data_directory import DataDirectory
 from proto.clusters_pb2 import MakeClusterRequest, Options
-from sixfold.clones import make_cluster, wait_for_new_cluster
+from sixfold.clusters.clones import make_cluster, wait_for_new_cluster
+from sixfold.clusters.software import described
 from sixfold.display.output import console, print_lines
 from sixfold.engines import bindir_of, fetch_for, running_version
 from sixfold.errors import CommandFailed
@@ -24,7 +25,6 @@ from sixfold.importing.importer import EngineImport, Importer, LoginRefused, Sou
 from sixfold.importing.pipelines import Program, outputs_of
 from sixfold.local.readiness import status_with_retry
 from sixfold.parsing.source_urls import PASSWORD_VARIABLE
-from sixfold.software import described
 
 
 class ImportOptions(NamedTuple):
@@ -91,7 +91,7 @@ def _continued_source(cluster: ImportingCluster, options: ImportOptions) -> Impo
 
 def _check_repeated_options(cluster: ImportingCluster, earlier: Import, options: ImportOptions) -> None:
     """Refuse the options that an import cannot change once its cluster exists."""
-    start_over = f"run `{cluster.command('delete')}`, and import again"
+    start_over = f"run `{cluster.command('clusters delete')}`, and import again"
     if options.once and earlier.follows:
         raise CommandFailed(f"{cluster.name} has begun to follow its source: for --once, {start_over}")
     if options.version is not None:
@@ -185,7 +185,7 @@ def _create_cluster(
         engine=engine,
         engine_version=version,
         options=Options(settings=settings),
-        record=[cluster.updated_record(job)],
+        importing=cluster.next_version(job).job,
     )
     created = make_cluster(cluster.client, request)
     wait_for_new_cluster(cluster.client, created.instance, cluster.name, cluster.dir, cluster.control)
@@ -222,5 +222,5 @@ def _advising_to_repeat(cluster: ImportingCluster) -> Iterator[None]:
     except CommandFailed as error:
         raise CommandFailed(
             f"{str(error).rstrip('. ')}. The copy is incomplete: run the same command again, or give up with"
-            f" `{cluster.command('delete')}`"
+            f" `{cluster.command('clusters delete')}`"
         ) from error

@@ -15,16 +15,18 @@ from launcher import pids
 from launcher.data_directory import DataDirectory, DeploymentSpec
 from proto import status_pb2 as pb
 from proto.capacity_pb2 import Capacity
+from runtime.other_users import admission_library
 from sixfold.api_access import api_usage_lines
-from sixfold.capacity import apply_capacity
 from sixfold.client_programs import shortest_invocation
 from sixfold.cluster_status import status_of
+from sixfold.clusters.capacity import apply_capacity
 from sixfold.display.capacity_status import pause_lines
 from sixfold.display.command_hints import command
 from sixfold.display.output import console, print_lines
 from sixfold.display.status_warnings import warnings
 from sixfold.engines import client_bindir, connection_lines, login_of, writer_connection_lines
 from sixfold.local import machine_up, systemd
+from sixfold.local.other_users import WITHOUT_LIBRARY
 from sixfold.local.readiness import did_not_start, status_or_none
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
@@ -54,10 +56,12 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
     print_lines(machine_up.how_to_join(spec, found, folder) if spec.machine else ())
     for process in spec.processes:
         if process.wanted in (DesiredState.KILLED, DesiredState.PAUSED):
-            start_it = command("start", process.id, dir=dir)
+            start_it = command("faults restart", process.id, dir=dir)
             console.out(f"{process.id} is {process.wanted}: start it with `{start_it}`")
     for warning in notes:
         console.print(warning, soft_wrap=True)
+    if not admission_library():
+        console.print(WITHOUT_LIBRARY, style="yellow", soft_wrap=True)
     print_lines(pause_lines(found)[:1] if found.paused else ())
     if started and not detach:
         systemd.notify_ready(notify_socket)
@@ -130,7 +134,7 @@ def _summary(found: pb.ClusterStatus | None) -> str:
     if found is None:
         return (
             "the control plane is not responding; it restarts automatically, except after `sixfold"
-            " kill control`"
+            " faults kill control`"
         )
     count = sum(each.state == "running" for each in found.processes)
     return f"running: {count} processes, epoch {found.epoch}, vdl {found.vdl}. Ctrl-C stops {'this machine' if found.machines else 'the deployment'}"

@@ -2,12 +2,14 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
 
+import pymysql
 import pytest
 
 from cluster.engine import EngineName
@@ -186,6 +188,55 @@ def test_errors_and_differences_stop_the_cut_over(shared_cluster, source, passwo
         assert rows(new, "SELECT DISTINCT status FROM information_schema.events") == [("ENABLED",)]
         assert rows(new, "SELECT user FROM mysql.user WHERE user = 'stranger'") == rows(new, _APPLIER) == []
         cluster.must("delete", name)
+
+
+def test_an_administrator_cannot_act_as_the_account_of_a_mysql_import(shared_cluster, password_file):
+    cluster, account = shared_cluster, "sixfold_import@localhost"
+    with shop_source(EngineName.MYSQL) as source, source.connect() as old:
+        cluster.must("import", "guarded", "--from", source.url, "--password-file", password_file)
+        with _connect(cluster, source, "guarded") as new:
+            for statement in (
+                f"CREATE DEFINER = {account} PROCEDURE borrowed() SET sql_log_bin = 0",
+                f"GRANT {account} TO CURRENT_USER",
+                f"CREATE USER borrower DEFAULT ROLE {account}",
+                f"RENAME USER {account} TO borrower",
+                f"DROP USER {account}",
+            ):
+                with pytest.raises(pymysql.Error, match="SYSTEM_USER"):
+                    execute(new, statement)
+
+            execute(
+                old,
+                "CREATE DEFINER = owner FUNCTION late() RETURNS int DETERMINISTIC RETURN 7",
+                "CREATE DEFINER = owner VIEW later AS SELECT late()",
+                "CREATE DEFINER = owner TRIGGER latest BEFORE DELETE ON orders FOR EACH ROW DO 0",
+                f"CREATE DEFINER = owner EVENT daily {_DAILY}",
+                "ALTER DEFINER = 'owner'@'%' EVENT daily COMMENT 'changed'",
+                "CREATE ROLE clerk",
+                "SET PASSWORD FOR clerk = 'any'",
+                "INSERT INTO orders (id) VALUES (9000)",
+            )
+            wait_until(
+                lambda: rows(new, "SELECT 1 FROM orders WHERE id = 9000"),
+                lambda: str(_report(cluster, "guarded")),
+                60,
+            )
+            assert rows(
+                new, "SELECT definer FROM information_schema.triggers WHERE trigger_name = 'latest'"
+            ) == [("owner@%",)]
+            assert not re.search("SET_ANY_DEFINER|GRANT OPTION", str(rows(new, f"SHOW GRANTS FOR {account}")))
+
+            execute(
+                old,
+                f"CREATE DEFINER = {account} PROCEDURE lent() DO 0",
+                "CREATE DEFINER = owner PROCEDURE next() DO 0",
+            )
+            wait_until(
+                lambda: "drop my_shop.lent" in _report(cluster, "guarded")["error"],
+                lambda: str(_report(cluster, "guarded")),
+                60,
+            )
+        cluster.must("delete", "guarded")
 
 
 def test_a_single_copy_and_an_abandoned_import(shared_cluster, source, password_file):

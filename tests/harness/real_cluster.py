@@ -16,7 +16,7 @@ from launcher.data_directory import SUPERVISOR, DataDirectory, DeploymentSpec
 from launcher.pids import find, has_exited
 from runtime.addresses import host_and_port
 from sixfold.cluster_status import status_of
-from sixfold.commands.status import status_object
+from sixfold.display.status import status_object
 from sixfold.local.layout import cluster_spec
 from tests.harness.dialects import (
     DIALECTS,
@@ -65,6 +65,10 @@ class Cluster:
     def run(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "sixfold", *arguments]
         environment = {**os.environ, "PYTHONPATH": str(_ROOT), "SIXFOLD_CONTROL": ""}
+        if installed := os.environ.get(
+            "SIXFOLD_TEST_COMMAND"
+        ):  # the command of an installed wheel (.ci/test-wheel)
+            command, environment["PYTHONPATH"] = [installed, *arguments], ""
         return subprocess.run(
             command,
             cwd=self.folder.path.parent,

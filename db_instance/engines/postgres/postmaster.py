@@ -106,7 +106,7 @@ class Postmaster:
         }
         if stops_subscriptions:
             folders |= self._hold_back_subscriptions()
-        self._process = await self.sandbox.launch(f"exec {server}", folders)
+        self._process = await self.sandbox.launch_server(f"exec {server}", folders, env.admission, folder)
         self.shipping.server_runs = True
         self._process.ended.add_done_callback(self._on_ended)
         self.run_beside(self.sandbox.limit_log(self.clock))

@@ -96,10 +96,10 @@ async def test_a_refusal_changes_nothing_and_has_one_line(tmp_path):
             ("wrong", _STATUS, "does not belong to this deployment"),
             (old, _STATUS, "of old has expired"),
             (gone, _STATUS, "of gone was revoked"),
-            (looker, _FAILOVER, "requires the role operate, but lea has the role look"),
-            (looker, clusters_pb2.GetRecordsRequest(), "administer"),
+            (looker, _FAILOVER, "requires the role operator, but lea has the role viewer"),
+            (looker, clusters_pb2.GetRecordsRequest(), "role admin"),
             (looker, clusters_pb2.GetRecordsRequest(prefix="arn:aws:secretsmanager:x"), "operate"),
-            (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "administer"),
+            (looker, pb.MakeTokenRequest(name="me", right="administer", lifetime_s=9), "role admin"),
             (looker, pb.ActForRequest(method=CONTROL.method(type(_FAILOVER))), "own processes"),
             (admin, pb.GetKeyRequest(), "own processes"),
         ]
@@ -132,7 +132,7 @@ async def test_the_next_control_plane_has_the_changes_but_no_secret(tmp_path):
         await port.ask(pb.ActForRequest(behalf=behalf, method=method, request=_FAILOVER.SerializeToString()))
         await port.ask(_STATUS, made.token)
         await port.ask(control_pb2.GetVolumeRequest())
-        with pytest.raises(NotAllowed, match="jane has the role operate"):
+        with pytest.raises(NotAllowed, match="jane has the role operator"):
             await port.ask(pb.ActForRequest(behalf=behalf, method=RIGHTS.method(pb.MakeTokenRequest)))
         with pytest.raises(InvalidRequest):
             await port.ask(pb.RevokeTokenRequest(name=made.token))
@@ -167,18 +167,18 @@ def test_a_flood_evicts_only_its_own_lines():
 
     first = {1: line(AuditCategory.CHANGES, "jane"), 2: line(AuditCategory.REFUSALS, "lea")}
     flood = {
-        n: line(AuditCategory.CHANGES, "bot") if n % 2 else line(AuditCategory.STRANGERS, str(n))
+        n: line(AuditCategory.CHANGES, "bot") if n % 2 else line(AuditCategory.UNAUTHENTICATED, str(n))
         for n in range(3, 4100)
     }
     kept = with_entries(first, flood)
     assert first.keys() < kept.keys() and 4099 in kept
-    assert len(kept) == ENTRIES_MAX[AuditCategory.CHANGES] + ENTRIES_MAX[AuditCategory.STRANGERS] + 1
+    assert len(kept) == ENTRIES_MAX[AuditCategory.CHANGES] + ENTRIES_MAX[AuditCategory.UNAUTHENTICATED] + 1
 
 
 def test_certificates_and_plain_callers_beyond_loopback(tmp_path):
     assert local_owners("0.0.0.0:5450", tmp_path) is None and 0 in local_owners("127.0.0.1:5450", tmp_path)
-    secure = State(trust=Pki("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
-    mixed, plain = replace(secure, trust=Pki("", "", accepts_plain=True)), Caller("10.0.0.1:1")
+    secure = State(pki=Pki("", ""), machines=(Machine("m2", "az2", "", 0, removed=True),))
+    mixed, plain = replace(secure, pki=Pki("", "", accepts_plain=True)), Caller("10.0.0.1:1")
     tls = replace(plain, is_encrypted=True)
 
     def right(caller, state):

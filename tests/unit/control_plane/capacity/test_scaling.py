@@ -14,14 +14,14 @@ from control_plane.capacity.scaling_rules import (
     ScalingPolicy,
     Undrain,
     after,
-    set_scaling,
 )
+from control_plane.clusters.capacity_rules import set_scaling
 from control_plane.state import cluster_specs, rules
 from control_plane.state.event_log import with_events
 from control_plane.state.model import Instance, WriterTerm
 from control_plane.state.state import State
 from endpoints.balancing import rank_targets, readers_or_writer
-from sixfold.commands.autoscale import parse_target
+from sixfold.clusters.scaling import parse_target
 from sixfold.errors import CommandFailed
 from volume.errors import InvalidRequest
 

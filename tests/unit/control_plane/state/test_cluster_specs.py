@@ -1,6 +1,7 @@
 """The rules for cluster specs: TTLs, stops, ports, names, API records and events."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -49,7 +50,7 @@ def test_a_cluster_without_instances_stays_a_cluster_even_if_an_older_release_cr
     old = rules.change_spec(DEV, "dev", is_cluster=False)
     state = forked(rules.remove_instance(old, "dev-db1"), "dev", "kept")
     assert state.is_cluster("dev") and not state.is_cluster("kept")
-    assert "add-reader --cluster dev" in cluster_specs.idle_reason(state, "dev")
+    assert "instances add --cluster dev" in cluster_specs.idle_reason(state, "dev")
 
 
 def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
@@ -64,14 +65,14 @@ def test_a_copy_with_a_ttl_expires_no_later_than_its_source():
 
 
 def test_a_protected_cluster_outlives_its_ttl_and_copies_inherit_neither():
-    record = ApiRecord("arn:aws:rds:r:0:cluster:dev", '{"DeletionProtection": true}', cluster="dev")
-    state = backtracked(put_api_records(cluster_specs.set_ttl(DEV, "dev", 10, 1000), [record]), "dev")
+    protect = partial(rules.change_spec, name="dev", deletion_protection=True)
+    state = backtracked(protect(cluster_specs.set_ttl(DEV, "dev", 10, 1000)), "dev")
     with pytest.raises(Protected, match="dev --no-deletion-protection"):
         begin_deletion(state, "dev")
     state = cluster_specs.set_ttl(cloned(state, "dev", "copy"), "copy", 10, 2000)
     assert [is_due(state, *each) for each in (("dev", 2000), ("copy", 2000), ("copy", 2010))] == [0, 0, 1]
-    assert is_due(put_api_records(state, [replace(record, json="{}", version=1)]), "dev", 2000)
-    assert is_due(put_api_records(begin_deletion(DEV, "dev"), [record]), "dev", 0)
+    assert is_due(protect(state, deletion_protection=False), "dev", 2000)
+    assert is_due(protect(begin_deletion(DEV, "dev")), "dev", 0)
 
 
 def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
@@ -83,7 +84,7 @@ def test_a_restore_has_the_options_of_its_backup_unless_it_makes_a_region():
     following = RegionState("west", GlobalTopology("id", (), (PrimaryTerm(1, "id", "east", 0),), "sixfold"))
     for region_state, options in ((RegionState(), OPTIONS), (following, ClusterParameters())):
         state = begin_restore(
-            State(standing=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
+            State(main_region_state=region_state), RestoreSpec("main", "/b"), "", restore_plan, (), 1
         )
         assert assign_name(state, "main").spec("main").options == options
 
@@ -96,7 +97,7 @@ def test_a_backtrack_keeps_what_belongs_to_the_cluster():
     assert forked(state, "dev~1", "early").spec("early").options.admin == OPTIONS.admin
     state = rules.delete_volume(state, "dev~1")
     assert state.record("dev").number == before.record("dev").number
-    assert (state.spec("dev").expires_s, list(state.memos)) == (100, ["k"])
+    assert (state.spec("dev").expires_s, list(state.api_records)) == (100, ["k"])
     assert (state.source_of("dev"), state.source_of("child")) == ("main", "dev")
     assert cloned(rules.delete_volume(state, "dev"), "child", "dev").source_of("child") == ""
 
@@ -109,14 +110,14 @@ def test_options_get_a_version_only_when_they_change():
 
 def test_a_start_in_the_middle_of_a_stop_lets_the_processes_end_first():
     stopped = cluster_specs.set_stopped(DEV, "dev", True)
-    with pytest.raises(InvalidRequest, match="start-cluster dev"):
+    with pytest.raises(InvalidRequest, match="clusters start dev"):
         cluster_specs.restart_instance(stopped, "dev-db1")
     assert not cluster_specs.set_stopped(stopped, "dev", False).spec("dev").runs
 
 
 def test_another_port_moves_endpoints_and_instances():
     state = cluster_specs.set_port(DEV, "dev", 6000, 5440)
-    assert state.spec("dev").halting
+    assert state.spec("dev").stopping
     assert set(cluster_specs.assignment_of(state, "dev", state.instances_of("dev")[0], 1).reached_at) == {
         *("127.0.1.1:6000", "127.0.1.1:6001", "127.0.1.2:6000", "127.0.1.11:6000"),
         *(f"{host}.dev.sixfold:6000" for host in ("cluster", "reader", "dev-db1")),
@@ -159,7 +160,7 @@ def test_api_records_need_their_version_and_go_with_what_they_describe():
         with pytest.raises(InvalidRequest):
             put_api_records(state, [wrong])
     assert encode_changes(state, put_api_records(state, [ApiRecord("free", "", 1)])) == {"memo/free": None}
-    assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").memos) == ["free"]
+    assert list(rules.delete_volume(rules.remove_instance(state, "dev-db1"), "dev").api_records) == ["free"]
 
 
 def test_events_are_derived_from_the_changes():
