@@ -27,10 +27,11 @@ def suggestion(name: str, known: Iterable[str]) -> str:
 
 
 def check_cluster_exists(client: ControlClient, name: str) -> None:
-    """Raise CommandFailed unless a volume has this name, or a restore that has no volume yet."""
+    """Raise CommandFailed unless this names a volume, or a cluster or a restore that has none at the moment."""
     known = [each.volume.name for each in client.clusters()]
-    if name not in known and not client.status(name).restore.state:
-        raise CommandFailed(no_such_cluster(name) + suggestion(name, known))
+    if name in known or name in cluster_names(client) or client.status(name).restore.state:
+        return
+    raise CommandFailed(no_such_cluster(name) + suggestion(name, known))
 
 
 def cluster_of_instance(client: ControlClient, instance: str) -> str:
