@@ -11,6 +11,11 @@ PROTECTION: Final = "DeletionProtection"
 _CLUSTER_ARN: Final = re.compile(r"arn:aws:rds:[^:]*:[^:]*:cluster:([^:]+)")
 
 
+def cluster_key(name: str) -> str:
+    """Return the key under which the API stores the cluster's record (api/arns.py)."""
+    return f"arn:aws:rds:us-west-2:000000000000:cluster:{name}"
+
+
 def cluster_in_key(key: str) -> str:
     """Return the name of the cluster whose API record has this key; empty for every other record."""
     return found[1] if (found := _CLUSTER_ARN.fullmatch(key)) else ""

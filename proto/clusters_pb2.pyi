@@ -225,6 +225,7 @@ class Cluster(_message.Message):
     engine_version: _builtins.str
     """the release that a writer ran last; until then, what was requested. Empty if unknown"""
     deletion_protection: _builtins.bool
+    """not set by releases that keep it in the cluster's API record"""
     @_builtins.property
     def options(self) -> Global___Options: ...
     @_builtins.property
@@ -278,15 +279,20 @@ class Cluster(_message.Message):
         upgrade: _upgrades_pb2.Upgrade | None = ...,
         requested: _instance_pb2.Software | None = ...,
         engine_version: _builtins.str = ...,
-        deletion_protection: _builtins.bool = ...,
+        deletion_protection: _builtins.bool | None = ...,
         backup_schedule: _abc.Iterable[Global___BackupSchedule] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "capacity", b"capacity", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "capacity", b"capacity", "deletion_protection", b"deletion_protection", "has_regions", b"has_regions", "options", b"options", "requested", b"requested", "scaling", b"scaling", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection", "_has_regions", b"_has_regions", "backup_schedule", b"backup_schedule", "capacity", b"capacity", "created_s", b"created_s", "custom_endpoint", b"custom_endpoint", "deleting", b"deleting", "deletion_protection", b"deletion_protection", "encrypted", b"encrypted", "endpoint", b"endpoint", "engine", b"engine", "engine_version", b"engine_version", "expires_s", b"expires_s", "has_regions", b"has_regions", "instance", b"instance", "is_snapshot", b"is_snapshot", "moment_s", b"moment_s", "name", b"name", "number", b"number", "options", b"options", "paused", b"paused", "paused_s", b"paused_s", "readable_since_s", b"readable_since_s", "reader_endpoint", b"reader_endpoint", "ready", b"ready", "requested", b"requested", "scaling", b"scaling", "source", b"source", "stopped", b"stopped", "stopping", b"stopping", "upgrade", b"upgrade", "window_s", b"window_s", "woken_by", b"woken_by", "woken_s", b"woken_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__deletion_protection: _TypeAlias = _typing.Literal["deletion_protection"]  # noqa: Y015
+    _WhichOneofArgType__deletion_protection: _TypeAlias = _typing.Literal["_deletion_protection", b"_deletion_protection"]  # noqa: Y015
     _WhichOneofReturnType__has_regions: _TypeAlias = _typing.Literal["has_regions"]  # noqa: Y015
     _WhichOneofArgType__has_regions: _TypeAlias = _typing.Literal["_has_regions", b"_has_regions"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__deletion_protection) -> _WhichOneofReturnType__deletion_protection | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__has_regions) -> _WhichOneofReturnType__has_regions | None: ...
 
 Global___Cluster: _TypeAlias = Cluster  # noqa: Y015

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from cluster.imports import Import
 from cluster.networks import parse_networks
-from cluster.protection import PROTECTION, cluster_in_key, cluster_record
+from cluster.protection import PROTECTION, cluster_in_key, cluster_key, cluster_record
 from cluster.schedules import BACKUP_JOBS, parse_schedule
 from cluster.software import DEFAULT_SOFTWARE, Software, check_software
 from control_plane.state.api_records import put_api_records
@@ -47,7 +47,6 @@ NEW_FIELDS: Final[dict[type, tuple[str, ...]]] = {
 """The fields that format 8 lacks, besides `State.clock`. They are not stored while they have their defaults."""
 
 _OWN: Final = "sixfold:"
-_CLUSTER_KEY: Final = "arn:aws:rds:us-west-2:000000000000:cluster:"
 _UNREADABLE: Final = (*MALFORMED, RecursionError, InvalidRequest)
 
 
@@ -256,7 +255,7 @@ def _record(key: str, value: Any, *, version: int = 1, cluster: str = "", instan
 
 def _cluster_record(state: State, name: str) -> ApiRecord:
     """Return the API's record of a protected cluster. If the API has stored none, its version is 0."""
-    key = _CLUSTER_KEY + name
+    key = cluster_key(name)
     record = state.api_records.get(key) or ApiRecord(key, '{"region": ""}', 0, name)
     return replace(record, json=json.dumps(cluster_record(record.json) | {PROTECTION: True}))
 
