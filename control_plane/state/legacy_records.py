@@ -283,9 +283,8 @@ def _put_own(state: State, record: ApiRecord) -> State:
     name = record.key.partition("/")[2]
     if record.json and not state.has_volume(name):
         raise InvalidRequest(f"cannot store {record.key[:80]}: no cluster or snapshot has that name")
-    put_api_records(
-        replace(state, api_records=records_for_clients(state)), [record]
-    )  # checks its version and size
+    as_seen = replace(state, api_records=records_for_clients(state))
+    put_api_records(as_seen, [record])  # only to check its version and size
     changed = _absorbed(state, replace(record, version=record.version + 1))
     if (script := changed.spec(name).prepare_script) != state.spec(name).prepare_script:
         return set_script(state, name, script)

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 
 from cluster.engine import EngineName
 from cluster.parameters import canonical_name
-from cluster.protection import PROTECTION, cluster_key, cluster_record
 from proto import clusters_pb2 as pb
 from sixfold.clusters.capacity import wait_until_settled
 from sixfold.clusters.software import described, restart_instance
@@ -19,10 +18,6 @@ def settings_of(client: ControlClient, cluster: str) -> pb.Cluster:
     """Return the cluster's settings, as the RDS API and the console read them. Raises CommandFailed."""
     if (found := described(client, cluster)).is_snapshot:
         raise CommandFailed(no_such_cluster(cluster))
-    if not found.HasField("deletion_protection"):  # a previous release leads, during a rolling upgrade
-        records = client.ask(pb.GetRecordsRequest(prefix=cluster_key(cluster)), pb.GetRecordsReply).record
-        own = (cluster_record(each.json) for each in records if each.key == cluster_key(cluster))
-        found.deletion_protection = bool(next(own, {}).get(PROTECTION))
     return found
 
 

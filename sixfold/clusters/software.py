@@ -4,6 +4,7 @@ import time
 from typing import Final
 
 from clients.instance import software_message
+from cluster.protection import PROTECTION, cluster_key, cluster_record
 from cluster.software import Software
 from proto import clusters_pb2 as pb
 from proto.instance_pb2 import FetchReply
@@ -21,8 +22,17 @@ def described(client: ControlClient, cluster: str) -> pb.Cluster:
     """Return the cluster's spec and state. Raises CommandFailed."""
     for each in client.describe():
         if each.name == cluster:
+            if not each.HasField("deletion_protection"):
+                each.deletion_protection = _is_protected_by_record(client, cluster)
             return each
     raise CommandFailed(no_such_cluster(cluster))
+
+
+def _is_protected_by_record(client: ControlClient, cluster: str) -> bool:
+    """Ask the control plane of a previous release, which may lead during a rolling upgrade."""
+    key = cluster_key(cluster)
+    records = client.ask(pb.GetRecordsRequest(prefix=key), pb.GetRecordsReply).record
+    return any(cluster_record(each.json).get(PROTECTION) for each in records if each.key == key)
 
 
 def fetch_everywhere(client: ControlClient, cluster: str, software: Software) -> str:
