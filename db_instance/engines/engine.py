@@ -4,7 +4,7 @@ A new engine implements `Engine`, and adds its `EngineKind` to kinds.py.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
@@ -25,6 +25,8 @@ from volume.limits import GIB, MIB
 Programs = TypeVar("Programs")
 UntilSoleWriter = Callable[[], Awaitable[None]]
 """Returns when no older writer can answer clients any more."""
+Prefetch = Callable[[Mapping[str, Collection[range]]], Awaitable[None]]
+"""Brings these ranges of bytes to this machine. The keys are the paths of files on the volume."""
 
 
 class EngineError(Exception):
@@ -186,6 +188,7 @@ class EngineEnvironment:
     """The password of MySQL's replicas since the last rotation. If it is empty, the one on the volume applies."""
     memory_bytes: int = field(default_factory=usable_bytes)
     """The engine sizes its buffers by this."""
+    prefetch: Prefetch | None = None
 
 
 def buffer_mib(memory_bytes: int) -> int:

@@ -30,6 +30,7 @@ from db_instance.engines.load_source import ActiveSessions, HasLoadSource, LoadS
 from db_instance.load.sampler import LoadSampler
 from db_instance.parameter_applier import ParameterApplier
 from db_instance.passwords import current_passwords, keep_passwords_set
+from db_instance.prefetch import prefetch_blocks
 from db_instance.served_files import NewMount, ServedFiles, served_files
 from db_instance.software import Installation, Installations
 from db_instance.start_pages import StartPages
@@ -168,6 +169,7 @@ class InstanceRole(ABC):
             read=served.files.read_file,
             copy_in=served.files.copy_in,
             make_durable=served.files.flush,
+            prefetch=partial(prefetch_blocks, served.files),
             local=config.dir,
             lease=context.lease,
             addresses=tuple(host_and_port(address)[0] for address in addresses),
