@@ -1,4 +1,4 @@
-"""Reads PostgreSQL's WAL segments and timeline history files, as far as needed to say where the WAL ends. Pure.
+"""Reads PostgreSQL's WAL segments and timeline history files: where the WAL ends, and which blocks it changes. Pure.
 
 `pg_waldump` could do this, but some distributions do not install it with the server.
 """
@@ -6,6 +6,8 @@
 import re
 import struct
 from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
 from typing import Final, NamedTuple
 
 from volume.page import checksum, extend_checksum
@@ -20,6 +22,19 @@ _FIRST_PAGE: Final = struct.Struct("=8xQI16xI")
 _RECORD: Final = struct.Struct("=I4xQ4xI")
 """A record's header: its total size, the position of the previous record, and its CRC."""
 _CRC_OFFSET: Final = 20
+_SIZE: Final = struct.Struct("=I")
+
+_BLOCK_HEADER: Final = struct.Struct("=BBH")
+"""The header of a block reference: its id, its fork and flags, and the size of its data (xlogrecord.h)."""
+_IMAGE_HEADER: Final = struct.Struct("=H2xB")
+"""The header of a full-page image: its size and flags."""
+_BLOCK_ID_MAX: Final = 32
+_FORK, _HAS_IMAGE, _WILL_INIT, _SAME_RELATION = 0x0F, 0x10, 0x40, 0x80
+_HAS_HOLE, _IS_COMPRESSED = 0x01, 0x1C
+_RELATION_BYTES: Final = 12
+_BLOCK: Final = struct.Struct("=IIIIB")
+"""A block: its tablespace, database, relation, number and fork."""
+_FORK_BYTES: Final = [bytes([fork]) for fork in range(_FORK + 1)]
 
 
 class WalPosition(NamedTuple):
@@ -51,6 +66,10 @@ def segments_in(names: Iterable[str], segment_bytes: int) -> dict[WalPosition, s
     }
 
 
+def segment_name(start: WalPosition, segment_bytes: int) -> str:
+    return f"{start.timeline:08X}{start.offset >> 32:08X}{(start.offset & 0xFFFFFFFF) // segment_bytes:08X}"
+
+
 def is_recycled(name: bytes, size: int, head: bytes) -> bool:
     """Return True if this segment still begins with WAL of an earlier position. PostgreSQL writes segments from
     their start."""
@@ -60,22 +79,33 @@ def is_recycled(name: bytes, size: int, head: bytes) -> bool:
     return any(0 < address < start.offset for start in segments_in([name.decode("latin-1")], size))
 
 
-def last_record(segment: bytes, start: int) -> int | None:
-    """Return the position of the last record that recovery can reach in the segment that begins at `start`.
+class _Records(NamedTuple):
+    """The content of a segment's written pages, without their headers."""
 
-    Only records that lie entirely in the segment count. The result is None if there is none.
-    """
-    if len(segment) < _FIRST_PAGE.size:
-        return None
-    address, continued, page_bytes = _FIRST_PAGE.unpack_from(segment)
-    if address != start:
-        return None
+    data: bytes
+    first: int
+    """Where the first record begins that does not continue from the previous segment."""
+    page_bytes: int
+
+
+def _records_in(segment: bytes, start: int) -> _Records:
+    if len(segment) < _FIRST_PAGE.size or _FIRST_PAGE.unpack_from(segment)[0] != start:
+        return _Records(b"", 0, 0)
+    _, continued, page_bytes = _FIRST_PAGE.unpack_from(segment)
     pages = [segment[_FIRST_PAGE.size : page_bytes]]
     for at in range(page_bytes, len(segment) - page_bytes + 1, page_bytes):
         if _PAGE.unpack_from(segment, at)[0] != start + at:
             break
         pages.append(segment[at + _PAGE.size : at + page_bytes])
-    records, at, last = b"".join(pages), _aligned(continued), None
+    return _Records(b"".join(pages), _aligned(continued), page_bytes)
+
+
+def last_record(segment: bytes, start: int) -> int | None:
+    """Return the position of the last record that recovery can reach in the segment that begins at `start`.
+
+    Only records that lie entirely in the segment count. The result is None if there is none.
+    """
+    (records, at, page_bytes), last = _records_in(segment, start), None
     while at + _RECORD.size <= len(records):
         size, previous, crc = _RECORD.unpack_from(records, at)
         if not _RECORD.size <= size <= len(records) - at or last not in (None, previous):
@@ -87,6 +117,62 @@ def last_record(segment: bytes, start: int) -> int | None:
         last = start + page * page_bytes + _PAGE.size + within
         at += _aligned(size)
     return last
+
+
+class Block(NamedTuple):
+    """A block of a relation's fork."""
+
+    tablespace: int
+    database: int
+    relation: int
+    number: int
+    fork: int
+
+
+class BlockReferences:
+    """Finds the blocks that a replay reads, in consecutive segments.
+
+    The result is only a hint: checksums are not verified, and a record that spans two segments may be missed.
+    """
+
+    def __init__(self, redo: int) -> None:
+        """`redo` is the position at which the replay begins."""
+        self._redo = redo
+        self._is_read: dict[bytes, bool] = {}
+        """The encoded blocks in the order of their first reference. False if that one replaces the whole block."""
+
+    def scan(self, segment: bytes, start: int) -> list[Block]:
+        """Return the blocks that the replay of this segment reads, and that no earlier segment refers to."""
+        (records, at, page_bytes), known = _records_in(segment, start), len(self._is_read)
+        if records and self._redo > start:
+            page, within = divmod(self._redo - start, page_bytes)
+            at = max(at, page * (page_bytes - _PAGE.size) + within - _FIRST_PAGE.size)
+        with suppress(struct.error):  # the last record is incomplete
+            self._scan_records(records, at)
+        new = islice(self._is_read.items(), known, None)
+        return [Block._make(_BLOCK.unpack(block)) for block, is_read in new if is_read]
+
+    def _scan_records(self, records: bytes, next_record: int) -> None:
+        # Clients wait for this loop, so it calls no Python function.
+        size_at, header_at, note = _SIZE.unpack_from, _BLOCK_HEADER.unpack_from, self._is_read.setdefault
+        relation, header_bytes = bytes(_RELATION_BYTES), _RECORD.size
+        while (size := size_at(records, next_record)[0]) >= header_bytes:
+            at, headers_end = next_record + header_bytes, next_record + size
+            next_record += size + 7 & -8
+            while at < headers_end:
+                id, flags, data_bytes = header_at(records, at)
+                if id > _BLOCK_ID_MAX:
+                    break
+                at, headers_end = at + 4, headers_end - data_bytes
+                if flags & _HAS_IMAGE:
+                    image_bytes, image_flags = _IMAGE_HEADER.unpack_from(records, at)
+                    at += 7 if image_flags & _HAS_HOLE and image_flags & _IS_COMPRESSED else 5
+                    headers_end -= image_bytes
+                if not flags & _SAME_RELATION:
+                    relation, at = records[at : at + _RELATION_BYTES], at + _RELATION_BYTES
+                size_at(records, at)  # raises if the block number is cut off
+                block = relation + records[at : (at := at + 4)] + _FORK_BYTES[flags & _FORK]
+                note(block, not flags & (_HAS_IMAGE | _WILL_INIT))
 
 
 def _aligned(size: int) -> int:

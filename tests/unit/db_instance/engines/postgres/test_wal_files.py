@@ -1,10 +1,17 @@
 """Finding the end of PostgreSQL's WAL. tests/cluster/test_restore_points.py does it with real WAL."""
 
+import random
 import struct
 
 import pytest
 
-from db_instance.engines.postgres.wal_files import WalPosition, is_replayed, last_record, segments_in
+from db_instance.engines.postgres.wal_files import (
+    BlockReferences,
+    WalPosition,
+    is_replayed,
+    last_record,
+    segments_in,
+)
 from volume.page import checksum
 
 START, PAGE = 1 << 32, 256
@@ -44,6 +51,18 @@ def test_records_that_recovery_cannot_reach_do_not_count() -> None:
     assert last_record(bytes(data), START + 8 * PAGE) is None  # a recycled segment
     assert last_record(bytes(_segment([], continued=9000)[0]), START) is None
     assert last_record(b"", START) is None
+
+
+def test_the_scan_for_blocks_survives_any_content() -> None:
+    rng = random.Random(1)
+    for _ in range(300):
+        data, _ = _segment([40, 90, 300, 700, 9000])
+        for at in rng.choices(range(40, len(data)), k=600):
+            data[at] = (
+                rng.choice([0, 1, 0x10, 0x80, rng.randrange(256)]) if data[at] == ord("r") else data[at]
+            )
+        blocks = BlockReferences(START).scan(bytes(data[: rng.randrange(len(data))]), START)
+        assert len(set(blocks)) == len(blocks)
 
 
 def test_a_name_says_where_its_segment_begins() -> None:
