@@ -1,7 +1,7 @@
 """Queries a running PostgreSQL for its activity: connections, WAL and, on a reader, the state of replication."""
 
 import asyncio
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg.rows import namedtuple_row
@@ -44,6 +44,8 @@ SELECT {_COMMON},
        (pg_current_wal_flush_lsn() - '0/0')::bigint AS position,
        ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int AS timeline,
        current_setting('synchronous_standby_names') <> '' AS forbids_skipping,
+       pg_size_bytes(current_setting('max_wal_size')) AS max_wal_bytes,
+       extract(epoch FROM current_setting('checkpoint_timeout')::interval)::float8 AS checkpoint_timeout_s,
        CASE WHEN current_setting('wal_level') = 'minimal' THEN 'wal_level=minimal'
             WHEN current_setting('max_wal_senders') = '0' THEN 'max_wal_senders=0' ELSE '' END AS refuses_readers
 """
@@ -67,6 +69,13 @@ SELECT {_COMMON},
 """
 
 
+class CheckpointSettings(NamedTuple):
+    """A server's `max_wal_size` and `checkpoint_timeout`."""
+
+    max_wal_bytes: int
+    timeout_s: float
+
+
 class Monitor:
     """Runs monitoring queries on one session, which stays open unless it would block users' statements."""
 
@@ -77,6 +86,8 @@ class Monitor:
         """Reader only: True if it is streaming from the writer, or if its users block the replay."""
         self.receiver = 0
         """Reader only: the process id of its WAL receiver while that streams, else 0."""
+        self.checkpoints = CheckpointSettings(0, 0.0)
+        """Writer only: its settings, as of the last activity."""
         self.load_queries = 0
         """The number of queries for the database load. They do not count as the cluster's transactions."""
         self._sessions = sessions
@@ -88,6 +99,7 @@ class Monitor:
 
     async def of_writer(self) -> Activity:
         row = await self.query(_OF_WRITER)
+        self.checkpoints = CheckpointSettings(row.max_wal_bytes, row.checkpoint_timeout_s)
         if row.superuser and row.database:
             self._sessions.hint = Login(row.superuser, row.database)
         return Activity(
