@@ -1,5 +1,6 @@
 """PostgreSQL as the writer: creates the database, detaches a copy from its source, and recovers."""
 
+import asyncio
 import signal
 from typing import Final
 
@@ -7,7 +8,9 @@ import psycopg
 
 from db_instance.engines.engine import (
     Activity,
+    EngineError,
     EngineKilled,
+    Prefetch,
     UntilSoleWriter,
 )
 from db_instance.engines.postgres import copies
@@ -18,6 +21,8 @@ from db_instance.engines.postgres.maintenance import Maintenance
 from db_instance.engines.postgres.monitor import Monitor
 from db_instance.engines.postgres.postmaster import Postmaster
 from db_instance.engines.postgres.recovery_check import RecoveryCheck
+from db_instance.engines.postgres.recovery_target import RecoveryTarget
+from db_instance.engines.postgres.replay_prefetch import prefetch_catalogs, prefetch_for_replay
 from db_instance.engines.postgres.sessions import RESTORE_LOGIN, NoLoginAccepted, has_rows
 from db_instance.engines.postgres.settings import WRITER, implied
 from db_instance.engines.postgres.shipping import DELETE_SLOTS_OF_USERS
@@ -32,10 +37,12 @@ from db_instance.engines.postgres.start import (
 )
 from db_instance.engines.postgres.takeover import Takeover
 from db_instance.engines.postgres.upgrading import refuse_if_unfinished
+from runtime.loops import ErrorLog
+from volume.errors import VolumeError
 
 _POLL_S: Final = 0.02
 _COPY_CHECKPOINT_S: Final = 1.0
-"""How long a new copy defers its first checkpoint, whose writes would slow down its takeover and its first query."""
+"""How long a new copy defers its first checkpoint after its takeover. The writes would slow down its first query."""
 
 
 class Primary:
@@ -48,6 +55,8 @@ class Primary:
         self._takeover = takeover
         self._monitor = monitor
         self._recovery = RecoveryCheck(server.data)
+        self._recovery_target = RecoveryTarget(server)
+        self._is_prepared = asyncio.Event()
         self._maintenance = Maintenance(server)
         self._is_locked_out = server.env.local / "doors-closed"
         """A marker file: the next start re-enables a superuser's login (sessions.py)."""
@@ -69,6 +78,8 @@ class Primary:
         if await self._takeover.plan(owner, histories_used):
             self._server.settings = copies.inherited(chosen)
         is_new_copy = bool(self._takeover.new_owner)
+        if prefetch := self._server.env.prefetch:
+            self._server.run_beside(self._prefetch(prefetch))
         if not is_new_copy and (
             not histories_used or newest_timeline(await self._server.control()) > histories_used
         ):
@@ -93,6 +104,14 @@ class Primary:
             present = await self._data.last_timeline(control)
             await self._data.run(copies.take_timelines(present, histories_used))
             self._begins_timeline = True
+
+    async def _prefetch(self, prefetch: Prefetch) -> None:
+        """Fetch what the start will read. The server does not wait for this, and reads on demand what is missing."""
+        with ErrorLog("recovery.not_prefetched", EngineError, VolumeError):
+            if how_to_start(control := await self._server.control()) is not StartPlan.CLEAN:
+                await prefetch_for_replay(self._data, control, prefetch)
+            if self._takeover.new_owner:
+                await prefetch_catalogs(self._data, prefetch)
 
     async def start(self, alone: UntilSoleWriter) -> None:
         if self._is_locked_out.exists() and not self._begins_timeline:
@@ -135,6 +154,7 @@ class Primary:
         await self._server.until("ready")
         await self._data.run(copies.DELETE_EMPTY_HISTORY)
         if self._takeover.new_owner:
+            await self._is_prepared.wait()
             await self._clock.sleep(_COPY_CHECKPOINT_S)
         await self._server.checkpoint()
 
@@ -145,6 +165,7 @@ class Primary:
             await set_own_password(connection, self._server.env.password)
         await self._complete_takeover(connection)
         await self._maintenance.begin(connection)
+        self._is_prepared.set()
 
     async def _complete_takeover(self, connection: psycopg.AsyncConnection) -> None:
         takeover = self._takeover
@@ -168,6 +189,7 @@ class Primary:
     async def activity(self) -> Activity:
         ask = self._monitor.of_writer
         activity = await (self._idleness.observe(ask) if self._idleness else ask())
+        self._recovery_target.observe(activity, self._monitor.checkpoints)
         return activity._replace(
             stale_indexes=self._maintenance.stale_indexes, disabled=self._takeover.disabled
         )

@@ -1,0 +1,93 @@
+"""What keeps PostgreSQL's crash recovery short: the prefetch of its blocks, and additional checkpoints."""
+
+import re
+import subprocess
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+import pytest
+
+from db_instance.engines.postgres.data import DataDirectory
+from db_instance.engines.postgres.replay_prefetch import prefetch_for_replay
+from tests.harness.engine_host import EngineHost
+from tests.harness.real_cluster import Cluster
+from tests.harness.waiting import wait_until, wait_until_async
+
+_ROWS = "SELECT g AS id, repeat('x', 400) AS body FROM generate_series(1, {}) AS g"
+_REFERENCE = re.compile(r"blkref #\d+: rel \d+/\d+/(\d+) fork main blk (\d+)( \(FPW)?")
+
+
+@pytest.mark.parametrize("images", ["off", "on"])
+async def test_the_prefetch_names_the_blocks_that_the_replay_reads(host_folder: Path, images: str) -> None:
+    async with EngineHost(host_folder) as host:
+        await host.start(checkpoint_timeout="1h", autovacuum="off", wal_compression="pglz")
+        async with await host.connect() as session:
+            await session.execute("CREATE TABLESPACE space LOCATION ''")
+            await session.execute(f"CREATE TABLE old AS {_ROWS.format(20_000)}; CREATE INDEX ON old (id)")
+            await session.execute(f"CREATE TABLE apart TABLESPACE space AS {_ROWS.format(100)}")
+            await session.execute("DELETE FROM old WHERE id > 19000")
+            await session.execute("CHECKPOINT")
+            await session.execute("UPDATE apart SET id = -id; ALTER ROLE sixfold CONNECTION LIMIT 99")
+            await session.execute(f"ALTER SYSTEM SET full_page_writes = {images}")
+            await session.execute("SELECT pg_reload_conf()")
+            for part in range(3):
+                await session.execute(
+                    f"UPDATE old SET id = -id WHERE id BETWEEN {part * 6000} AND {part * 6000 + 5999} AND id % 7 = 0"
+                )
+                await session.execute(f"CREATE TABLE new{part} AS {_ROWS.format(100)}")
+                await session.execute("SELECT pg_switch_wal()")
+        await host.kill()
+        data, fetched = DataDirectory(host.volume / "data", host.place.read), set[tuple[str, int]]()
+        control = await data.control_data(host.binaries)
+
+        async def prefetch(offsets: Mapping[str, Collection[range]]) -> None:
+            assert all((host.volume / path).is_file() for path in offsets)
+            fetched.update(
+                (Path(path).name, at.start // 8192) for path, each in offsets.items() for at in each
+            )
+
+        await prefetch_for_replay(data, control, prefetch)
+    assert {each for each in fetched if each[0].isdecimal()} == _read_by_replay(host, control)
+
+
+def _read_by_replay(host: EngineHost, control: Mapping[str, str]) -> set[tuple[str, int]]:
+    """Return the blocks of main forks whose first record in pg_waldump's output needs their old content."""
+    wal, redo = host.volume / "data/pg_wal", control["Latest checkpoint's REDO location"]
+    command = [host.binaries.folder / "pg_waldump", "--bkp-details", "--path", wal, "--start", redo]
+    is_read: dict[tuple[str, int], bool] = {}
+    for record in subprocess.run(command, capture_output=True, text=True).stdout.split("rmgr: "):
+        for at, (relation, block, image) in enumerate(_REFERENCE.findall(record)):
+            is_new = ("+INIT" in record and at == 0) or ("SPLIT" in record and at == 1) or "NEWROOT" in record
+            is_read.setdefault((relation, int(block)), not image and not is_new)
+    return {block for block, read in is_read.items() if read}
+
+
+async def test_a_writer_with_much_wal_writes_a_checkpoint_before_postgres_would(host_folder: Path) -> None:
+    async with EngineHost(host_folder) as host:
+        engine = await host.start(checkpoint_timeout="30s")
+        await host.sql(f"CREATE TABLE t AS {_ROWS.format(20_000)}")
+
+        async def is_short() -> bool:
+            return (await engine.activity()).redo_bytes < 4 << 20
+
+        assert not await is_short()
+        await wait_until_async(is_short)
+        assert await host.sql("SELECT num_timed, num_requested FROM pg_stat_checkpointer") == [(0, 1)]
+
+
+def test_a_clone_prefetches_for_its_replay_and_has_every_change(cluster: Cluster) -> None:
+    with cluster.connect() as session:
+        session.execute("ALTER SYSTEM SET checkpoint_timeout = '1h'")
+        session.execute("SELECT pg_reload_conf()")
+        session.execute(f"CREATE TABLE t AS {_ROWS.format(20_000)}")
+        session.execute("CHECKPOINT")
+        session.execute("UPDATE t SET id = -id WHERE id % 40 = 0")
+    cluster.must("clone", "copy")
+    with cluster.writer_of("copy")() as session:
+        assert session.execute("SELECT count(*) FROM t WHERE id < 0").fetchone() == (500,)
+    assert cluster.damage("copy") == []
+    (instance,) = cluster.instances_of("copy")
+    found = wait_until(
+        lambda: re.search(r'"blocks": (\d+), "event": "recovery.prefetched"', cluster.logs()[instance])
+    )
+    assert int(found[1]) >= 500
