@@ -1,29 +1,40 @@
-"""Measures the time from kill -9 of the only instance to the next commit, by the WAL since the last checkpoint.
+"""Measures crash recovery.
 
-make bench-recovery ARGS="--sizes 10MB,100MB"
+make bench-recovery ARGS="--sizes 10MB,100MB"     kill -9 of the only instance, by the WAL since the last checkpoint
+make bench-recovery ARGS="--busy postgres"        clones, backtrack, restart and failover under pgbench, in an hour
+make bench-recovery ARGS="--busy mysql --scale 25 --rounds 3 --only clone"      under sysbench
 """
 
+import argparse
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Final
 
 import psycopg
 
+from bench.busy import BusyDatabase, BusyMySql, BusyPostgres
+from bench.busy_recovery import COLUMNS, LIFETIME_S, OPERATIONS, BusyRecovery
 from bench.errors import BenchFailed
 from bench.load import SETUP, copy_rows
-from bench.script import parser_of, report, say
+from bench.mysql_side import fetched_server
+from bench.script import data_folder, matching, parser_of, positive, report, say
+from bench.side import PROGRAMS
 from bench.sixfold_side import SixfoldSide, sixfold_side
 from bench.tables import TextTable
 from launcher import pids
 from sixfold.local.layout import parse_size
 
 KILLS: Final = 3
-LIFETIME_S: Final = 11.0
-"""An instance that exits sooner after its start counts as crashing, and its restarts back off."""
+BUSY: Final[Mapping[str, tuple[Callable[[Path, int, int], BusyDatabase], str]]] = {
+    "postgres": (BusyPostgres, "pgbench"),
+    "mysql": (BusyMySql, "sysbench"),
+}
+"""Each engine's database, and the name under which bench.run and bench.mysql keep the same one."""
 
 
 def first_commit_s(side: SixfoldSide, wal_bytes: int) -> float:
@@ -57,10 +68,45 @@ def measure(sizes: Sequence[int], port: int, table: TextTable, folder: Path) -> 
             table.add(f"{size / 1e6:.0f} MB", f"{median(found):.1f} s", f"{max(found):.1f} s")
 
 
+def measure_busy(settings: argparse.Namespace, table: TextTable, temporary: Path) -> None:
+    chosen, (new_database, name) = matching(settings.only, OPERATIONS), BUSY[settings.busy]
+    folder = data_folder(settings.keep, temporary, f"{name}-{settings.scale}")
+    database = new_database(folder / "sixfold", settings.base_port, settings.scale)
+    try:
+        database.side.up(1, *database.options)
+        database.fill()
+        recovery = BusyRecovery(database, checks=not settings.no_check)
+        for each in chosen:
+            recovery.measure(each, settings.rounds, settings.wait, table)
+    finally:
+        database.side.down()
+
+
 def main() -> int:
     parser = parser_of("bench.recovery", __doc__)
     parser.add_argument("--sizes", default="10MB,100MB", help="of the WAL (default %(default)s)")
+    busy = parser.add_argument_group("a busy database, three times its buffers")
+    busy.add_argument("--busy", choices=BUSY, help="its engine")
+    busy.add_argument("--scale", type=positive, default=100, help="as pgbench's (default %(default)s)")
+    busy.add_argument("--rounds", type=positive, default=10, help="of each operation (default %(default)s)")
+    busy.add_argument(
+        "--wait",
+        type=positive,
+        default=60,
+        help="longest random delay of a round, in seconds (default %(default)s)",
+    )
+    busy.add_argument("--only", metavar="REGEX", default="", help="run the operations whose name matches")
+    busy.add_argument(
+        "--keep", type=Path, metavar="FOLDER", help="keep the filled database there, and reuse it"
+    )
+    busy.add_argument("--no-check", action="store_true", help="skip pg_amcheck or CHECK TABLE")
     settings = parser.parse_args()
+    if settings.busy:
+        table = TextTable(COLUMNS)
+        server = fetched_server if settings.busy == "mysql" else lambda: PROGRAMS / "postgres"
+        return report(
+            {f"recovery-{settings.busy}": [table]}, settings, partial(measure_busy, settings, table), server
+        )
     sizes = [parse_size(size) for size in settings.sizes.split(",")]
     table = TextTable(("WAL since the checkpoint", "kill -9 to the next commit, median", "Maximum"))
     return report(

@@ -46,7 +46,7 @@ def check_installed() -> None:
         raise BenchFailed("sysbench is missing: install it (Debian: apt-get install sysbench)")
 
 
-def _words(side: MySqlSide, workload: str, tables: Tables) -> list[str]:
+def command_of(side: MySqlSide, workload: str, tables: Tables) -> list[str]:
     where = [f"--mysql-host={HOST}", f"--mysql-port={side.port}"]
     login = [f"--mysql-user={Login().user}", f"--mysql-db={Login().database}"]
     return [
@@ -63,7 +63,10 @@ def _words(side: MySqlSide, workload: str, tables: Tables) -> list[str]:
 
 def fill(side: MySqlSide, tables: Tables = SMALL) -> None:
     for command in ("cleanup", "prepare"):
-        run([*_words(side, WRITE_ONLY, tables), f"--threads={tables.number}", command], timeout_s=FILL_S_MAX)
+        run(
+            [*command_of(side, WRITE_ONLY, tables), f"--threads={tables.number}", command],
+            timeout_s=FILL_S_MAX,
+        )
 
 
 def work(
@@ -78,7 +81,7 @@ def work(
         if progress and (found := _PROGRESS.match(line)):
             progress(int(found[1]), float(found[2]))
 
-    words = [*_words(side, workload, tables), f"--threads={threads}", f"--time={seconds}", "--histogram"]
+    words = [*command_of(side, workload, tables), f"--threads={threads}", f"--time={seconds}", "--histogram"]
     words += [f"--report-interval={INTERVAL_S}"] if progress else []
     text = follow([*words, "run"], on_line, seconds + LATE_S_MAX)
     if (found := _TRANSACTIONS.search(text)) is None:

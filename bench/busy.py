@@ -1,0 +1,153 @@
+"""A busy database of either engine, for measurements that interrupt or copy it: its clients, and its consistency checks."""
+
+import re
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import mean
+from threading import Event, Thread
+from typing import Any, Final, Protocol
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from bench import pgbench, sysbench
+from bench.commands import run, start
+from bench.errors import BenchFailed
+from bench.mysql_side import SixfoldMySql, ask, connect
+from bench.side import PROGRAMS
+from bench.sixfold_side import SixfoldSide
+from bench.sustained import third_mib
+from cluster.engine import Login
+
+CLIENTS: Final = 16
+_FOREVER_S: Final = 86_400
+_RETRY_S: Final = 0.05
+_TPS: Final = re.compile(r"progress: [\d.]+ s, ([\d.]+) tps|\] thds: \d+ tps: ([\d.]+)")
+
+_SUMS_AGREE: Final = """
+SELECT total = ALL (VALUES ((SELECT sum(abalance) FROM pgbench_accounts)), ((SELECT sum(tbalance) FROM pgbench_tellers)))
+  FROM (SELECT sum(bbalance) AS total FROM pgbench_branches) AS branches"""
+
+
+class BusyDatabase(Protocol):
+    """What differs between the engines. `port` is that of a cluster's endpoint."""
+
+    side: SixfoldSide
+    options: Sequence[str]
+    """The options of `sixfold up`."""
+    client: Sequence[str | Path]
+    """The command of the load. It prints its throughput every second."""
+
+    def fill(self) -> None:
+        """Create the tables, unless they exist."""
+
+    def ask(self, port: int, statement: str) -> Any:
+        """Run a statement on a new connection, and return its first value, if any."""
+
+    def check(self, port: int) -> None:
+        """Check the tables with the engine's own tools. Raises BenchFailed."""
+
+
+class BusyPostgres:
+    """pgbench's TPC-B."""
+
+    def __init__(self, folder: Path, port: int, scale: int) -> None:
+        self.side = SixfoldSide(folder, port, f"{third_mib(scale)}MB")
+        self.options: Sequence[str] = ()
+        words = f"-n -M prepared -c {CLIENTS} -j {pgbench.THREADS_MAX} -P 1 -T {_FOREVER_S}".split()
+        self.client: Sequence[str | Path] = [PROGRAMS / "pgbench", *words, self.side.dsn]
+        self._scale = scale
+
+    def fill(self) -> None:
+        if not pgbench.is_filled(self.side):
+            pgbench.fill(self.side, scale=self._scale)
+
+    def ask(self, port: int, statement: str) -> Any:
+        with psycopg.connect(self.side.dsn, port=port, autocommit=True) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall()[0][0] if cursor.description else None
+
+    def check(self, port: int) -> None:
+        if not self.ask(port, _SUMS_AGREE):
+            raise BenchFailed("the balances of pgbench's accounts, tellers and branches differ")
+        dsn = make_conninfo(self.side.dsn, port=port)
+        run([PROGRAMS / "pg_amcheck", "--install-missing", "--heapallindexed", dsn])
+
+
+class BusyMySql:
+    """sysbench's read-write workload."""
+
+    def __init__(self, folder: Path, port: int, scale: int) -> None:
+        self.side: SixfoldSide
+        self.side = self._side = SixfoldMySql(folder, port)
+        self._tables = sysbench.tables_at(scale)
+        self.options: Sequence[str] = ("--set", f"innodb_buffer_pool_size={third_mib(scale)}M")
+        words = sysbench.command_of(self._side, sysbench.READ_WRITE, self._tables)
+        self.client: Sequence[str | Path] = [
+            *words,
+            f"--threads={CLIENTS}",
+            "--time=0",
+            "--report-interval=1",
+            "run",
+        ]
+
+    def fill(self) -> None:
+        # sysbench creates a table's secondary index last.
+        indexes = f"FROM information_schema.statistics WHERE table_schema = '{Login().database}' AND index_name LIKE 'k\\_%'"
+        if self.ask(self._side.port, f"SELECT count(*) {indexes}") < self._tables.number:
+            sysbench.fill(self._side, self._tables)
+
+    def ask(self, port: int, statement: str) -> Any:
+        with connect(port) as connection:
+            rows = ask(connection, statement)
+            return rows[0][0] if rows else None
+
+    def check(self, port: int) -> None:
+        with connect(port) as connection:
+            for table in (f"sbtest{number + 1}" for number in range(self._tables.number)):
+                if (verdict := ask(connection, f"CHECK TABLE {table}")[-1][-1]) != "OK":
+                    raise BenchFailed(f"CHECK TABLE {table}: {verdict}")
+                # Each transaction inserts the row that it has deleted.
+                if (rows := ask(connection, f"SELECT count(*) FROM {table}")[0][0]) != self._tables.rows:
+                    raise BenchFailed(f"{table} has {rows} rows instead of {self._tables.rows}")
+
+
+class Clients:
+    """Runs the load, and starts it again whenever it has lost its server."""
+
+    def __init__(self, command: Sequence[str | Path]) -> None:
+        self._command = command
+        self._seconds: list[tuple[float, float]] = []
+        """The end of each second that the load has reported, with its transactions."""
+        self._stopped = Event()
+        self._thread = Thread(target=self._run, daemon=True)
+        self._thread.start()
+
+    def _run(self) -> None:
+        while not self._stopped.wait(_RETRY_S):
+            with start(self._command, errors=subprocess.STDOUT) as process:
+                for line in process.stdout or ():
+                    if found := _TPS.search(line):
+                        self._seconds.append((time.monotonic(), float(found[1] or found[2])))
+                    if self._stopped.is_set():
+                        process.kill()
+
+    def stop(self) -> None:
+        self._stopped.set()
+        self._thread.join()
+
+    def tps(self, from_s: float, until_s: float) -> float:
+        """Return the mean throughput of the seconds that ended in this interval; 0 if there are none."""
+        return mean([tps for at_s, tps in self._seconds if from_s < at_s <= until_s] or [0.0])
+
+
+@contextmanager
+def clients(database: BusyDatabase) -> Iterator[Clients]:
+    running = Clients(database.client)
+    try:
+        yield running
+    finally:
+        running.stop()

@@ -1,0 +1,174 @@
+"""Measures clones, backtrack, restart and failover of a busy database, beside the same operations without load."""
+
+import os
+import random
+import signal
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+import psycopg
+import pymysql
+
+from bench.busy import BusyDatabase, Clients, clients
+from bench.errors import BenchFailed
+from bench.failover import Cluster, until
+from bench.script import say
+from bench.sixfold_side import ANSWER_S_MAX, POLL_EVERY_S
+from bench.tables import TextTable
+from launcher import pids
+from runtime.addresses import host_and_port
+
+COLUMNS: Final = ("Measurement", "Idle", "Under load, median", "Maximum", "Throughput, ratio to before")
+CLONE, PAST_CLONE, BACKTRACK = "clone of the present", "clone of a past moment", "backtrack"
+RESTART, FAILOVER = "kill -9 without a reader", "kill -9 with a reader"
+OPERATIONS: Final = (CLONE, PAST_CLONE, BACKTRACK, RESTART, FAILOVER)
+
+LIFETIME_S: Final = 11.0
+"""An instance that exits sooner after its start counts as crashing, and its restarts back off."""
+
+_BEFORE_S: Final = 10.0
+_AFTER_S: Final = (5.0, 15.0)
+"""The throughput after an interruption is that of this interval, counted from the first answer."""
+
+_PAST_S: Final = 2.0
+_CLONE: Final = "busy"
+_LAST_MARK: Final = "SELECT coalesce(max(n), 0) FROM bench_mark"
+
+
+class Timed(NamedTuple):
+    """When an operation began, and when the database answered its first statement."""
+
+    began_s: float
+    answered_s: float
+
+    @property
+    def seconds(self) -> float:
+        return self.answered_s - self.began_s
+
+
+class BusyRecovery:
+    """The operations on a running deployment. Each verifies that the database has exactly the expected commits."""
+
+    def __init__(self, database: BusyDatabase, *, checks: bool) -> None:
+        """With `checks`, the engine's own tools check the tables after the last round of each operation."""
+        self._database = database
+        self._side = database.side
+        self._checks = checks
+        self._cluster = Cluster(database.side)
+        self._port = host_and_port(database.side.folder.load().endpoint)[1]
+        self._killed_s = time.monotonic()
+        self._operations: dict[str, Callable[[], Timed]] = {
+            CLONE: lambda: self._clone(self._mark()),
+            PAST_CLONE: self._clone_past,
+            BACKTRACK: self._backtrack,
+            RESTART: self._kill,
+            FAILOVER: self._kill,
+        }
+        database.ask(self._port, "CREATE TABLE IF NOT EXISTS bench_mark (n bigint PRIMARY KEY)")
+
+    def measure(self, name: str, rounds: int, wait_s: int, table: TextTable) -> None:
+        """Add a row to the table. Each round under load begins after a random delay of up to `wait_s`."""
+        self._set_readers(0 if name == RESTART else 1)
+        idle = self._operations[name]()
+        self._finish(name, checks=False)
+        with clients(self._database) as running:
+            found = [self._round(name, running, wait_s, is_last=each == rounds - 1) for each in range(rounds)]
+        self._finish(name, checks=self._checks)
+        seconds, ratios = zip(*found, strict=True)
+        times = (f"{each:.1f} s" for each in (idle.seconds, median(seconds), max(seconds)))
+        table.add(name, *times, f"{median(ratios):.2f}")
+
+    def _round(self, name: str, running: Clients, wait_s: int, *, is_last: bool) -> tuple[float, float]:
+        """Return the operation's duration, and the throughput during a clone or after any other operation."""
+        until(self._cluster.all_serve)
+        time.sleep(_BEFORE_S + random.uniform(0, wait_s))
+        timed = self._operations[name]()
+        interval: tuple[float, ...] = timed
+        if name not in (CLONE, PAST_CLONE):
+            interval = tuple(timed.answered_s + each for each in _AFTER_S)
+            time.sleep(_AFTER_S[1])
+        if not (before := running.tps(timed.began_s - _BEFORE_S, timed.began_s)):
+            raise BenchFailed(f"the load had no throughput before the {name}")
+        after = running.tps(*interval)
+        say(f"{name}: {timed.seconds:.1f} s; {before:.0f} and then {after:.0f} transactions a second")
+        if not is_last:
+            self._finish(name, checks=False)
+        return timed.seconds, after / before
+
+    def _finish(self, name: str, *, checks: bool) -> None:
+        is_clone = name in (CLONE, PAST_CLONE)
+        if checks:
+            self._database.check(self._clone_port() if is_clone else self._port)
+        if is_clone:
+            self._side.command("delete", _CLONE)
+
+    def _set_readers(self, count: int) -> None:
+        until(self._cluster.all_serve)
+        readers = [each["id"] for each in self._cluster.instances() if each["role"] == "reader"]
+        for reader in readers[count:]:
+            self._side.command("remove-reader", reader)
+        for _ in range(len(readers), count):
+            self._side.command("add-reader")
+
+    def _mark(self) -> int:
+        """Commit the next number, and return it."""
+        number = int(self._database.ask(self._port, _LAST_MARK)) + 1
+        self._database.ask(self._port, f"INSERT INTO bench_mark VALUES ({number})")
+        return number
+
+    def _past_moment(self) -> tuple[int, str]:
+        """Return a moment with its last number. A later number is committed by then."""
+        number, moment = self._mark(), datetime.now().astimezone().isoformat()
+        time.sleep(_PAST_S)
+        self._mark()
+        return number, moment
+
+    def _clone_past(self) -> Timed:
+        number, moment = self._past_moment()
+        return self._clone(number, "--at", moment)
+
+    def _clone(self, number: int, *options: str) -> Timed:
+        began_s = time.monotonic()
+        self._side.command("clone", _CLONE, *options)
+        return self._until_answer(began_s, self._clone_port(), number)
+
+    def _clone_port(self) -> int:
+        return host_and_port(self._side.folder.load().endpoint_of(_CLONE))[1]
+
+    def _backtrack(self) -> Timed:
+        number, moment = self._past_moment()
+        began_s = time.monotonic()
+        self._side.command("backtrack", moment)
+        return self._until_answer(began_s, self._port, number)
+
+    def _kill(self) -> Timed:
+        time.sleep(max(0.0, self._killed_s + LIFETIME_S - time.monotonic()))
+        number, epoch = self._mark(), self._cluster.epoch()
+        if (writer := pids.find(self._side.folder, self._cluster.newest().writer)) is None:
+            raise BenchFailed("the writer does not run")
+        os.kill(writer.pid, signal.SIGKILL)
+        began_s = time.monotonic()
+        until(lambda: self._cluster.epoch() > epoch)  # the engine outlives its instance by a moment
+        self._first_answer(self._port, f"UPDATE bench_mark SET n = -n WHERE n = {number}")
+        self._killed_s = time.monotonic()
+        if self._database.ask(self._port, f"SELECT count(*) FROM bench_mark WHERE n = {-number}") != 1:
+            raise BenchFailed(f"the acknowledged commit number {number} is lost")
+        self._database.ask(self._port, f"UPDATE bench_mark SET n = -n WHERE n = {-number}")
+        return Timed(began_s, self._killed_s)
+
+    def _until_answer(self, began_s: float, port: int, number: int) -> Timed:
+        if (found := self._first_answer(port, _LAST_MARK)) != number:
+            raise BenchFailed(f"the copy ends with commit number {found} instead of {number}")
+        return Timed(began_s, time.monotonic())
+
+    def _first_answer(self, port: int, statement: str) -> Any:
+        deadline_s = time.monotonic() + ANSWER_S_MAX
+        while time.monotonic() < deadline_s:
+            with suppress(psycopg.OperationalError, pymysql.OperationalError):
+                return self._database.ask(port, statement)
+            time.sleep(POLL_EVERY_S)
+        raise BenchFailed(f"the database at port {port} does not answer")
